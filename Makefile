@@ -180,20 +180,20 @@ test-outbox: $(NODE)
 	HYDRA_SCHEDULES=500 $(PY) -m pytest tests/faults/chain
 
 fuzz-peers: $(DEV)
-	HYDRA_FUZZ=1000000 $(PY) -m pytest tests/unit/p2p/test_p2p_fuzz.py
+	HYDRA_FUZZ=1000000 $(PY) -m pytest tests/unit/p2p/test_fuzz.py
 
 # The real classes in virtual time.
 simulate-dht: $(DEV)
-	HYDRA_DHT_NODES=$${HYDRA_DHT_NODES:-1000} $(PY) -m pytest -s tests/unit/p2p/test_p2p_dht_simulated.py
+	HYDRA_DHT_NODES=$${HYDRA_DHT_NODES:-1000} $(PY) -m pytest -s tests/unit/p2p/dht/test_simulated.py
 
 # MNIST while 100 things happen to six trainers (half an hour on two busy cores).
 test-chaos: $(NODE)
-	HYDRA_FAULTS=100 HYDRA_SEED=$(SEED) $(PY) -m pytest -s tests/faults/training/test_chaos.py
+	HYDRA_FAULTS=100 HYDRA_SEED=$(SEED) $(PY) -m pytest -s tests/faults/trainer/test_chaos.py
 
 # MNIST with two cheats among eight trainers, each way of cheating in turn, and 500 rounds of honest work (ten minutes).
 test-cheats: $(DEV)
-	HYDRA_CHEATS=all $(PY) -m pytest -n auto --dist load -rP tests/unit/validator/test_validator_detection.py \
-		tests/unit/validator/test_validator_adversaries.py
+	HYDRA_CHEATS=all $(PY) -m pytest -n auto --dist load -rP tests/unit/validator/audit/test_detection.py \
+		tests/unit/validator/audit/test_adversaries.py
 
 # They kill processes, stop them, and look for what is left. TRIALS deaths, stops and cuts of the network each come in the
 # middle of an All-Reduce.
@@ -209,7 +209,7 @@ recovery: $(NODE)
 chaos: export HYDRA_SEED = $(SEED)
 chaos: export HYDRA_MINUTES = $(MINUTES)
 chaos: $(NODE)
-	$(PY) -m pytest -s tests/faults/devnet/test_economy.py
+	$(PY) -m pytest -s tests/faults/demo/test_economy.py
 
 MINUTES ?= 60
 soak: $(DEV)
@@ -272,7 +272,7 @@ fuzz-contracts: $(NODE)
 
 contracts: $(NODE)
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" node scripts/compile.js
-	$(PY) -m hydra_node.chain.generate
+	$(PY) -m scripts.generate_bindings
 
 gas: $(BROWNIE) $(NODE)
 	$(PY) scripts/brownie_home.py

@@ -25,8 +25,7 @@ from typing import Any
 from benchmarks import result
 from benchmarks.networks import Network
 from benchmarks.processes import hear
-
-from hydra_node.collective.codec import CODECS
+from hydra_node.collective.tensor.codec import CODECS
 
 CASES = ((2, 100), (4, 100), (8, 16))
 NUMBERS_A_MB = 250_000

@@ -17,17 +17,17 @@ import numpy as np
 
 from hydra_node import allocator
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective import vectors
-from hydra_node.collective.driver import Collective
 from hydra_node.collective.options import Options
-from hydra_node.collective.record import Ranges
-from hydra_node.collective.vectors import Vector
-from hydra_node.collective.workload import ANYTHING, CommittedStep, Contribution
+from hydra_node.collective.protocol.record import Ranges
+from hydra_node.collective.protocol.workload import ANYTHING, CommittedStep, Contribution
+from hydra_node.collective.runtime.driver import Collective
+from hydra_node.collective.tensor import vectors
+from hydra_node.collective.tensor.vectors import Vector
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.bulk import Bulk
-from hydra_node.p2p.bulk_wire import Payload
+from hydra_node.p2p.bulk.stream import Payload
+from hydra_node.p2p.bulk.transport import Bulk
 from hydra_node.p2p.identity import Identity, PeerId
-from hydra_node.p2p.node import PeerNode
+from hydra_node.p2p.node.peer import PeerNode
 
 
 def end() -> None:

@@ -22,26 +22,27 @@ from statistics import mean
 from typing import Any
 
 import msgspec
-from benchmarks import result
 from sklearn.datasets import load_digits
 
+from benchmarks import result
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.events import Event
-from hydra_node.collective import certificate, record, vectors
-from hydra_node.collective.certificate import Certificate
-from hydra_node.collective.keys import IdentityKeys
-from hydra_node.collective.record import Record, StepRecord
-from hydra_node.p2p.host import Host
+from hydra_node.chain.events.logs import Event
+from hydra_node.collective.protocol import certificate, record
+from hydra_node.collective.protocol.certificate import Certificate
+from hydra_node.collective.protocol.keys import IdentityKeys
+from hydra_node.collective.protocol.record import Record, StepRecord
+from hydra_node.collective.tensor import vectors
+from hydra_node.host import Host
+from hydra_node.jobs import job as jobs
 from hydra_node.p2p.identity import Identity
-from hydra_node.storage.ipfs import IpfsClient
-from hydra_node.training import compute
-from hydra_node.training import job as jobs
-from hydra_node.training.journal import JournalEntry, JournalView, SegmentDocument, bare
-from hydra_node.training.order import SampleOrder
-from hydra_node.training.presets import digits_spec
-from hydra_node.training.samples import Samples, for_spec
-from hydra_node.training.spec import TrainingSpec, parameter_count
-from hydra_node.training.state import TrainState
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.samples import Samples, for_spec
+from hydra_node.training.engine import compute
+from hydra_node.training.engine.state import TrainState
+from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, bare
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.spool import Spool
 from hydra_validator.audit.windows import Window
@@ -59,7 +60,7 @@ class Job:
         self.spec, self.data, self.seconds = spec, data, 0.0
         self.keys = {str(peer.peer_id): IdentityKeys(peer) for peer in (Identity.generate() for _ in range(PEERS))}
         self.peers = tuple(self.keys)
-        self._state, self._order = TrainState.start(spec), SampleOrder(spec.seed, len(data))
+        self._state, self._order = TrainState.start(spec), Sampler(spec.seed, len(data))
         self._model = compute.FlatModel.of(spec)
         first = record.genesis(SWARM, self.peers, (1,) * PEERS, 0)
         self._head = record.digest(first)

@@ -9,9 +9,9 @@ import time
 from pathlib import Path
 
 import numpy as np
-from benchmarks import result
 
-from hydra_node.batching.leader import POLICIES, SharePlanner
+from benchmarks import result
+from hydra_node.batching.planner import POLICIES, SharePlanner
 from hydra_node.batching.telemetry import Telemetry
 
 NOT_COUNTED = 20

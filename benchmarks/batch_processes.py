@@ -21,17 +21,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from benchmarks import result
 from sklearn.datasets import load_digits
 
+from benchmarks import result
 from hydra_node import allocator
-from hydra_node.collective.driver import Collective
 from hydra_node.collective.options import Options
-from hydra_node.p2p.host import Host
-from hydra_node.training.families import CnnSpec
-from hydra_node.training.presets import digits_spec
-from hydra_node.training.samples import for_spec
-from hydra_node.training.workload import Manner, StepReport, TrainingWorkload
+from hydra_node.collective.runtime.driver import Collective
+from hydra_node.host import Host
+from hydra_node.training.config.model_config import CnnSpec
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.data.samples import for_spec
+from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 
 CONTENDERS = ("equal", "throughput", "waterfill", "rl")
 LIMITS = (0.4, 0.2, 0.15, 0.4)
@@ -41,7 +41,7 @@ MODEL = CnnSpec(family="cnn", channels=(32, 48), depth=2)
 
 
 @dataclass(frozen=True)
-class Contended(Manner):
+class Contended(WorkerOptions):
     """Another program takes two thirds of the time for four of sixteen steps."""
 
     steps: Iterator[int] = field(default_factory=itertools.count)
@@ -66,7 +66,7 @@ async def train(options: dict[str, Any]) -> None:
             def observe(report: StepReport, seconds: list[float] = seconds) -> None:
                 seconds.append(report.seconds)
 
-            manner = Contended(LIMITS[place]) if place == len(LIMITS) - 1 else Manner(LIMITS[place])
+            manner = Contended(LIMITS[place]) if place == len(LIMITS) - 1 else WorkerOptions(LIMITS[place])
             with TrainingWorkload(spec, samples, host.peer_id, manner=manner, observer=observe) as workload:
                 swarm = hashlib.sha256(f"run {number}".encode()).digest()
                 members = Options(min_members=len(LIMITS), clip_slack=spec.clip, floor=60.0, silence=60.0)

@@ -1,6 +1,6 @@
 """How long steps take with each way of cutting the batch: `python -m benchmarks.batch_sizing [--json PATH]`.
 
-A simulated cluster of unlike machines (`hydra_node.batching.cluster`) works 400 steps for every scenario and seed; the
+A simulated cluster of unlike machines (`hydra_node.testing.batching.cluster`) works 400 steps for every scenario and seed; the
 first 20 do not count. All contenders meet the same machines and the same luck, and know only what real workers
 report. The table gives the mean step time over that of the best shares, found with the costs of each step known
 beforehand, and for `rl` the ratio to `waterfill` in the same runs; intervals are 95 % bootstrap intervals over seeds.
@@ -15,14 +15,14 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from benchmarks import result
 from safetensors.numpy import load_file
 
-from hydra_node.batching.cluster import SCENARIOS, Cluster, Costs
+from benchmarks import result
 from hydra_node.batching.hedge import Hedge
 from hydra_node.batching.policy import Equal, SharePolicy, Throughput, WaterFill
 from hydra_node.batching.residual import Residual
-from hydra_node.batching.shares import ABSENT, Floats, Truths, Whole, level_shares, whole_shares
+from hydra_node.batching.water_filling import ABSENT, Floats, Truths, Whole, level_shares, whole_shares
+from hydra_node.testing.batching.cluster import SCENARIOS, Cluster, Costs
 
 STEPS = 400
 NOT_COUNTED = 20

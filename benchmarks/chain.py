@@ -19,18 +19,18 @@ from pathlib import Path
 from typing import Any, cast
 
 import requests
-from benchmarks import result
 from eth_account import Account
 from eth_utils.address import to_checksum_address
 
-from hydra_node.chain import abi
-from hydra_node.chain.codec import encode_call
-from hydra_node.chain.contracts import deploy
-from hydra_node.chain.rpc import Rpc
-from hydra_node.chain.sender import Sender
-from hydra_node.chain.transactions import ContractCall
-from hydra_node.chain.wallet import Wallet
-from hydra_node.devnet.chains import PROGRAMS, ChainNotInstalled, ChainSpec, LocalChain, command, launch
+from benchmarks import result
+from hydra_node.chain.abi import artifacts
+from hydra_node.chain.abi.codec import encode_call
+from hydra_node.chain.contracts.client import deploy
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.tx.transactions import ContractCall
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.devnet.chains import PROGRAMS, ChainNotInstalledError, ChainSpec, LocalChain, command, launch
 
 CASE = "erc20 transfers"
 METRIC = "tx_per_s"
@@ -90,7 +90,7 @@ def run_client(job: Job) -> int:
     session = requests.Session()
     session.trust_env = False
     account = Account.from_key(job.key)
-    transfer = abi.load("HydraToken").function("transfer")
+    transfer = artifacts.load("HydraToken").function("transfer")
     payload = encode_call(transfer, (account.address, 1))
     hashes = []
     for nonce in range(job.transfers):
@@ -139,7 +139,7 @@ def _post(session: requests.Session, url: str, calls: Sequence[tuple[str, str]])
 
 def _warm_up(_: int) -> None:
     """Import everything in a client before the clock runs."""
-    abi.load("HydraToken")
+    artifacts.load("HydraToken")
     Account.create()
 
 
@@ -160,7 +160,7 @@ def _prepare(chain: LocalChain, directory: Path, transfers: int) -> list[Job]:
     assert created is not None
     token = to_checksum_address(created)
     accounts = [Account.create() for _ in range(CLIENTS)]
-    give = abi.load("HydraToken").function("transfer")
+    give = artifacts.load("HydraToken").function("transfer")
     calls = [ContractCall("coins", each.address, b"", value=100 * HYDRA, gas=30_000) for each in accounts]
     calls += [ContractCall("tokens", token, encode_call(give, (each.address, HYDRA)), gas=GAS) for each in accounts]
     sender.send_all(calls)
@@ -174,7 +174,7 @@ def _contenders(wanted: Sequence[str]) -> tuple[list[str], dict[str, str]]:
     for kind in wanted:
         try:
             command(ChainSpec(kind))
-        except ChainNotInstalled as error:
+        except ChainNotInstalledError as error:
             absent[kind] = str(error)
         else:
             present.append(kind)

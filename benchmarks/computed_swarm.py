@@ -14,18 +14,18 @@ from itertools import pairwise
 from typing import Any
 
 import numpy as np
+
 from benchmarks.devices import Device
 from benchmarks.virtual_swarm import FP32, SIZE, SWARM, Job, name_of
-
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective import messages as msg
-from hydra_node.collective.errors import MalformedMessage
-from hydra_node.collective.layout import Layout, choose_owners, layout
+from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.options import Options
-from hydra_node.collective.record import Binding, StepRecord
-from hydra_node.collective.vectors import MAX_CHUNKS
-from hydra_node.p2p.errors import FrameTooLarge
-from hydra_node.p2p.frames import Head, MessageType, encode_head
+from hydra_node.collective.protocol import messages as msg
+from hydra_node.collective.protocol.record import Binding, StepRecord
+from hydra_node.collective.tensor.sharding import Layout, choose_owners, layout
+from hydra_node.collective.tensor.vectors import MAX_CHUNKS
+from hydra_node.p2p.errors import FrameTooLargeError
+from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
 
 RUN = 1_700_000_000_000_000_000
 STEP = 1000
@@ -96,7 +96,7 @@ def travels(message: msg.Message) -> bool:
     try:
         encode_head(1, Head(MessageType.ONE_WAY, SWARM.hex(), 0, encoded, 0))
         msg.decode_body(encoded)
-    except (FrameTooLarge, MalformedMessage):
+    except (FrameTooLargeError, MalformedMessageError):
         return False
     return True
 

@@ -1,6 +1,6 @@
 """What a million samples cost: `python -m benchmarks.cost [--members 8 16] [--json PATH]`.
 
-The machines of `benchmarks.scale` train the same model at the prices of the demo (`hydra_node.devnet.cast`), 64 samples
+The machines of `benchmarks.scale` train the same model at the prices of the demo (`hydra_node.demo.participants`), 64 samples
 each a step. Beside Hydra stands a parameter server that everybody sends the gradient to and gets the sum from: once the
 machine among them that sends fastest, once a rented one with 1 Gbit/s each way.
 
@@ -19,8 +19,7 @@ from benchmarks import gas, result
 from benchmarks.devices import MEGABIT, Device, draw
 from benchmarks.scale import EVERY_STEP, VALIDATORS, audited, drive, show
 from benchmarks.virtual_swarm import Job, Line
-
-from hydra_node.devnet.cast import HYDRA, TERMS
+from hydra_node.demo.participants import HYDRA, TERMS
 
 MILLION = 1_000_000
 RENTED = Device(down=1000 * MEGABIT, up=1000 * MEGABIT, last_mile=0.0, place=0, per_sample=1.0)

@@ -19,12 +19,12 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from benchmarks import result
 from PIL import Image
 from sklearn.datasets import load_digits, load_sample_images
 
+from benchmarks import result
 from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.storage.items import Item
+from hydra_node.datasets.items import Item
 from hydra_validator.scoring.duplicates import EXACT_DUPLICATE, NEAR_DUPLICATE
 from hydra_validator.scoring.labels import LABEL_MISMATCH
 from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign

@@ -18,12 +18,12 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from benchmarks import result
 from scipy.ndimage import rotate
 from sklearn.datasets import load_digits
 
+from benchmarks import result
 from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.storage.items import Item
+from hydra_node.datasets.items import Item
 from hydra_validator.rewards import split
 from hydra_validator.scoring.score import Submission, score_campaign
 

@@ -17,14 +17,14 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from benchmarks import result
 from sklearn.ensemble import IsolationForest
 from sklearn.metrics import roc_auc_score
 from sklearn.neighbors import NearestNeighbors
 from sklearn.preprocessing import StandardScaler
 
+from benchmarks import result
 from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.storage.items import Item
+from hydra_node.datasets.items import Item
 from hydra_validator.scoring.score import Submission, score_campaign
 
 NEIGHBOURS = 5

@@ -15,13 +15,13 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from benchmarks import result
 from PIL import Image
 from sklearn.datasets import load_digits, make_blobs
 from threadpoolctl import threadpool_limits
 
+from benchmarks import result
 from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.storage.items import Item
+from hydra_node.datasets.items import Item
 from hydra_validator.scoring.score import Submission, score_campaign
 
 Array = np.ndarray[Any, np.dtype[Any]]

@@ -3,7 +3,7 @@
 - Links: medians and spread of fixed broadband in the 67 counties of one US state (Ookla's open data, second quarter of
   2020): 80 Mbit/s down, 16.5 up, 51 ms to the next measuring server and back. Who sends fast receives fast.
 - Distances: round trips between data centres on five continents (published by IBM Cloud, winter of 2025).
-- Speed: that of the machines in `hydra_node.batching.cluster`, which is an assumption: 2 ms a sample.
+- Speed: that of the machines in `hydra_node.testing.batching.cluster`, which is an assumption: 2 ms a sample.
 - Stays: Weibull with shape 0.393 and scale 2.964 hours, as the simulator ComBoS has them for SETI@home, whose hosts
   Javadi, Kondo, Vincent and Anderson studied ("Discovering Statistical Models of Availability in Large Distributed
   Systems", 2011): 10 hours on average, but half of them end within 70 minutes.

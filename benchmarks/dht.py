@@ -26,9 +26,8 @@ from pathlib import Path
 from typing import Protocol
 
 from benchmarks import result
-
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node import PeerNode
+from hydra_node.p2p.node.peer import PeerNode
 
 BATCH = 8
 TTL = 600.0

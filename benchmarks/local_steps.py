@@ -22,24 +22,24 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+
 from benchmarks import result
 from benchmarks.allreduce import run
-from benchmarks.networks import NoNetworks, SlowLinks
+from benchmarks.networks import NoNetworksError, SlowLinks
 from benchmarks.processes import hear
-
-from hydra_node.training.compute import FlatModel, single_threaded
-from hydra_node.training.evaluate import evaluate
-from hydra_node.training.local_steps import outer_gradient
-from hydra_node.training.order import SampleOrder
-from hydra_node.training.samples import Samples, for_spec
-from hydra_node.training.spec import TrainingSpec, make
+from hydra_node.training.config.spec import TrainingSpec, make
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.samples import Samples, for_spec
+from hydra_node.training.engine.compute import FlatModel, single_threaded
+from hydra_node.training.engine.diloco import outer_gradient
+from hydra_node.training.engine.evaluate import evaluate
 
 TRAINERS, STEPS, BATCH, ROW = 4, 50, 32, 33
 """Steps between two agreements, samples of one trainer's step, characters of a sample."""
 RATES = {"muon": 6e-3, "adamw": 3e-3}
 
 
-def spec_of(text: str, agreements: int, *, alone: bool = False, optimiser: str = "muon") -> TrainingSpec:
+def spec_of(text: str, agreements: int, *, alone: bool = False, optimizer: str = "muon") -> TrainingSpec:
     """The job of all; `alone`: the same samples and steps for one trainer, which has nobody to agree with."""
     count = STEPS * agreements
     together = {"steps": STEPS, "lr": 1.0, "momentum": 0.5}
@@ -48,7 +48,7 @@ def spec_of(text: str, agreements: int, *, alone: bool = False, optimiser: str =
         shape=[ROW],
         classes=len(set(text)),
         model={"family": "gpt", "width": 128, "layers": 5, "heads": 4},
-        optimiser={"name": optimiser, "lr": RATES[optimiser], "weight_decay": 0.01, "schedule": "linear", "warmup": 20},
+        optimizer={"name": optimizer, "lr": RATES[optimizer], "weight_decay": 0.01, "schedule": "linear", "warmup": 20},
         global_batch=TRAINERS * BATCH * (count if alone else STEPS),
         steps=1 if alone else agreements,
         local={"steps": count, "lr": 1.0, "momentum": 0.0} if alone else together,
@@ -69,13 +69,13 @@ def rows_of(text: str, spec: TrainingSpec) -> tuple[Samples, Samples]:
     return for_spec(spec, tokens, np.zeros(count, np.int64)).split(spec)
 
 
-def synchronous_loss(text: str, agreements: int, optimiser: str) -> float:
+def synchronous_loss(text: str, agreements: int, optimizer: str) -> float:
     """What the loss is after a step for each batch of all trainers' samples."""
-    spec = spec_of(text, agreements, alone=True, optimiser=optimiser)
+    spec = spec_of(text, agreements, alone=True, optimizer=optimizer)
     assert spec.local is not None
     train, held_out = rows_of(text, spec)
     model = FlatModel.of(spec)
-    start, samples = model.vector(), train.drawn(SampleOrder(spec.seed, len(train)), [(0, spec.global_batch)])
+    start, samples = model.vector(), train.drawn(Sampler(spec.seed, len(train)), [(0, spec.global_batch)])
     way = outer_gradient(spec, spec.local, model, start, samples, step=0).vector
     return evaluate(spec, start - way, held_out).loss
 
@@ -110,7 +110,7 @@ def main() -> None:
     try:
         with SlowLinks(TRAINERS, chosen.mbit * 1e6 / 8, chosen.ms / 2000) as network:
             ends = train_together(chosen.text, chosen.agreements, network)
-    except NoNetworks as error:
+    except NoNetworksError as error:
         sys.exit(f"left out, because {error}")
     spawned = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(len(RATES), spawned, initializer=single_threaded) as processes:
@@ -120,15 +120,15 @@ def main() -> None:
         result.row(case, "local steps", "computing", "share", [end["computing"] for end in ends]),
         result.row(case, "local steps", "loss", "nats", [ends[0]["loss"]]),
     ]
-    for optimiser, loss in zip(RATES, losses, strict=True):
-        rows.append(result.row(case, f"synchronous, {optimiser}", "loss", "nats", [loss]))
+    for optimizer, loss in zip(RATES, losses, strict=True):
+        rows.append(result.row(case, f"synchronous, {optimizer}", "loss", "nats", [loss]))
     for row in rows:
         figures = "".join(f"{row[key]:9.3f}" for key in ("min", "median", "max"))
         print(f"{row['contender'] + ', ' + row['metric']:28}{figures} {row['unit']}")
     print(f"trainers compute {rows[0]['min']:.0%} of their time at least (bar: 90 %)")
-    for optimiser, loss in zip(RATES, losses, strict=True):
+    for optimizer, loss in zip(RATES, losses, strict=True):
         print(
-            f"the loss is {ends[0]['loss'] / loss - 1:+.1%} from that of synchronous steps with {optimiser} (bar: 2 %)"
+            f"the loss is {ends[0]['loss'] / loss - 1:+.1%} from that of synchronous steps with {optimizer} (bar: 2 %)"
         )
     result.write(chosen.json, "local_steps", rows, ("torch",))
 

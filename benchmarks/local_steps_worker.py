@@ -7,17 +7,16 @@ import time
 from pathlib import Path
 
 from benchmarks.local_steps import TRAINERS, rows_of, spec_of
-
 from hydra_node import allocator
-from hydra_node.collective.driver import Collective
 from hydra_node.collective.options import Options
-from hydra_node.collective.record import Ranges
-from hydra_node.collective.workload import CommittedStep, Contribution
+from hydra_node.collective.protocol.record import Ranges
+from hydra_node.collective.protocol.workload import CommittedStep, Contribution
+from hydra_node.collective.runtime.driver import Collective
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node import PeerNode
-from hydra_node.training.evaluate import evaluate
-from hydra_node.training.workload import TrainingWorkload
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.training.engine.evaluate import evaluate
+from hydra_node.training.engine.workload import TrainingWorkload
 
 
 class Timed(TrainingWorkload):

@@ -3,7 +3,7 @@
     with Switch(4) as network:
         subprocess.run([*network.within(0), "program", network.address(0)])
 
-They need Linux, root and the program `ip`; otherwise they raise `NoNetworks`, which says what is missing. No other
+They need Linux, root and the program `ip`; otherwise they raise `NoNetworksError`, which says what is missing. No other
 network of the machine is touched.
 """
 
@@ -45,21 +45,21 @@ QUEUE_SECONDS = 0.02
 """How much of what hosts send at once a slow link takes from them before it has sent it."""
 
 
-class NoNetworks(HydraError):
+class NoNetworksError(HydraError):
     """This system, or this user, makes no network namespaces."""
 
 
 def ip(*arguments: str) -> None:
-    """Runs `ip`; raises NoNetworks with what it says."""
+    """Runs `ip`; raises NoNetworksError with what it says."""
     done = subprocess.run(["ip", *arguments], check=False, capture_output=True, text=True)
     if done.returncode:
-        raise NoNetworks(f"ip {' '.join(arguments)}: {done.stderr.strip()}")
+        raise NoNetworksError(f"ip {' '.join(arguments)}: {done.stderr.strip()}")
 
 
 def _go(namespace: int) -> None:
     """Takes this thread to the network that an open file stands for."""
     if ctypes.CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET):
-        raise NoNetworks(f"setns: {os.strerror(ctypes.get_errno())}")
+        raise NoNetworksError(f"setns: {os.strerror(ctypes.get_errno())}")
 
 
 class Network(ABC):
@@ -91,7 +91,7 @@ class Network(ABC):
 
     def __enter__(self) -> Self:
         if sys.platform != "linux" or os.geteuid() != 0 or shutil.which("ip") is None:
-            raise NoNetworks("network namespaces need Linux, root and the program ip")
+            raise NoNetworksError("network namespaces need Linux, root and the program ip")
         try:
             for host in range(self.hosts):
                 ip("netns", "add", self._namespace(host))
@@ -104,7 +104,7 @@ class Network(ABC):
 
     def __exit__(self, *_: object) -> None:
         for host in range(self.hosts):
-            with contextlib.suppress(NoNetworks):
+            with contextlib.suppress(NoNetworksError):
                 ip("netns", "delete", self._namespace(host))
 
     def _namespace(self, host: int) -> str:
@@ -124,7 +124,7 @@ class Switch(Network):
 
     def __exit__(self, *_: object) -> None:
         super().__exit__()
-        with contextlib.suppress(NoNetworks):
+        with contextlib.suppress(NoNetworksError):
             ip("netns", "delete", self._name)
 
     def cut(self, host: int) -> None:

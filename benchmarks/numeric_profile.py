@@ -20,17 +20,17 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from benchmarks import result
 from sklearn.datasets import load_digits
 
-from hydra_node.training import compute
-from hydra_node.training.baseline import train_single
-from hydra_node.training.families import MlpSpec
-from hydra_node.training.optimisers import Vector
-from hydra_node.training.presets import digits_spec
-from hydra_node.training.samples import Samples, for_spec
-from hydra_node.training.spec import TrainingSpec
-from hydra_validator.audit.exact import ExactModel
+from benchmarks import result
+from hydra_node.training.config.model_config import MlpSpec
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.config.spec import TrainingSpec
+from hydra_node.training.data.samples import Samples, for_spec
+from hydra_node.training.engine import compute
+from hydra_node.training.engine.baseline import train_single
+from hydra_node.training.optim.optimizers import Vector
+from hydra_validator.audit.fp64_reference import ExactModel
 from hydra_validator.audit.replay import distance
 
 METRIC = "relative_error"

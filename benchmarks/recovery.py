@@ -24,18 +24,18 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from benchmarks import result
-from benchmarks.networks import NoNetworks, Switch
 
+from benchmarks import result
+from benchmarks.networks import NoNetworksError, Switch
 from hydra_node import allocator
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective.driver import Collective
 from hydra_node.collective.options import Options
-from hydra_node.collective.record import Ranges
-from hydra_node.collective.workload import ANYTHING, CommittedStep, Contribution
+from hydra_node.collective.protocol.record import Ranges
+from hydra_node.collective.protocol.workload import ANYTHING, CommittedStep, Contribution
+from hydra_node.collective.runtime.driver import Collective
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node import PeerNode
+from hydra_node.p2p.node.peer import PeerNode
 
 NUMBERS_A_MB = 250_000
 PATIENCE = 120.0
@@ -244,7 +244,7 @@ async def swarm(
 
 
 async def measure(peers: int, megabytes: int, fault: str, victim: str, trials: int) -> list[dict[str, Any]]:
-    """The rows of one fault; raises NoNetworks."""
+    """The rows of one fault; raises NoNetworksError."""
     rng = random.Random(trials)
     case = f"{peers}x{megabytes}MB {fault} {victim}"
     found: dict[str, list[float]] = defaultdict(list)
@@ -285,7 +285,7 @@ def main() -> None:
         for victim in [arguments.victim] if arguments.victim else ["leader", "other"]:
             try:
                 rows += asyncio.run(measure(arguments.peers, arguments.mb, fault, victim, arguments.trials))
-            except NoNetworks as error:
+            except NoNetworksError as error:
                 print(f"{fault} {victim}: left out, because {error}")
     result.write(arguments.json, "recovery", rows)
 

@@ -18,23 +18,23 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+
 from benchmarks import result
 from benchmarks.recovery import Swarm, say, swarm
-
 from hydra_node import allocator
-from hydra_node.collective.driver import Collective
 from hydra_node.collective.options import Options
-from hydra_node.collective.record import Ranges
+from hydra_node.collective.protocol.record import Ranges
+from hydra_node.collective.runtime.driver import Collective
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node import PeerNode
-from hydra_node.training import ledger as ledgers
-from hydra_node.training.compute import Gradient
-from hydra_node.training.families import MlpSpec
-from hydra_node.training.presets import digits_spec
-from hydra_node.training.samples import Samples
-from hydra_node.training.spec import TrainingSpec
-from hydra_node.training.workload import StepReport, TrainingWorkload
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.training.config.model_config import MlpSpec
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.config.spec import TrainingSpec
+from hydra_node.training.data import sampler_state as ledgers
+from hydra_node.training.data.samples import Samples
+from hydra_node.training.engine.compute import Gradient
+from hydra_node.training.engine.workload import StepReport, TrainingWorkload
 
 WIDTH = 2840
 """Of two hidden layers: 8.3 million parameters."""

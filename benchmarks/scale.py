@@ -26,13 +26,12 @@ from benchmarks import gas, result
 from benchmarks.computed_swarm import beats, decision, expected, largest, plan, travels
 from benchmarks.devices import MEGABIT, STAY, Device, draw
 from benchmarks.virtual_dht import World
-from benchmarks.virtual_swarm import Job, Stalled, Swarm
-
-from hydra_node.collective.driver import LONGEST_SEARCH_SECONDS
-from hydra_node.collective.layout import LARGEST
+from benchmarks.virtual_swarm import Job, StalledError, Swarm
 from hydra_node.collective.options import Options
-from hydra_node.devnet.cast import TERMS
-from hydra_node.p2p.storage import MAX_PUBLISHERS
+from hydra_node.collective.runtime.driver import LONGEST_SEARCH_SECONDS
+from hydra_node.collective.tensor.sharding import LARGEST
+from hydra_node.demo.participants import TERMS
+from hydra_node.p2p.dht.record_store import MAX_PUBLISHERS
 
 FULL = (100, 1_000, 10_000)
 EVERY_STEP = Job()
@@ -85,7 +84,7 @@ def swarm_rows(members: Sequence[int], steps: int, seed: int) -> list[result.Row
             if count in members:
                 try:
                     costs = {"driven": drive(devices, job, steps), **costs}
-                except Stalled:
+                except StalledError:
                     rows.append(result.row(case, "driven", "stuck", "s without a step", [PATIENCE]))
             for how, cost in costs.items():
                 rows += [
@@ -195,7 +194,7 @@ def commits(members: int) -> bool:
     """Whether so many members on fast machines agree on a step, with all bounds in force."""
     try:
         Swarm([FAST] * members, EVERY_STEP).run(1, patience=60)
-    except Stalled:
+    except StalledError:
         return False
     return True
 

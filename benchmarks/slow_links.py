@@ -15,7 +15,7 @@ from pathlib import Path
 
 from benchmarks import result
 from benchmarks.allreduce import WARM_UP, Contender, groups, run
-from benchmarks.networks import NoNetworks, SlowLinks
+from benchmarks.networks import NoNetworksError, SlowLinks
 
 
 def main() -> None:
@@ -35,7 +35,7 @@ def main() -> None:
             for _ in range(WARM_UP + chosen.rounds):
                 for group in running:
                     group.round()
-    except NoNetworks as error:
+    except NoNetworksError as error:
         sys.exit(f"left out, because {error}")
     case = f"{chosen.peers}x{chosen.mb}MB {chosen.mbit}Mbit/s {chosen.ms}ms"
     rows = []

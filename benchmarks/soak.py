@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import psutil
+
 from benchmarks import result
 from benchmarks.processes import hear
 

@@ -27,9 +27,8 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import result
-
-from hydra_node.storage import unixfs
-from hydra_node.storage.blockstore import BlockStore
+from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld import unixfs
 
 Seconds = tuple[float, float]
 """By the clock, and of the processor."""
@@ -38,8 +37,8 @@ Contender = Callable[[Path, bytes], tuple[Seconds, Seconds]]
 MEMORY = """
 import sys
 from pathlib import Path
-from hydra_node.storage.blockstore import BlockStore
-from hydra_node.storage.unixfs import export_file, import_stream
+from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld.unixfs import export_file, import_stream
 store = BlockStore(Path(sys.argv[1]) / "store")
 with store.batch() as batch, (Path(sys.argv[1]) / "file").open("rb") as file:
     root = import_stream(file, batch.put_verified).cid

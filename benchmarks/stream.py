@@ -16,13 +16,12 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import result
-
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.bulk import Bulk
-from hydra_node.p2p.bulk_wire import Payload
+from hydra_node.p2p.bulk.stream import Payload
+from hydra_node.p2p.bulk.transport import Bulk
 from hydra_node.p2p.identity import Identity, PeerId
-from hydra_node.p2p.node import PeerNode
-from hydra_node.p2p.tls import client_context, make_certificate, server_context
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.transport.tls import client_context, make_certificate, server_context
 
 PROTOCOL = "stream/1"
 PIECE = 1_000_000

@@ -23,11 +23,11 @@ from pathlib import Path
 from typing import Any
 
 import requests
-from benchmarks import result
 
-from hydra_node.storage.blockstore import BlockStore
-from hydra_node.storage.cid import Cid
-from hydra_node.storage.ipfs import IpfsClient
+from benchmarks import result
+from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
 
 LEECHERS = 7
 PATIENCE = 900.0

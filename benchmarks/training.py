@@ -1,6 +1,6 @@
 """What training together costs and gains: `python -m benchmarks.training [--rounds 7] [--steps 5] [--json PATH]`.
 
-The same model, batch and optimiser in a plain torch loop, with one `hydra_node.Swarm` member, and with two that share
+The same model, batch and optimizer in a plain torch loop, with one `hydra_node.Swarm` member, and with two that share
 the batch. Two plain loops with half the batch each, which know nothing of each other, show what a second processor is
 worth on this machine. Every process has one torch thread. Contenders alternate by rounds, each time in new processes,
 because one may be a fifth faster than the next for as long as it lives; a round lasts from the first member's start to

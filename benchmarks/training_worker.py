@@ -10,10 +10,10 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 import hydra_node
-from hydra_node.training import models
-from hydra_node.training.families import CnnSpec
-from hydra_node.training.order import SampleOrder
-from hydra_node.training.presets import digits_spec
+from hydra_node.training.config.model_config import CnnSpec
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.models import factory
 
 BATCH = 256
 SAMPLES = 2048
@@ -23,7 +23,7 @@ def make() -> tuple[nn.Module, torch.optim.Optimizer, TensorDataset]:
     """A small network for pictures of 28 x 28: all its time goes into convolutions."""
     torch.set_num_threads(1)
     family = CnnSpec(family="cnn", channels=(16, 32, 32), depth=2)
-    model = models.build(digits_spec("none", seed=1).model_copy(update={"shape": (28, 28), "model": family}))
+    model = factory.build(digits_spec("none", seed=1).model_copy(update={"shape": (28, 28), "model": family}))
     generator = torch.Generator().manual_seed(1)
     pictures = torch.rand(SAMPLES, 28, 28, generator=generator)
     dataset = TensorDataset(pictures, torch.randint(0, 10, (SAMPLES,), generator=generator))
@@ -45,7 +45,7 @@ def rounds() -> Iterator[int]:
 def plain(batch_size: int) -> None:
     """The loop that everybody writes."""
     model, optimizer, dataset = make()
-    order = SampleOrder(1, SAMPLES)
+    order = Sampler(1, SAMPLES)
     done = 0
     say(address="")
     for steps in rounds():

@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from hydra_node.p2p import datagrams, lookup, records
-from hydra_node.p2p.dht import Dht, DhtOptions
+from hydra_node.p2p.dht import lookup, messages, records
+from hydra_node.p2p.dht.lookup_state import Contact, Walk
+from hydra_node.p2p.dht.service import Dht, DhtOptions
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.walk import Contact, Walk
 
 START = 1_700_000_000.0
 Address = tuple[str, int]
@@ -164,7 +164,7 @@ class World:
         loop = VirtualLoop(self.network)
         with (
             patch.object(records, "verify", play_verify),
-            patch.object(datagrams, "verify", play_verify),
+            patch.object(messages, "verify", play_verify),
             patch.object(lookup, "Walk", MeasuredWalk),
         ):
             try:

@@ -14,24 +14,24 @@ from dataclasses import dataclass, field
 from functools import partial
 
 import numpy as np
-from benchmarks.devices import Device
 
-from hydra_node.batching.leader import SharePlanner
+from benchmarks.devices import Device
+from hydra_node.batching.planner import SharePlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective import events as ev
-from hydra_node.collective import messages as msg
-from hydra_node.collective.codec import CODECS
-from hydra_node.collective.landing import add_up
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
-from hydra_node.collective.oracle import ToyKeys
-from hydra_node.collective.outbox import AGAIN_SECONDS, LARGE
-from hydra_node.collective.piece import Piece, measure
-from hydra_node.collective.record import Ranges
-from hydra_node.collective.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
-from hydra_node.collective.workload import Contribution
-from hydra_node.p2p.errors import FrameTooLarge
-from hydra_node.p2p.frames import Head, MessageType, encode_head
+from hydra_node.collective.protocol import events as ev
+from hydra_node.collective.protocol import messages as msg
+from hydra_node.collective.protocol.record import Ranges
+from hydra_node.collective.protocol.workload import Contribution
+from hydra_node.collective.runtime.result_buffer import add_up
+from hydra_node.collective.runtime.send_queue import AGAIN_SECONDS, LARGE
+from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.collective.tensor.piece import Piece, measure
+from hydra_node.collective.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
+from hydra_node.p2p.errors import FrameTooLargeError
+from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
+from hydra_node.testing.collective.invariants import ToyKeys
 
 SIZE = MAX_CHUNKS * MIN_CHUNK
 VECTOR = SIZE * DTYPE.itemsize
@@ -112,7 +112,7 @@ class Step:
     computed: float
 
 
-class Stalled(Exception):
+class StalledError(Exception):
     """Members agree on nothing any more."""
 
 
@@ -155,7 +155,9 @@ class Swarm:
             action()
             last = max(last, self.steps[-1].at if self.steps else 0.0)
             if self.now > last + patience:
-                raise Stalled(f"{len(self.machines)} members commit nothing; refused for their size: {self.refused}")
+                raise StalledError(
+                    f"{len(self.machines)} members commit nothing; refused for their size: {self.refused}"
+                )
 
     # the network
 
@@ -174,7 +176,7 @@ class Swarm:
             source.left[key] = float("inf")
         try:
             size = self._header(message) + payload
-        except FrameTooLarge:
+        except FrameTooLargeError:
             self.refused[kind] += 1
             return
         if size >= LARGE:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from brownie import web3
+
 from scripts.deploy import DeploymentError, confirm, contract_class, default_path, deployer, read_record, verify
 
 DECIMALS = 18

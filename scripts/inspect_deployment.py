@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from brownie import web3
+
 from scripts.deploy import ADMIN_ROLE, PLAN, DeploymentError, artifact, default_path, read_record, shown_values, verify
 from scripts.fund import from_wei
 

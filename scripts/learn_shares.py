@@ -24,10 +24,10 @@ import torch
 from safetensors.numpy import save_file
 
 from hydra_node.batching import network
-from hydra_node.batching.cluster import CLIFF, SCENARIOS, Cluster
-from hydra_node.batching.outlook import SMALLEST
+from hydra_node.batching.features import SMALLEST
 from hydra_node.batching.residual import Residual, corrected
-from hydra_node.batching.shares import Floats, whole_shares
+from hydra_node.batching.water_filling import Floats, whole_shares
+from hydra_node.testing.batching.cluster import CLIFF, SCENARIOS, Cluster
 
 FIRST_SEED = 2**32
 """Training draws its clusters from seeds above this one; those below are for measuring."""
@@ -137,10 +137,10 @@ def moved_under(limit: torch.Tensor, shares: torch.Tensor) -> torch.Tensor:
 
 def improve(weights: Mapping[str, torch.Tensor], data: Sequence[Steps], passes: int) -> float:
     """Follows the gradient over all steps so many times; returns the mean cost of the last pass."""
-    optimiser = torch.optim.Adam(weights.values(), lr=RATE)
+    optimizer = torch.optim.Adam(weights.values(), lr=RATE)
     sizes = [1024 * 8 // steps.level.shape[1] for steps in data]
     count = passes * sum(len(steps.level) // size for steps, size in zip(data, sizes, strict=True))
-    schedule = torch.optim.lr_scheduler.OneCycleLR(optimiser, RATE, total_steps=count + 1)
+    schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, RATE, total_steps=count + 1)
     costs: list[float] = []
     for _ in range(passes):
         pieces = [
@@ -151,11 +151,11 @@ def improve(weights: Mapping[str, torch.Tensor], data: Sequence[Steps], passes: 
         ]
         costs = []
         for place in torch.randperm(len(pieces)).tolist():
-            optimiser.zero_grad()
+            optimizer.zero_grad()
             cost = loss(weights, *pieces[place])
             cost.backward()
             torch.nn.utils.clip_grad_norm_(weights.values(), 1.0)
-            optimiser.step()
+            optimizer.step()
             schedule.step()
             costs.append(float(cost.detach()))
     return float(np.mean(costs))

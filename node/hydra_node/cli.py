@@ -14,16 +14,16 @@ from hydra_node.commands import (
     deploy,
     devnet,
     doctor,
-    entry,
     job,
     keys,
-    money,
     peers,
     serve,
+    tokens,
     train,
     tx,
     wallet,
 )
+from hydra_node.console import entry
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -48,11 +48,11 @@ app.add_typer(data.app, name="data")
 app.add_typer(dataset.app, name="dataset")
 app.add_typer(keys.app, name="keys")
 app.add_typer(job.app, name="job")
-app.command("stake")(money.stake)
-app.command("unstake")(money.unstake)
-app.command("claim")(money.claim)
-app.command("transfer")(money.transfer)
-app.command("balance")(money.balance)
+app.command("stake")(tokens.stake)
+app.command("unstake")(tokens.unstake)
+app.command("claim")(tokens.claim)
+app.command("transfer")(tokens.transfer)
+app.command("balance")(tokens.balance)
 app.add_typer(tx.app, name="tx")
 app.command("stake-and-train")(train.stake_and_train)
 

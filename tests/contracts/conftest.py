@@ -13,10 +13,11 @@ from brownie import chain, web3
 from eth_account import Account
 from eth_utils import keccak
 from requests import Session
-from scripts.deploy import deploy
 from web3 import HTTPProvider
 from web3.exceptions import TransactionNotFound
 from world import HYDRA, PARAMETERS, TRAINER, VALIDATOR, World
+
+from scripts.deploy import deploy
 
 RECEIPT_SECONDS = 5.0
 REQUEST_SECONDS = 120.0

@@ -5,7 +5,6 @@ from unittest.mock import patch
 
 from brownie import CallbackToken, FeeToken, Reenterer, chain, reverts
 from merkle import Tree
-from scripts.deploy import deploy
 from world import (
     ACTIVATION,
     CID,
@@ -24,6 +23,8 @@ from world import (
     wait,
     wait_until,
 )
+
+from scripts.deploy import deploy
 
 
 def hostile_world(accounts, tmp_path, token_class):

@@ -5,13 +5,14 @@ import shutil
 
 import pytest
 from brownie import HydraToken, JobEscrow, StakeManager, chain, web3
+from world import HYDRA, PARAMETERS
+
 from scripts import deploy as script
 from scripts.deploy import PLAN, DeploymentError, deploy, load_record, pending_path, place_contracts, wire
 from scripts.fund import fund, read_recipients
 from scripts.fund import main as fund_main
 from scripts.inspect_deployment import examine
 from scripts.inspect_deployment import main as inspect_main
-from world import HYDRA, PARAMETERS
 
 NAMES = [step["contract"] for step in PLAN["deployments"]]
 

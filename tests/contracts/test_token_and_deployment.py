@@ -4,8 +4,9 @@ import json
 
 import pytest
 from brownie import HydraToken, reverts
-from scripts.deploy import PLAN, DeploymentError, deploy, place_contracts
 from world import HYDRA, PARAMETERS
+
+from scripts.deploy import PLAN, DeploymentError, deploy, place_contracts
 
 ADMIN_ROLE = bytes(32)
 

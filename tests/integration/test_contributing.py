@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support.paths import ROOT
+
 PAGE = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
 EXAMPLES = dict(re.findall(r"### (.+?)\n(?:(?!###).)*?```python\n(.*?)```", PAGE, re.DOTALL))
 INSTALLED = "[hydra_node.models]\nmixer = example:mixer\n"

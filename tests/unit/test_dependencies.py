@@ -7,9 +7,9 @@ import re
 import sys
 import tomllib
 from importlib.metadata import packages_distributions
-from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from tests.support.paths import ROOT
+
 NEVER_IMPORTED = {"coincurve"}
 """Found by eth-keys, which signs far slower without it."""
 OPTIONAL = {"ray"}

@@ -13,8 +13,8 @@ import typer.main
 
 from hydra_node.cli import app as node
 from hydra_validator.cli import app as validator
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
 PROGRAMS = {"hydra-node": typer.main.get_command(node), "hydra-validator": typer.main.get_command(validator)}
 NAMES = [str(page.relative_to(ROOT)) for page in PAGES]

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.commands import entry
-from hydra_node.commands.options import (
+from hydra_node.console import entry
+from hydra_node.console.options import (
     AnnounceOption,
     BootstrapOption,
     DataDirOption,
@@ -26,9 +26,9 @@ from hydra_node.commands.options import (
 )
 
 if TYPE_CHECKING:
-    from hydra_node.chain.contracts import ChainClient
-    from hydra_node.commands.node_options import NodeOptions
-    from hydra_node.commands.output import Output
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.console.node_options import NodeOptions
+    from hydra_node.console.output import Output
     from hydra_validator.validator import ValidatorOptions
     from hydra_validator.watch import Report
 
@@ -87,11 +87,11 @@ def run(
     """
     from hydra_node.chain.amounts import format_hydra
     from hydra_node.chain.enums import Role
-    from hydra_node.commands import session
-    from hydra_node.commands.confirm import confirm
-    from hydra_node.commands.money import positive_amount, require_tokens
-    from hydra_node.commands.node_options import NodeOptions
-    from hydra_node.commands.output import Output
+    from hydra_node.console import session
+    from hydra_node.console.confirm import confirm
+    from hydra_node.console.node_options import NodeOptions
+    from hydra_node.console.options import positive_amount, require_tokens
+    from hydra_node.console.output import Output
 
     wei = positive_amount(stake) if stake else 0
     behaviour = adversary.value if adversary else ""
@@ -129,9 +129,9 @@ def explain(
 
     Example: hydra-validator explain 1 3 17 --file my-digits.npz
     """
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import visiting_host
-    from hydra_node.commands.output import Output
+    from hydra_node.console import session
+    from hydra_node.console.jobs import visiting_host
+    from hydra_node.console.output import Output
     from hydra_validator import published
     from hydra_validator.explanation import measures, verdict
 
@@ -162,8 +162,8 @@ def report(
 
     Example: hydra-validator report 1 --html campaign-1.html
     """
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import visiting_host
+    from hydra_node.console import session
+    from hydra_node.console.jobs import visiting_host
     from hydra_validator import published
     from hydra_validator.scoring.page import page, summary
 
@@ -200,12 +200,12 @@ def verify(
 
     Example: hydra-validator verify 2
     """
-    from hydra_node.chain import actions
     from hydra_node.chain.amounts import format_hydra
-    from hydra_node.commands import session
-    from hydra_node.commands.confirm import confirm
-    from hydra_node.commands.jobs import visiting_host
-    from hydra_node.commands.output import Output
+    from hydra_node.chain.contracts import actions
+    from hydra_node.console import session
+    from hydra_node.console.confirm import confirm
+    from hydra_node.console.jobs import visiting_host
+    from hydra_node.console.output import Output
     from hydra_validator.audit import verify as audit
 
     signer = wallet if dispute else ""

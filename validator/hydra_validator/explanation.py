@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from hydra_node.datasets import items, tables
 from hydra_node.errors import HydraError
-from hydra_node.storage import items, tables
 from hydra_validator.published import Published
 from hydra_validator.scoring.explain import explain, picture
 from hydra_validator.scoring.report import Entry
@@ -15,17 +15,17 @@ from hydra_validator.scoring.rule import RULE
 from hydra_validator.scoring.score import seed_of
 
 
-class NoSuchItem(HydraError):
+class NoSuchItemError(HydraError):
     """A submission or an item that the report does not speak of, or a file that is not what was submitted."""
 
 
 def verdict(found: Published, submission: int, item: int) -> dict[str, Any]:
-    """What the validators agreed on about the item. Raises NoSuchItem."""
+    """What the validators agreed on about the item. Raises NoSuchItemError."""
     entry = _entry(found, submission)
     if entry.fault:
-        raise NoSuchItem(f"nothing of submission {submission} was scored: {entry.fault}")
+        raise NoSuchItemError(f"nothing of submission {submission} was scored: {entry.fault}")
     if item >= len(entry.buckets):
-        raise NoSuchItem(f"submission {submission} has no item {item}", expected=f"0 to {len(entry.buckets) - 1}")
+        raise NoSuchItemError(f"submission {submission} has no item {item}", expected=f"0 to {len(entry.buckets) - 1}")
     reason = found.report.reasons[entry.reasons[item]]
     return {
         "campaign": found.job,
@@ -43,12 +43,14 @@ def measures(
 ) -> dict[str, Any]:
     """Each signal's number and the nearest items of the reference, measured on the contributor's file.
 
-    Raises NoSuchItem when the file is not the one that was submitted.
+    Raises NoSuchItemError when the file is not the one that was submitted.
     """
     schema = found.policy.item_schema
     own = items.from_table(items.Schema.of(schema), tables.read_file(file, shape=schema.shape), file)
     if items.root([items.item_hash(each) for each in own]) != _entry(found, submission).items_root:
-        raise NoSuchItem(f"{file} is not what submission {submission} held", remedy="give the file as it was submitted")
+        raise NoSuchItemError(
+            f"{file} is not what submission {submission} held", remedy="give the file as it was submitted"
+        )
     measured = explain(own[item], reference, schema, seed=seed_of(found.report.seed, found.job))
     facts: dict[str, Any] = {
         "strangeness": _beside(measured.strangeness),
@@ -75,4 +77,4 @@ def _entry(found: Published, submission: int) -> Entry:
     for entry in found.report.submissions:
         if entry.id == submission:
             return entry
-    raise NoSuchItem(f"campaign {found.job} has no submission {submission}", remedy="see: hydra-node data status")
+    raise NoSuchItemError(f"campaign {found.job} has no submission {submission}", remedy="see: hydra-node data status")

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy
-from hydra_node.chain.events import Event
+from hydra_node.chain.events.logs import Event
+from hydra_node.datasets import items, sealing
 from hydra_node.errors import HydraError
-from hydra_node.storage import items, sealing
-from hydra_node.storage.cid import Cid
-from hydra_node.storage.errors import KeyMissing, StorageError, TooLarge
-from hydra_node.storage.ipfs import IpfsClient
+from hydra_node.storage.errors import KeyMissingError, StorageError, TooLargeError
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.scoring.report import Payload
 from hydra_validator.scoring.score import MAX_REFERENCE, Submission
 from hydra_validator.watch import Watch, position
@@ -35,7 +35,7 @@ _PAYLOAD_OVERHEAD = 64 * 1024
 _AT_ONCE = 4  # payloads fetched at the same time: bounds memory
 
 
-class NoSpecification(HydraError):
+class NoSpecificationError(HydraError):
     """A job that the chain does not know, or whose document is not in the store."""
 
 
@@ -73,10 +73,10 @@ def revealed(watch: Watch, job_id: int, opened: Event) -> list[Event]:
 
 async def fetch_policy(watch: Watch, ipfs: IpfsClient, job_id: int) -> CampaignPolicy:
     """The campaign's policy, checked against the hash on chain, and served from now on: the report is read with it when
-    the sponsor has gone. Raises NoSpecification, BadPolicy, StorageError."""
+    the sponsor has gone. Raises NoSpecificationError, InvalidPolicyError, StorageError."""
     opened = watch.first("JobOpened", "JobEscrow", jobId=job_id)
     if opened is None:
-        raise NoSpecification(f"job {job_id} was never opened on this chain")
+        raise NoSpecificationError(f"job {job_id} was never opened on this chain")
     place = Cid.parse(str(opened.args["specCid"]))
     data = await asyncio.to_thread(ipfs.cat, place, MAX_POLICY_BYTES)
     policy = CampaignPolicy.from_bytes(data, digest=bytes(opened.args["specHash"]))
@@ -143,7 +143,7 @@ async def _fetch(
     try:
         cid = Cid.parse(str(event.args["cid"]))
         packed = await asyncio.to_thread(ipfs.cat, cid, _limit(policy, count), timeout=timeout)
-    except TooLarge:
+    except TooLargeError:
         return (), TOO_LARGE
     except StorageError:
         return (), UNAVAILABLE
@@ -154,7 +154,7 @@ async def _fetch(
             # Items are refused one by one when they are scored: one bad item costs nobody the others.
             unpacked = await asyncio.to_thread(items.unpack, packed, schema=policy.item_schema, check_items=False)
             found = unpacked.items
-    except KeyMissing:
+    except KeyMissingError:
         return (), NO_KEYS
     except StorageError:
         return (), MALFORMED

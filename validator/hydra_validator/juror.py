@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.enums import DisputeState
-from hydra_node.chain.events import Event
-from hydra_node.chain.reverts import Reverted
+from hydra_node.chain.events.logs import Event
 from hydra_node.errors import HydraError
 from hydra_node.logs import about
 from hydra_validator.watch import Report, Watch
@@ -56,7 +56,7 @@ class Juror:
         while self._watch.first("Resolved", "DisputeManager", disputeId=dispute_id) is None:
             try:
                 await self._advance(dispute_id, job_id)
-            except Reverted as error:
+            except RevertedError as error:
                 if error.error_name not in _NOT_YET:
                     self._report("dispute_failed", str(error), {"job": job_id, "dispute": dispute_id})
             except HydraError as error:

@@ -8,16 +8,16 @@ from dataclasses import dataclass
 from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.campaigns.submit import fetch_policy
-from hydra_node.chain.clock import chain_time, moment
-from hydra_node.chain.contracts import ChainClient
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc.clock import chain_time, moment
+from hydra_node.datasets import items
 from hydra_node.errors import HydraError
-from hydra_node.p2p.host import Host
-from hydra_node.storage import items
-from hydra_node.storage.cid import Cid
+from hydra_node.host import Host
+from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.scoring.report import Report, verify
 
 
-class NotFinal(HydraError):
+class NotFinalError(HydraError):
     """The campaign's scores are not settled: what they rest on is not told yet."""
 
 
@@ -33,16 +33,18 @@ class Published:
 async def fetch(client: ChainClient, host: Host, job: int) -> Published:
     """Fetch and check the report of campaign `job` and its policy.
 
-    Raises NotFinal, BadReport, NoSuchCampaign, and the store's errors.
+    Raises NotFinalError, InvalidReportError, NoSuchCampaignError, and the store's errors.
     """
     history = client.history
     policy = await fetch_policy(client, host, history, job)
     tallied = history.find("Tallied", jobId=job)
     if not tallied:
-        raise NotFinal(f"campaign {job} has no result yet", remedy="wait until its scoring round has ended")
+        raise NotFinalError(f"campaign {job} has no result yet", remedy="wait until its scoring round has ended")
     root, total, active_at = await asyncio.to_thread(client.rewards.current, job)
     if await asyncio.to_thread(chain_time, client.rpc) < active_at:
-        raise NotFinal(f"the scores of campaign {job} can be disputed until {moment(active_at)}", remedy="ask then")
+        raise NotFinalError(
+            f"the scores of campaign {job} can be disputed until {moment(active_at)}", remedy="ask then"
+        )
     document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(evidence_of(history, tallied[-1])))
     return Published(job, policy, verify(document, root, total))
 

@@ -11,21 +11,21 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from hydra_node.campaigns.keys import KeyExchange
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import counted
 from hydra_node.chain.bindings.structs import Campaign
 from hydra_node.chain.enums import RoundState
-from hydra_node.chain.events import Event
-from hydra_node.chain.reverts import Reverted
-from hydra_node.chain.rewards import RewardTree
-from hydra_node.chain.secrets import SecretStore, Value
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.rewards.tree import RewardTree
+from hydra_node.chain.wallet.secrets import SecretStore, Value
 from hydra_node.errors import HydraError
 from hydra_node.logs import about
-from hydra_node.storage.ipfs import IpfsClient
+from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.gather import NO_KEYS, UNAVAILABLE, Gathered, gather
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.report import Document, Round, build
 from hydra_validator.scoring.score import CampaignScore, score_campaign, seed_of
-from hydra_validator.watch import Report, TooLate, Watch
+from hydra_validator.watch import DeadlinePassedError, Report, Watch
 
 FETCH_SHARE = 0.4  # of the commit window, for payloads to arrive; the rest is for scoring and committing
 RETRY_SECONDS = 2.0
@@ -137,7 +137,7 @@ class ScoringAgent:
                 await self._copy(job, round_id, opened)
             else:
                 await self._vote(job, campaign, round_id, opened)
-        except TooLate as error:
+        except DeadlinePassedError as error:
             # The round must end all the same, and anybody may end it.
             self._report("scoring_missed", str(error), {"job": job, "round": round_id})
         await self._tally(job, round_id, opened)
@@ -169,7 +169,7 @@ class ScoringAgent:
         newest block was not the one we saw; False when there is nothing to do at all."""
         try:
             await asyncio.to_thread(act)
-        except Reverted as error:
+        except RevertedError as error:
             if error.error_name == "NothingRevealed":
                 return False
             if error.error_name not in lost:
@@ -184,7 +184,7 @@ class ScoringAgent:
         vote = self._remembered(key)
         if vote is None:
             if ballot.commitment != bytes(32):
-                raise TooLate(f"round {round_id} was committed to, but its secret is not on this disk")
+                raise DeadlinePassedError(f"round {round_id} was committed to, but its secret is not on this disk")
             vote = await self._prepare(job, campaign, round_id, opened)
             record: dict[str, Value] = {
                 "root": vote.root,
@@ -305,7 +305,7 @@ class ScoringAgent:
         vote = (bytes(shown.args["root"]), int(shown.args["total"]), str(shown.args["evidenceCid"]))
         try:
             await asyncio.to_thread(quality.reveal, round_id, *vote, SecretStore.new_salt())
-        except Reverted as error:
+        except RevertedError as error:
             self._report("reveal_refused", str(error), {"job": job, "round": round_id, "error": error.error_name})
 
     async def _until_state(self, round_id: int, state: RoundState, by: int) -> None:
@@ -315,7 +315,7 @@ class ScoringAgent:
 
     def _in_time(self, by: int, what: str) -> None:
         if self._watch.now >= by:
-            raise TooLate(f"chain time is {self._watch.now}: too late for {what}", expected=f"before {by}")
+            raise DeadlinePassedError(f"chain time is {self._watch.now}: too late for {what}", expected=f"before {by}")
 
     def _is_over(self, job: int) -> bool:
         return any(self._watch.first(name, "QualityRounds", jobId=job) for name in ("Tallied", "Failed"))

@@ -6,13 +6,13 @@ import asyncio
 from dataclasses import dataclass
 
 from hydra_node.campaigns.keys import KeyExchange
-from hydra_node.chain import actions
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.contracts import ChainClient
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.chain.secrets import SecretStore
+from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
-from hydra_node.p2p.host import Host
+from hydra_node.host import Host
 from hydra_validator.audit.agent import AuditAgent
 from hydra_validator.audit.verify import verify
 from hydra_validator.juror import Juror
@@ -20,7 +20,7 @@ from hydra_validator.rounds import ScoringAgent
 from hydra_validator.watch import Report, Watch
 
 
-class CannotValidate(HydraError):
+class CannotValidateError(HydraError):
     """This wallet cannot be a validator."""
 
 
@@ -62,7 +62,7 @@ class Validator:
         self._juror = Juror(self._watch, self._holds, report)
 
     async def run(self) -> None:
-        """Stake, then follow the chain. Raises CannotValidate, and the errors of a chain that is not ours."""
+        """Stake, then follow the chain. Raises CannotValidateError, and the errors of a chain that is not ours."""
         await asyncio.to_thread(self._stake)
         try:
             async with asyncio.TaskGroup() as group:
@@ -86,7 +86,7 @@ class Validator:
         if missing > 0:
             tokens = client.token.balance_of(client.address)
             if tokens < missing:
-                raise CannotValidate(
+                raise CannotValidateError(
                     f"the wallet {client.address} holds {format_hydra(tokens)}",
                     expected=f"{format_hydra(missing)} to stake",
                     remedy="stake less, or ask whoever runs the network to send it more",
@@ -95,6 +95,6 @@ class Validator:
             present = client.stakes.stake_of(Role.VALIDATOR, client.address)
             self._report("staked", f"{format_hydra(present)} at stake", {"stake_wei": present})
         if present == 0:
-            raise CannotValidate(
+            raise CannotValidateError(
                 f"{client.address} has nothing at stake as a validator", remedy='give --stake, such as "300 HYDRA"'
             )

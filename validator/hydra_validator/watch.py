@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from hydra_node.chain.clock import chain_time
-from hydra_node.chain.contracts import ChainClient
-from hydra_node.chain.events import Event
-from hydra_node.chain.rpc import RpcError, RpcUnavailable
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.rpc.client import RpcError, RpcUnavailableError
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 
 POLL_SECONDS = 0.4
@@ -17,7 +17,7 @@ Report = Callable[[str, str, dict[str, Any]], None]
 T = TypeVar("T")
 
 
-class TooLate(HydraError):
+class DeadlinePassedError(HydraError):
     """Something that was waited for had not happened when its time on chain was over."""
 
 
@@ -37,7 +37,7 @@ class Watch:
             try:
                 await asyncio.to_thread(self._history.refresh)
                 self.now = await asyncio.to_thread(chain_time, self.client.rpc)
-            except (RpcUnavailable, RpcError) as error:
+            except (RpcUnavailableError, RpcError) as error:
                 self._report("chain_unavailable", str(error), {})
             async with self._news:
                 self._news.notify_all()
@@ -56,11 +56,11 @@ class Watch:
         return found[0] if found else None
 
     async def until(self, seek: Callable[[], T | None], what: str, by: int | None = None) -> T:
-        """Wait until `seek` finds something; with `by`, at most until chain time has passed `by` (TooLate)."""
+        """Wait until `seek` finds something; with `by`, at most until chain time has passed `by` (DeadlinePassedError)."""
         async with self._news:
             while (found := seek()) is None:
                 if by is not None and self.now > by:
-                    raise TooLate(f"chain time is {self.now}: too late for {what}", expected=f"before {by}")
+                    raise DeadlinePassedError(f"chain time is {self.now}: too late for {what}", expected=f"before {by}")
                 await self._news.wait()
             return found
 

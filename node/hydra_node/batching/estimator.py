@@ -6,8 +6,8 @@ All arrays end in the workers' axis; axes before it, if any, are swarms that are
 import numpy as np
 import numpy.typing as npt
 
-from hydra_node.batching.columns import Columns
-from hydra_node.batching.shares import Floats, Truths, Whole
+from hydra_node.batching.water_filling import Floats, Truths, Whole
+from hydra_node.batching.worker_index import Columns
 
 WINDOW = 60
 """How many of the newest overheads are remembered."""

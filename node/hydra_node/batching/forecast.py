@@ -7,8 +7,8 @@ that nothing changes, and is believed unless another is clearly better.
 
 import numpy as np
 
-from hydra_node.batching.columns import Columns
-from hydra_node.batching.shares import Floats, Truths
+from hydra_node.batching.water_filling import Floats, Truths
+from hydra_node.batching.worker_index import Columns
 
 LAGS = 40
 """The longest period in steps that is recognised."""

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from hydra_node.batching.columns import Columns
-from hydra_node.batching.shares import ABSENT, Floats, Truths, level_shares
+from hydra_node.batching.water_filling import ABSENT, Floats, Truths, level_shares
+from hydra_node.batching.worker_index import Columns
 
 _STRIDE = 0.1
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from hydra_node.batching.outlook import FEATURES
+from hydra_node.batching.features import FEATURES
 
 HIDDEN = 32
 STRONGEST = 2.0

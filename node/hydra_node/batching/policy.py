@@ -5,9 +5,9 @@ from abc import ABC, abstractmethod
 
 import numpy as np
 
-from hydra_node.batching.columns import Columns
 from hydra_node.batching.estimator import CostEstimator
-from hydra_node.batching.shares import CostModel, Floats, Truths, Whole, water_fill, whole_shares
+from hydra_node.batching.water_filling import CostModel, Floats, Truths, Whole, water_fill, whole_shares
+from hydra_node.batching.worker_index import Columns
 
 _FORGETTING = 0.9
 

@@ -7,13 +7,13 @@ import numpy as np
 from safetensors.numpy import load
 
 from hydra_node.batching import network
+from hydra_node.batching.fallback import Guard
+from hydra_node.batching.features import SMALLEST, Outlook, look_ahead
 from hydra_node.batching.forecast import Forecast
-from hydra_node.batching.guard import Guard
 from hydra_node.batching.hedge import Hedge
 from hydra_node.batching.network import Weights
-from hydra_node.batching.outlook import SMALLEST, Outlook, look_ahead
 from hydra_node.batching.policy import SharePolicy
-from hydra_node.batching.shares import Floats, Truths, Whole, scaled_shares, whole_shares
+from hydra_node.batching.water_filling import Floats, Truths, Whole, scaled_shares, whole_shares
 
 
 @functools.cache

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from enum import Enum
 
 from hydra_node.chain.enums import State
-from hydra_node.chain.events import Event
+from hydra_node.chain.events.logs import Event
 
 Find = Callable[..., Iterable[Event]]
 """`EventStore.find`, or `Watch.find`."""

@@ -7,15 +7,15 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hydra_node.chain.event_store import EventStore
-from hydra_node.chain.events import Event
-from hydra_node.chain.rewards import NO_ROOT, BadRewards, RewardTree, claim_when_active
-from hydra_node.storage.cid import Cid
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rewards.tree import NO_ROOT, InvalidRewardsError, RewardTree, claim_when_active
 from hydra_node.storage.errors import StorageError
+from hydra_node.storage.ipld.cid import Cid
 
 if TYPE_CHECKING:
-    from hydra_node.chain.contracts import ChainClient
-    from hydra_node.storage.ipfs import IpfsClient
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.storage.kubo.client import IpfsClient
 
 
 def evidence_of(history: EventStore, tallied: Event) -> str:
@@ -83,7 +83,7 @@ async def _trees(
     async def read(job: int, cid: str) -> None:
         try:
             tree = await reward_tree(client, ipfs, job, cid)
-        except (StorageError, BadRewards):
+        except (StorageError, InvalidRewardsError):
             unreadable.append(job)
         else:
             if tree is not None:

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 import msgspec
 
-from hydra_node.chain.secrets import BadSecret, SecretStore, Value
-from hydra_node.storage.cid import Cid
-from hydra_node.storage.sealing import Keys
+from hydra_node.chain.wallet.secrets import InvalidSecretError, SecretStore, Value
+from hydra_node.datasets.sealing import Keys
+from hydra_node.storage.ipld.cid import Cid
 
 KEYS_FOLDER = "keys"
 """Where a participant keeps its ring, in its folder."""
@@ -40,13 +40,13 @@ class KeyRing:
         self._secrets.put(name, record)
 
     def get(self, payload: Cid) -> Held | None:
-        """What is held to a payload. Raises BadSecret when the file is damaged."""
+        """What is held to a payload. Raises InvalidSecretError when the file is damaged."""
         record = self._secrets.get(_KEYS + str(payload))
         if record is None:
             return None
         job, root, keys = record.get("job"), record.get("root"), record.get("keys")
         if not isinstance(job, int) or not isinstance(root, bytes) or not isinstance(keys, bytes):
-            raise BadSecret(f"the keys to {payload} are damaged", remedy="restore them from a copy")
+            raise InvalidSecretError(f"the keys to {payload} are damaged", remedy="restore them from a copy")
         return Held(payload, job, msgspec.msgpack.decode(keys, type=Keys), root)
 
     def keys_to(self, payload: Cid) -> Keys | None:

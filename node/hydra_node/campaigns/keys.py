@@ -19,22 +19,22 @@ import msgspec
 from hydra_node.campaigns.access import Access, access_of, is_revoked
 from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.keyring import KEYS_FOLDER, Held, KeyRing
-from hydra_node.campaigns.scored import read_scores
-from hydra_node.chain.messages import signer_of
-from hydra_node.chain.secrets import SecretStore
+from hydra_node.campaigns.scores import read_scores
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.chain.wallet.signatures import signer_of
+from hydra_node.datasets import items, sealing
+from hydra_node.datasets.dataset import Manifest, locked_entries
+from hydra_node.datasets.sealing import Keys
 from hydra_node.errors import HydraError
-from hydra_node.p2p.errors import MalformedFrame, PeerError
-from hydra_node.p2p.frames import Message
+from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
-from hydra_node.storage import items, sealing
-from hydra_node.storage.cid import Cid
-from hydra_node.storage.dataset import Manifest, locked_entries
-from hydra_node.storage.errors import InvalidCid, KeyMissing, StorageError
-from hydra_node.storage.sealing import Keys
+from hydra_node.p2p.transport.frames import Message
+from hydra_node.storage.errors import InvalidCidError, KeyMissingError, StorageError
+from hydra_node.storage.ipld.cid import Cid
 
 if TYPE_CHECKING:
-    from hydra_node.chain.contracts import ChainClient
-    from hydra_node.p2p.host import Host
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.host import Host
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +44,7 @@ PAUSE_SECONDS = 1.0
 REVOCATION_SECONDS = 5.0
 
 
-class NotEntitled(HydraError):
+class NotEntitledError(HydraError):
     """A wallet that may not have the keys it asked for."""
 
 
@@ -76,7 +76,7 @@ class KeyExchange:
     async def obtain(self, job: int, payload: Cid, timeout: float, opens: Callable[[Keys], object]) -> Keys:
         """The keys to a payload, from whoever gives them within `timeout` s; they are kept.
 
-        `opens` raises a StorageError for keys that do not fit. Raises KeyMissing.
+        `opens` raises a StorageError for keys that do not fit. Raises KeyMissingError.
         """
         try:
             async with asyncio.timeout(timeout):
@@ -88,7 +88,7 @@ class KeyExchange:
                                 return keys
                     await asyncio.sleep(PAUSE_SECONDS)
         except TimeoutError:
-            raise KeyMissing(
+            raise KeyMissingError(
                 f"nobody gave the keys to {payload} within {timeout:.0f} s",
                 remedy="check that its contributor, or somebody who may open it, is online",
             ) from None
@@ -96,7 +96,7 @@ class KeyExchange:
     async def unlock(self, manifest: Manifest, timeout: float) -> int:
         """Get the keys to what is sealed in a dataset and cannot be opened here yet; how many payloads that were.
 
-        Raises KeyMissing when nobody gives them within `timeout` s a payload, and what the store raises.
+        Raises KeyMissingError when nobody gives them within `timeout` s a payload, and what the store raises.
         """
         ipfs = self._host.ipfs
         await asyncio.to_thread(self._history.refresh)
@@ -110,7 +110,7 @@ class KeyExchange:
     def _campaign_of(self, submission: int) -> int:
         revealed = self._history.find("Revealed", "SubmissionRegistry", submissionId=submission)
         if not revealed:
-            raise KeyMissing(f"submission {submission} is not on this chain", remedy="check --deployment")
+            raise KeyMissingError(f"submission {submission} is not on this chain", remedy="check --deployment")
         return int(revealed[0].args["jobId"])
 
     async def follow_revocations(self) -> None:
@@ -163,19 +163,19 @@ class KeyExchange:
         try:
             request = _request.decode(message.body)
             payload = Cid.parse(request.payload)
-        except (msgspec.DecodeError, InvalidCid) as error:
-            raise MalformedFrame(f"a request for keys that cannot be read: {error}") from error
+        except (msgspec.DecodeError, InvalidCidError) as error:
+            raise MalformedFrameError(f"a request for keys that cannot be read: {error}") from error
         about = self._about(request.job, payload, request.recipient)
         wallet = await asyncio.to_thread(signer_of, about, request.signature)
         held = await asyncio.to_thread(self.ring.get, payload)
         if wallet is None or held is None or held.job != request.job:
-            raise NotEntitled(f"no keys to {payload} for {wallet or 'a request without a signature'}")
+            raise NotEntitledError(f"no keys to {payload} for {wallet or 'a request without a signature'}")
         keys = await self._keys_for(wallet, held)
         log.info("keys to %s given to %s at %s", payload, wallet, peer)
         return Message(b"", sealing.put_in_envelope(keys, request.recipient, about))
 
     async def _keys_for(self, wallet: str, held: Held) -> Keys:
-        """As much as `wallet` may open; raises NotEntitled."""
+        """As much as `wallet` may open; raises NotEntitledError."""
         await asyncio.to_thread(self._history.refresh)
         payload = str(held.payload)
         access = access_of(self._history.find, held.job, payload, wallet)
@@ -185,7 +185,7 @@ class KeyExchange:
             return held.keys.only(await asyncio.to_thread(self._accepted, held.job, payload))
         if not is_revoked(self._history.find, held.job, payload) and self.ring.has_granted(held.payload, wallet):
             return held.keys
-        raise NotEntitled(f"{wallet} may not open {payload}", remedy="ask its holder for access")
+        raise NotEntitledError(f"{wallet} may not open {payload}", remedy="ask its holder for access")
 
     def _accepted(self, job: int, payload: str) -> tuple[int, ...]:
         """The accepted items of a payload, by the report that settled the campaign."""

@@ -17,7 +17,7 @@ FEWEST_ITEMS = 12
 """Good items that a submission must have: fewer do not show whether they were made from others' items."""
 
 
-class BadPolicy(HydraError):
+class InvalidPolicyError(HydraError):
     """A campaign policy that cannot be read, or that differs from the hash on chain."""
 
 
@@ -82,18 +82,18 @@ class CampaignPolicy(BaseModel):
     def from_bytes(cls, data: bytes, *, digest: bytes | None = None) -> CampaignPolicy:
         """Read a policy; with `digest`, refuse bytes that are not the ones named on chain.
 
-        Raises BadPolicy.
+        Raises InvalidPolicyError.
         """
         if len(data) > MAX_POLICY_BYTES:
-            raise BadPolicy(f"the policy has {len(data)} bytes", expected=f"at most {MAX_POLICY_BYTES}")
+            raise InvalidPolicyError(f"the policy has {len(data)} bytes", expected=f"at most {MAX_POLICY_BYTES}")
         if digest is not None and hashlib.sha256(data).digest() != digest:
-            raise BadPolicy("the policy's bytes differ from the hash on chain", remedy="ask its sponsor")
+            raise InvalidPolicyError("the policy's bytes differ from the hash on chain", remedy="ask its sponsor")
         with _malformed_is_bad():
             return cls.model_validate_json(data)
 
     @classmethod
     def checked(cls, **fields: Any) -> CampaignPolicy:
-        """A policy of these fields (those of `item_schema` as a dict). Raises BadPolicy, which names the field."""
+        """A policy of these fields (those of `item_schema` as a dict). Raises InvalidPolicyError, which names the field."""
         with _malformed_is_bad():
             return cls.model_validate(fields)
 
@@ -104,4 +104,4 @@ def _malformed_is_bad() -> Iterator[None]:
         yield
     except ValidationError as error:
         where, what = first_fault(error, CampaignPolicy.model_fields)
-        raise BadPolicy(f"the policy is malformed at {where or 'its start'}: {what}") from error
+        raise InvalidPolicyError(f"the policy is malformed at {where or 'its start'}: {what}") from error

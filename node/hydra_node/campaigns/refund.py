@@ -4,31 +4,31 @@ from __future__ import annotations
 
 import asyncio
 
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.clock import chain_time, moment, wait_until
-from hydra_node.chain.contracts import ChainClient
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.phases import name_of
 from hydra_node.chain.enums import Kind, State
-from hydra_node.chain.phases import name_of
-from hydra_node.chain.reverts import Reverted
-from hydra_node.chain.rewards import ACTIVATION_SECONDS
+from hydra_node.chain.rewards.tree import ACTIVATION_SECONDS
+from hydra_node.chain.rpc.clock import chain_time, moment, wait_until
 from hydra_node.errors import HydraError
 
 ENDED = (State.SETTLED, State.REFUNDED)
 
 
-class NotRefundable(HydraError):
+class NotRefundableError(HydraError):
     """The job's money is still promised to those who work for it."""
 
 
 async def refund(client: ChainClient, job: int) -> int:
     """Take back what the job did not spend, once nobody can dispute its result; the wei, 0 when nothing is left.
 
-    Raises NotRefundable, ChainTimeNotReached.
+    Raises NotRefundableError, ChainTimeNotReachedError.
     """
     await finish(client, job)
     found = await asyncio.to_thread(client.escrow.job, job)
     if found.state not in ENDED and await asyncio.to_thread(chain_time, client.rpc) < found.exit_time:
-        raise NotRefundable(
+        raise NotRefundableError(
             f"{name_of(found.kind, job)} is not over yet",
             remedy=f"what it does not spend can be refunded then, or after {moment(found.exit_time)} in any case",
         )
@@ -48,7 +48,7 @@ async def finish(client: ChainClient, job: int) -> None:
     source = client.quality if found.kind == Kind.CAMPAIGN else client.training
     try:
         await asyncio.to_thread(source.finish, job)
-    except Reverted:
+    except RevertedError:
         # Anybody may end it, and somebody just did.
         if (await asyncio.to_thread(client.escrow.job, job)).state not in ENDED:
             raise

@@ -13,22 +13,22 @@ from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.campaigns.refund import finish, refund, refunded
-from hydra_node.campaigns.scored import ScoredSubmission, Scores, read_scores
+from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.terms import EXIT_SECONDS, check_campaign, check_training, windows
-from hydra_node.chain import actions
 from hydra_node.chain.amounts import counted
 from hydra_node.chain.bindings.structs import CampaignTerms, TrainingTerms
-from hydra_node.chain.clock import chain_time
-from hydra_node.chain.contracts import ChainClient
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.phases import name_of, phase_now
 from hydra_node.chain.enums import Kind, State
-from hydra_node.chain.event_store import POLL_SECONDS, EventStore, NotSeenOnChain
-from hydra_node.chain.events import Event
-from hydra_node.chain.phases import name_of, phase_now
-from hydra_node.chain.rewards import RewardTree
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.store import POLL_SECONDS, EventStore, NotSeenOnChainError
+from hydra_node.chain.rewards.tree import RewardTree
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.datasets import dataset, items, tables
 from hydra_node.errors import HydraError
-from hydra_node.p2p.host import Host
-from hydra_node.storage import dataset, items, tables
-from hydra_node.storage.cid import Cid
+from hydra_node.host import Host
+from hydra_node.storage.ipld.cid import Cid
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
 GRACE_SECONDS = 120.0
@@ -36,16 +36,16 @@ KEY_SECONDS = 120.0
 """How long the keys to one sealed submission are asked for."""
 
 
-class CampaignFailed(HydraError):
+class CampaignFailedError(HydraError):
     """A campaign ended without an accepted dataset."""
 
 
-class OpeningFailed(HydraError):
+class OpeningFailedError(HydraError):
     """A reward is in escrow, but what it is for could not be opened."""
 
 
 def read_reference(path: Path, schema: ItemSchema) -> bytes:
-    """The sponsor's clean reference set, packed like a submission. Raises UnreadableFile, which names the file."""
+    """The sponsor's clean reference set, packed like a submission. Raises UnreadableFileError, which names the file."""
     own = items.Schema.of(schema)
     return items.pack(own, items.from_table(own, tables.read_file(path, shape=own.shape), path))
 
@@ -66,7 +66,7 @@ class Sponsor:
     async def open_campaign(self, policy: CampaignPolicy, reward: int, terms: CampaignTerms) -> int:
         """Escrow `reward` wei and open the campaign; its number. Contributors may commit from now on.
 
-        Raises BadTerms, BadArgument before any money moves.
+        Raises InvalidTermsError, InvalidArgumentError before any money moves.
         """
         client = self._client
         await asyncio.to_thread(check_campaign, client, terms, reward)
@@ -82,7 +82,7 @@ class Sponsor:
     ) -> int:
         """Escrow `reward` wei and open the training job of `spec`; its number.
 
-        Raises BadTerms, BadArgument before any money moves.
+        Raises InvalidTermsError, InvalidArgumentError before any money moves.
         """
         client = self._client
         await asyncio.to_thread(check_training, client, terms, reward, terms.steps * samples_per_step)
@@ -95,11 +95,11 @@ class Sponsor:
     async def dataset_of(self, campaign: int) -> Cid:
         """Wait until the campaign is scored; the CID of the manifest of what was accepted.
 
-        Raises CampaignFailed when the validators did not agree, or nothing was accepted.
+        Raises CampaignFailedError when the validators did not agree, or nothing was accepted.
         """
         final = await self._final(campaign)
         if final.name == "Failed":
-            raise CampaignFailed(
+            raise CampaignFailedError(
                 f"campaign {campaign}: the validators did not agree", remedy=self._refund_hint(campaign)
             )
         document = await asyncio.to_thread(self._host.ipfs.get_node, Cid.parse(evidence_of(self._history, final)))
@@ -133,7 +133,7 @@ class Sponsor:
         self._report("job_settled", f"{name_of(Kind.TRAINING, job)}: {phase}", facts)
 
     async def refund(self, job: int) -> int:
-        """Take back what the job did not spend, once nobody can dispute its result; the wei. Raises NotRefundable."""
+        """Take back what the job did not spend, once nobody can dispute its result; the wei. Raises NotRefundableError."""
         amount = await refund(self._client, job)
         kind = (await asyncio.to_thread(self._client.escrow.job, job)).kind
         self._report("refunded", refunded(kind, job, amount), {"job": job, "amount_wei": amount})
@@ -163,10 +163,10 @@ class Sponsor:
         except HydraError as error:
             refunding = self._client.command(f"{noun} refund {job}")
             remedy = f"its reward is in escrow; take it back in time with: {refunding}"
-            raise OpeningFailed(f"{noun} {job} was not opened: {error}", remedy=remedy) from error
+            raise OpeningFailedError(f"{noun} {job} was not opened: {error}", remedy=remedy) from error
 
     async def _final(self, campaign: int) -> Event:
-        """The event that ended the scoring. Raises CampaignFailed when it cannot come any more."""
+        """The event that ended the scoring. Raises CampaignFailedError when it cannot come any more."""
         found = await asyncio.to_thread(self._client.submissions.campaign, campaign)
         await self._first_reveal(campaign, found.reveal_end)
         left = max(0, found.reveal_end - await asyncio.to_thread(chain_time, self._client.rpc))
@@ -175,8 +175,8 @@ class Sponsor:
             # Twice: a round that fails is drawn again once.
             patience = left + 2 * (scoring + GRACE_SECONDS)
             return await self._history.wait_for(lambda h: _final(h, campaign), "the scoring", patience)
-        except NotSeenOnChain:
-            raise CampaignFailed(
+        except NotSeenOnChainError:
+            raise CampaignFailedError(
                 f"campaign {campaign}: no validators have scored it", remedy=self._refund_hint(campaign)
             ) from None
 
@@ -187,7 +187,9 @@ class Sponsor:
             if self._history.find("Revealed", "SubmissionRegistry", jobId=campaign):
                 return
             if late:
-                raise CampaignFailed(f"campaign {campaign}: nobody submitted data", remedy=self._refund_hint(campaign))
+                raise CampaignFailedError(
+                    f"campaign {campaign}: nobody submitted data", remedy=self._refund_hint(campaign)
+                )
             await asyncio.sleep(POLL_SECONDS)
 
     def _refund_hint(self, campaign: int) -> str:
@@ -207,7 +209,7 @@ class Sponsor:
             _entry(submission, revealed[submission.id]) for submission in scores.submissions if submission.accepted
         )
         if not entries:
-            raise CampaignFailed(f"campaign {campaign}: nothing was accepted", remedy=self._refund_hint(campaign))
+            raise CampaignFailedError(f"campaign {campaign}: nothing was accepted", remedy=self._refund_hint(campaign))
         return dataset.Manifest(
             schema=items.Schema.of(policy.item_schema),
             licence=" OR ".join(policy.licences),

@@ -18,21 +18,22 @@ from hydra_node.campaigns.claims import claim_job, evidence_of
 from hydra_node.campaigns.keyring import Held, KeyRing
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import FEWEST_ITEMS, MAX_POLICY_BYTES, CampaignPolicy
-from hydra_node.campaigns.scored import read_scores
-from hydra_node.chain.actions import commit_submission
+from hydra_node.campaigns.scores import read_scores
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.structs import Campaign
-from hydra_node.chain.clock import chain_time, moment, wait_until
-from hydra_node.chain.contracts import ChainClient
+from hydra_node.chain.contracts.actions import commit_submission
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.event_store import EventStore
-from hydra_node.chain.events import Event
-from hydra_node.chain.secrets import SecretStore
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rpc.clock import chain_time, moment, wait_until
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets import items, sealing, tables
 from hydra_node.errors import HydraError
-from hydra_node.p2p.host import Host
-from hydra_node.storage import items, sealing, tables, unixfs
-from hydra_node.storage.cid import Cid
+from hydra_node.host import Host
 from hydra_node.storage.errors import StorageError
+from hydra_node.storage.ipld import unixfs
+from hydra_node.storage.ipld.cid import Cid
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
 GRACE_SECONDS = 60.0
@@ -41,15 +42,15 @@ WATCH_SECONDS = 0.5
 log = logging.getLogger(__name__)
 
 
-class NotAcceptedHere(HydraError):
+class SubmissionRejectedError(HydraError):
     """Data or a licence that the campaign does not take."""
 
 
-class NoSuchCampaign(HydraError):
+class NoSuchCampaignError(HydraError):
     """A job number that is no campaign on this chain."""
 
 
-class NotRevealed(HydraError):
+class NotRevealedError(HydraError):
     """A submission that can be revealed no more."""
 
 
@@ -76,28 +77,28 @@ class Outcome:
 
 
 async def fetch_policy(client: ChainClient, host: Host, history: EventStore, campaign: int) -> CampaignPolicy:
-    """The campaign's policy from the store, checked against the hash on chain. Raises NoSuchCampaign, BadPolicy."""
+    """The campaign's policy from the store, checked against the hash on chain. Raises NoSuchCampaignError, InvalidPolicyError."""
     await asyncio.to_thread(history.refresh)
     opened = history.find("JobOpened", jobId=campaign)
     if not opened or opened[0].args["kind"] != Kind.CAMPAIGN:
-        raise NoSuchCampaign(f"there is no campaign {campaign} here", remedy="see: hydra-node campaign list")
+        raise NoSuchCampaignError(f"there is no campaign {campaign} here", remedy="see: hydra-node campaign list")
     cid = Cid.parse(str(opened[0].args["specCid"]))
     data = await asyncio.to_thread(host.ipfs.cat, cid, MAX_POLICY_BYTES)
     return CampaignPolicy.from_bytes(data, digest=bytes(opened[0].args["specHash"]))
 
 
 def prepare(policy: CampaignPolicy, path: Path, licence: str) -> Prepared:
-    """Read and pack the items of a file. Raises NotAcceptedHere, and storage's errors for unreadable files."""
+    """Read and pack the items of a file. Raises SubmissionRejectedError, and storage's errors for unreadable files."""
     if licence not in policy.licences:
-        raise NotAcceptedHere(
+        raise SubmissionRejectedError(
             f"the campaign does not take data under {licence!r}", expected=f"one of {', '.join(policy.licences)}"
         )
     schema = items.Schema.of(policy.item_schema)
     found = items.from_table(schema, tables.read_file(path, shape=schema.shape), path)
     if len(found) > policy.max_items:
-        raise NotAcceptedHere(f"{path} has {len(found)} items", expected=f"at most {policy.max_items}")
+        raise SubmissionRejectedError(f"{path} has {len(found)} items", expected=f"at most {policy.max_items}")
     if len(found) < FEWEST_ITEMS:
-        raise NotAcceptedHere(
+        raise SubmissionRejectedError(
             f"{path} has {len(found)} items: so few are never paid",
             expected=f"at least {FEWEST_ITEMS} good ones, so better 20 in all",
             remedy="collect more and send them together",
@@ -166,7 +167,7 @@ class Submitter:
         """Store the data, commit to it and reveal it when the time has come; the submission's number.
 
         Sealed data is stored encrypted, and this host answers the validators' requests for its keys from now on.
-        Raises NotRevealed when it was committed by an earlier run, and the time to reveal it is over.
+        Raises NotRevealedError when it was committed by an earlier run, and the time to reveal it is over.
         """
         payload = prepared.payload
         if prepared.sealed:
@@ -278,15 +279,15 @@ class Submitter:
         return bool(self._history.find("Revealed", "SubmissionRegistry", submissionId=submission))
 
     async def _require_revealable(self, submission: int) -> None:
-        """Raises NotRevealed, unless the submission is revealed or can be."""
+        """Raises NotRevealedError, unless the submission is revealed or can be."""
         if self._is_revealed(submission):
             return
         if self._history.find("Revoked", "SubmissionRegistry", submissionId=submission):
-            raise NotRevealed(f"submission {submission} was taken back")
+            raise NotRevealedError(f"submission {submission} was taken back")
         campaign = await asyncio.to_thread(self._client.submissions.campaign, self._campaign)
         if await asyncio.to_thread(chain_time, self._client.rpc) >= campaign.reveal_end:
             ended = f"the time to reveal submission {submission} ended at {moment(campaign.reveal_end)}"
-            raise NotRevealed(f"{ended}: {_loss(campaign)}")
+            raise NotRevealedError(f"{ended}: {_loss(campaign)}")
 
     @staticmethod
     def _revealed(prepared: Prepared, cid: str) -> tuple[bytes, int, str, bytes, bytes]:

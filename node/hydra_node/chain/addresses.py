@@ -7,14 +7,14 @@ from eth_utils.address import is_checksum_address, is_hex_address, to_checksum_a
 from hydra_node.errors import HydraError
 
 
-class BadAccount(HydraError):
+class InvalidAccountError(HydraError):
     """A text that looks like an address and is none."""
 
 
 def parse_address(text: str) -> str:
     """The address with its checksum. Capitals and small letters must agree with it if there are both (EIP-55): they
-    show a mistake in typing. Raises `BadAccount`."""
+    show a mistake in typing. Raises `InvalidAccountError`."""
     digits = text.removeprefix("0x")
     if not is_hex_address(text) or (digits not in (digits.lower(), digits.upper()) and not is_checksum_address(text)):
-        raise BadAccount(f"{text[:80]!r} is no address", expected="0x and 40 digits as they were given to you")
+        raise InvalidAccountError(f"{text[:80]!r} is no address", expected="0x and 40 digits as they were given to you")
     return to_checksum_address(text)

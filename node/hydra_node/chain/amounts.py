@@ -21,14 +21,14 @@ _GAS_PRICE = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,9}))?\s*gwei", re.IGNORECAS
 WEI_PER_GWEI = 10**9
 
 
-class BadGasPrice(HydraError):
+class InvalidGasPriceError(HydraError):
     """A text that is no price of gas."""
 
     def __init__(self, text: str) -> None:
         super().__init__(f"{text[:80]!r} is not a price of gas", expected='a number such as "30 gwei", or "250 wei"')
 
 
-class BadAmount(HydraError):
+class InvalidAmountError(HydraError):
     """A text that is no amount of HYDRA."""
 
     def __init__(self, text: str) -> None:
@@ -41,7 +41,7 @@ class BadAmount(HydraError):
 def parse_hydra(text: str) -> int:
     """The wei meant by "1.5 HYDRA", "1.5" or "250 wei".
 
-    Raises `BadAmount` for anything else: signs, exponents, separators, more than 18 decimals, more than
+    Raises `InvalidAmountError` for anything else: signs, exponents, separators, more than 18 decimals, more than
     a uint256 holds.
     """
     text = text.strip()
@@ -50,20 +50,20 @@ def parse_hydra(text: str) -> int:
     elif hydra := _HYDRA.fullmatch(text):
         amount = int(hydra[1]) * WEI_PER_HYDRA + int((hydra[2] or "").ljust(DECIMALS, "0"))
     else:
-        raise BadAmount(text)
+        raise InvalidAmountError(text)
     if amount > MAX_AMOUNT:
-        raise BadAmount(text)
+        raise InvalidAmountError(text)
     return amount
 
 
 def parse_gas_price(text: str) -> int:
-    """The wei per unit of gas meant by "30 gwei", "1.5 gwei" or "250 wei". Raises `BadGasPrice`."""
+    """The wei per unit of gas meant by "30 gwei", "1.5 gwei" or "250 wei". Raises `InvalidGasPriceError`."""
     text = text.strip()
     if wei := _WEI.fullmatch(text):
         return int(wei[1])
     if gwei := _GAS_PRICE.fullmatch(text):
         return int(gwei[1]) * WEI_PER_GWEI + int((gwei[2] or "").ljust(9, "0"))
-    raise BadGasPrice(text)
+    raise InvalidGasPriceError(text)
 
 
 def format_gas_price(wei: int) -> str:

@@ -12,12 +12,12 @@ from hydra_node.chain.files import private_directory, write_private
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
-    from hydra_node.chain.rpc import Rpc
+    from hydra_node.chain.rpc.client import Rpc
 
 MAX_FILE = 64 * 1024
 
 
-class BadDeployment(HydraError):
+class InvalidDeploymentError(HydraError):
     """The deployment file is missing, damaged, or does not fit the chain."""
 
 
@@ -50,12 +50,12 @@ class Deployment(BaseModel):
 
     @classmethod
     def load(cls, path: Path) -> Deployment:
-        """Read a deployment file. Raises `BadDeployment`."""
+        """Read a deployment file. Raises `InvalidDeploymentError`."""
         try:
             with path.open("rb") as file:
                 raw = file.read(MAX_FILE)
         except OSError as error:
-            raise BadDeployment(
+            raise InvalidDeploymentError(
                 f"the deployment file {path} cannot be read ({error.strerror})",
                 remedy="get it from whoever runs the network, then: hydra-node config set deployment FILE",
             ) from None
@@ -64,7 +64,7 @@ class Deployment(BaseModel):
         except ValidationError as error:
             first = error.errors()[0]
             place = ".".join(str(part) for part in first["loc"]) or "the file"
-            raise BadDeployment(f"the deployment file {path} is damaged ({place}: {first['msg']})") from None
+            raise InvalidDeploymentError(f"the deployment file {path} is damaged ({place}: {first['msg']})") from None
 
     def save(self, path: Path) -> None:
         """Write the file; a reader sees the old or the new content, whole."""
@@ -72,9 +72,11 @@ class Deployment(BaseModel):
         write_private(path, (self.model_dump_json(indent=2) + "\n").encode())
 
     def address(self, name: str) -> str:
-        """The address of a contract. Raises `BadDeployment` when it is not part of the deployment."""
+        """The address of a contract. Raises `InvalidDeploymentError` when it is not part of the deployment."""
         if name not in self.addresses:
-            raise BadDeployment(f"the deployment has no contract {name!r}", expected=", ".join(sorted(self.addresses)))
+            raise InvalidDeploymentError(
+                f"the deployment has no contract {name!r}", expected=", ".join(sorted(self.addresses))
+            )
         return self.addresses[name]
 
     @property
@@ -83,11 +85,11 @@ class Deployment(BaseModel):
         return hashlib.sha256(self.model_dump_json().encode()).hexdigest()[:8]
 
     def check(self, rpc: Rpc) -> None:
-        """That the endpoint serves this chain and every address holds code. Raises `WrongChain`, `BadDeployment`."""
+        """That the endpoint serves this chain and every address holds code. Raises `WrongChainError`, `InvalidDeploymentError`."""
         rpc.check_chain(self.chain_id)
         for name, address in self.addresses.items():
             if rpc.request("eth_getCode", address, "latest") in {None, "", "0x", "0x0"}:
-                raise BadDeployment(
+                raise InvalidDeploymentError(
                     f"there is no {name} at {address} on chain {self.chain_id}",
                     remedy="was the chain started anew? Get its new deployment file, or deploy again if it is yours",
                 )

@@ -7,25 +7,25 @@ class CollectiveError(HydraError):
     """The base of the errors of a swarm."""
 
 
-class MalformedMessage(CollectiveError):
+class MalformedMessageError(CollectiveError):
     """A peer sent bytes that are no message of this protocol."""
 
 
-class BadRecord(CollectiveError):
+class InvalidRecordError(CollectiveError):
     """A record does not follow from the ones before it."""
 
 
-class BadCertificate(CollectiveError):
+class InvalidCertificateError(CollectiveError):
     """A certificate does not prove that a majority of the view voted for the record."""
 
 
-class BadContribution(CollectiveError):
+class InvalidContributionError(CollectiveError):
     """The workload returned something that cannot be contributed."""
 
 
-class BadPlannedRanges(CollectiveError):
+class InvalidPlannedRangesError(CollectiveError):
     """The workload planned a step with ranges of samples that are none."""
 
 
-class Ejected(CollectiveError):
+class EjectedError(CollectiveError):
     """This peer is banned from the job, so the others go on without it."""

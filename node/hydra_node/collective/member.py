@@ -10,36 +10,36 @@ Actions other than Send go to the workload in the order given, one after the oth
 import logging
 from collections.abc import Callable, Iterable
 
-from hydra_node.collective import certificate as certificates
-from hydra_node.collective import events as ev
-from hydra_node.collective import messages as msg
-from hydra_node.collective import round as rounds
-from hydra_node.collective.anti_entropy import AntiEntropy
-from hydra_node.collective.comeback import Comeback
-from hydra_node.collective.context import Context
-from hydra_node.collective.donor import Donor
-from hydra_node.collective.errors import BadCertificate, BadRecord
-from hydra_node.collective.events import Action, Event, Role
-from hydra_node.collective.formation import Formation
-from hydra_node.collective.keys import Keys
-from hydra_node.collective.learner import Learner
-from hydra_node.collective.log import Entry, Log
-from hydra_node.collective.messages import Message
+from hydra_node.collective import allreduce as rounds
+from hydra_node.collective.consensus.proposer import Bystander, Proposer
+from hydra_node.collective.consensus.slot import Slot
+from hydra_node.collective.consensus.voter_state import VoterState
+from hydra_node.collective.errors import InvalidCertificateError, InvalidRecordError
+from hydra_node.collective.membership.bootstrap import Bootstrap
+from hydra_node.collective.membership.cold_restart import ColdRestart
+from hydra_node.collective.membership.failure_detector import FailureDetector
+from hydra_node.collective.membership.quorum_recovery import STAND_IN_VIEW, QuorumRecovery
 from hydra_node.collective.options import Options
-from hydra_node.collective.presence import Presence
-from hydra_node.collective.proposer import Bystander, Proposer
-from hydra_node.collective.record import EPOCH_VIEWS, Ranges, StepRecord, ViewRecord
-from hydra_node.collective.reunion import STAND_IN_VIEW, Reunion
-from hydra_node.collective.ruling import Rule, no_chain
-from hydra_node.collective.seat import Seat
-from hydra_node.collective.shelf import Shelf
-from hydra_node.collective.slot import Slot
-from hydra_node.collective.snapshots import Snapshots
-from hydra_node.collective.state_transfer import StateTransfer
-from hydra_node.collective.vectors import raw
-from hydra_node.collective.workload import ANYTHING, CommittedStep, Outlook
+from hydra_node.collective.protocol import certificate as certificates
+from hydra_node.collective.protocol import events as ev
+from hydra_node.collective.protocol import messages as msg
+from hydra_node.collective.protocol.context import Context
+from hydra_node.collective.protocol.contribution_buffer import ContributionBuffer
+from hydra_node.collective.protocol.events import Action, Event, Role
+from hydra_node.collective.protocol.keys import Keys
+from hydra_node.collective.protocol.log import Entry, Log
+from hydra_node.collective.protocol.messages import Message
+from hydra_node.collective.protocol.record import EPOCH_VIEWS, Ranges, StepRecord, ViewRecord
+from hydra_node.collective.protocol.ruling import Rule, no_chain
+from hydra_node.collective.protocol.workload import ANYTHING, CommittedStep, Outlook
+from hydra_node.collective.recovery.anti_entropy import AntiEntropy
+from hydra_node.collective.recovery.donor import Donor
+from hydra_node.collective.recovery.learner import Learner
+from hydra_node.collective.recovery.snapshots import Snapshots
+from hydra_node.collective.recovery.state_transfer import StateTransfer
+from hydra_node.collective.tensor.vectors import raw
 from hydra_node.errors import HydraError
-from hydra_node.p2p.frames import Buffer
+from hydra_node.p2p.transport.frames import Buffer
 
 log = logging.getLogger(__name__)
 
@@ -83,22 +83,22 @@ class Member:
             self._ask_plan,
             self._ask_contribution,
             self._ask_sum,
-            Shelf(swarm, keys),
+            ContributionBuffer(swarm, keys),
             until=until,
             rule=rule,
             outlook=outlook,
         )
         self.log: Log | None = None
-        self.seat = Seat(self.context)
-        self.formation = Formation(me, incarnation, swarm, keys, options, send=self._send)
+        self.seat = VoterState(self.context)
+        self.formation = Bootstrap(me, incarnation, swarm, keys, options, send=self._send)
         self.learner = Learner(self.context)
         self.transfer = StateTransfer(self.context)
         self.donor = Donor(self.context, self._send)
         self.snapshots = Snapshots(self.context, self.donor)
-        self.presence = Presence(self.context)
+        self.presence = FailureDetector(self.context)
         self.anti_entropy = AntiEntropy(self.context)
-        self.comeback = Comeback(self.context)
-        self.reunion = Reunion(self.context, self._send)
+        self.comeback = ColdRestart(self.context)
+        self.reunion = QuorumRecovery(self.context, self._send)
         self.discovered: set[str] = set()
         self.wake_at = float("-inf")
         self._keys = keys
@@ -412,7 +412,7 @@ class Member:
         """Starts a log from the swarm's first entry; whoever is not in that view learns what came after."""
         try:
             self.log = Log(self.context.swarm, self._keys, self._options.history_bytes, entry, self.context.rule)
-        except (BadRecord, BadCertificate) as error:
+        except (InvalidRecordError, InvalidCertificateError) as error:
             log.warning("a peer's first view is refused: %s", error)
             return
         if isinstance(entry.record, ViewRecord) and self.formation.gave_up(entry.record):
@@ -683,7 +683,7 @@ class Member:
                 return
             try:
                 self.log.append(entry)
-            except (BadRecord, BadCertificate) as error:
+            except (InvalidRecordError, InvalidCertificateError) as error:
                 log.warning("an entry from %s is refused: %s", sender, error)
                 self.learner.distrust(sender)
                 return

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.commands.options import (
+from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
     DeploymentOption,
@@ -24,13 +24,13 @@ from hydra_node.commands.options import (
     WalletOption,
     YesOption,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 
 if TYPE_CHECKING:
     from hydra_node.campaigns.sponsor import Sponsor
-    from hydra_node.chain.contracts import ChainClient
-    from hydra_node.p2p.host import Host
-    from hydra_node.storage.tables import Table
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.datasets.tables import Table
+    from hydra_node.host import Host
 
 app = typer.Typer(no_args_is_help=True, help="Open data campaigns, see them, and take back what they did not spend.")
 
@@ -112,11 +112,11 @@ def create(
     from hydra_node.campaigns.terms import check_campaign
     from hydra_node.chain.amounts import format_hydra, parse_hydra
     from hydra_node.chain.bindings.structs import CampaignTerms
-    from hydra_node.commands import pixels, session
-    from hydra_node.commands.confirm import confirm
-    from hydra_node.commands.money import positive_amount, require_tokens
-    from hydra_node.commands.node_options import NodeOptions
-    from hydra_node.storage import tables
+    from hydra_node.console import pixel_scale, session
+    from hydra_node.console.confirm import confirm
+    from hydra_node.console.node_options import NodeOptions
+    from hydra_node.console.options import positive_amount, require_tokens
+    from hydra_node.datasets import tables
 
     wei = positive_amount(reward)
     terms = CampaignTerms(
@@ -160,7 +160,7 @@ def create(
     check_campaign(client, terms, wei)
     require_tokens(client, wei)
     output = Output(as_json)
-    if wrong := pixels.misfit(table.features, policy.item_schema.scale):
+    if wrong := pixel_scale.misfit(table.features, policy.item_schema.scale):
         text = f"{wrong}: give --scale the largest value that a pixel can have"
         output.event("unusual_scale", text, scale=policy.item_schema.scale)
     confirm(f"Escrow {format_hydra(wei)} for '{title}'?", yes=yes, as_json=as_json)
@@ -179,13 +179,13 @@ def create(
 
 
 def _weights(options: list[str]) -> dict[int, int]:
-    """What `--weight` says, by class. Raises BadPolicy."""
-    from hydra_node.campaigns.policy import BadPolicy
+    """What `--weight` says, by class. Raises InvalidPolicyError."""
+    from hydra_node.campaigns.policy import InvalidPolicyError
 
     found = [re.fullmatch(r"(\d{1,6})=(\d{1,3})", option) for option in options]
     for option, match in zip(options, found, strict=True):
         if match is None:
-            raise BadPolicy(f"--weight {option}", expected="a class and its percent, such as 3=50")
+            raise InvalidPolicyError(f"--weight {option}", expected="a class and its percent, such as 3=50")
     return {int(match[1]): int(match[2]) for match in found if match is not None}
 
 
@@ -230,9 +230,9 @@ def wait(
     """
     from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.chain.enums import Kind
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import require_job
-    from hydra_node.commands.node_options import NodeOptions
+    from hydra_node.console import session
+    from hydra_node.console.jobs import require_job
+    from hydra_node.console.node_options import NodeOptions
 
     options = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
@@ -263,8 +263,8 @@ def refund(
     Example: hydra-node campaign refund 1
     """
     from hydra_node.chain.enums import Kind
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import refund_job
+    from hydra_node.console import session
+    from hydra_node.console.jobs import refund_job
 
     client = session.chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     refund_job(client, number, Kind.CAMPAIGN, as_json)
@@ -282,8 +282,8 @@ def list_campaigns(
     Example: hydra-node campaign list
     """
     from hydra_node.chain.enums import Kind
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import MONEY, jobs_of
+    from hydra_node.console import session
+    from hydra_node.console.jobs import MONEY, jobs_of
 
     client = session.chain(rpc, deployment)
     found = jobs_of(client, Kind.CAMPAIGN)
@@ -296,8 +296,8 @@ def list_campaigns(
 async def _titles(client: ChainClient, bootstrap: list[str], campaigns: Iterable[int]) -> dict[int, str]:
     """The titles of those campaigns whose policy somebody serves now."""
     from hydra_node.campaigns.submit import fetch_policy
-    from hydra_node.commands.jobs import VISIT_SECONDS, visiting_host
-    from hydra_node.commands.progress import waiting_for
+    from hydra_node.console.jobs import VISIT_SECONDS, visiting_host
+    from hydra_node.console.progress import waiting_for
     from hydra_node.errors import HydraError
 
     titles = {}
@@ -329,8 +329,8 @@ def show(
     """
     from hydra_node.campaigns.submit import fetch_policy
     from hydra_node.chain.enums import Kind
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import VISIT_SECONDS, require_job, visiting_host
+    from hydra_node.console import session
+    from hydra_node.console.jobs import VISIT_SECONDS, require_job, visiting_host
     from hydra_node.errors import HydraError
 
     client = session.chain(rpc, deployment)

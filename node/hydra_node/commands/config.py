@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.commands import settings
-from hydra_node.commands.options import JsonOption
-from hydra_node.commands.output import Output
+from hydra_node.console import settings
+from hydra_node.console.options import JsonOption
+from hydra_node.console.output import Output
 
 app = typer.Typer(no_args_is_help=True, help="Keep defaults, so that they need not be typed each time.")
 

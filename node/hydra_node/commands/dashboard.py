@@ -13,7 +13,7 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.commands.options import (
+from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
     DeploymentOption,
@@ -26,13 +26,13 @@ from hydra_node.commands.options import (
     keystore_dir,
     refuse_beside,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 from hydra_node.errors import HydraError
 
 MIN_PASSWORD = 12
 
 
-class PasswordNeeded(HydraError):
+class PasswordNeededError(HydraError):
     """The page would be open to a network without a password worth the name."""
 
 
@@ -66,13 +66,13 @@ def dashboard(
     Example: hydra-node dashboard
     """
     from hydra_node.campaigns.keys import KeyExchange
-    from hydra_node.commands import session
-    from hydra_node.commands.node_options import NodeOptions
+    from hydra_node.console import session
+    from hydra_node.console.node_options import NodeOptions
     from hydra_node.dashboard.server import Dashboard
     from hydra_node.dashboard.submissions import Submissions
     from hydra_node.dashboard.watcher import Watcher
     from hydra_node.devnet import network_file
-    from hydra_node.p2p.host import parse_listen
+    from hydra_node.host import parse_listen
 
     address, port = parse_listen(web)
     password = page_password(address, web_password_file)
@@ -82,7 +82,7 @@ def dashboard(
         refuse_beside(context, "--demo", "rpc", "deployment", "keystore", "bootstrap")
         running = network_file.read(demo)
         if running is None:
-            raise session.NoNetwork(f"no demo runs in {demo}", remedy="start one: hydra-node demo")
+            raise session.NoNetworkError(f"no demo runs in {demo}", remedy="start one: hydra-node demo")
         rpc, deployment, bootstrap = running.rpc, demo / "deployment.json", list(running.bootstrap)
         nodes, keystores = demo, sorted(demo.glob("*/keystore"))
     client = session.chain(rpc, deployment)
@@ -118,12 +118,12 @@ def _has_windows() -> bool:
 
 
 def page_password(address: str, file: Path | None) -> str:
-    """The page's password, empty for none. Raises PasswordNeeded for a page beyond this machine without a good one."""
+    """The page's password, empty for none. Raises PasswordNeededError for a page beyond this machine without a good one."""
     password = file.read_text(encoding="utf-8").strip() if file else ""
     if ipaddress.ip_address(address).is_loopback and file is None:
         return ""
     if len(password) < MIN_PASSWORD:
-        raise PasswordNeeded(
+        raise PasswordNeededError(
             f"the page at {address} needs a password",
             expected=f"at least {MIN_PASSWORD} characters",
             remedy="write one to a file and give --web-password-file, or keep the page on 127.0.0.1",

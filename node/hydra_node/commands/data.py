@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hydra_node.commands import store
-from hydra_node.commands.options import (
+from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
     DeploymentOption,
@@ -22,10 +22,10 @@ from hydra_node.commands.options import (
     YesOption,
     wallet_address,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 
 if TYPE_CHECKING:
-    from hydra_node.chain.books import Books
+    from hydra_node.chain.contracts.projection import Projection
 
 app = typer.Typer(no_args_is_help=True, help="Submit data, see what became of it, look after what your node keeps.")
 
@@ -62,11 +62,11 @@ def submit(
     """
     from hydra_node.campaigns.submit import Submitter, prepare
     from hydra_node.chain.amounts import counted, format_hydra
-    from hydra_node.commands import session
-    from hydra_node.commands.confirm import confirm
-    from hydra_node.commands.money import require_tokens
-    from hydra_node.commands.node_options import NodeOptions
-    from hydra_node.storage import tables
+    from hydra_node.console import session
+    from hydra_node.console.confirm import confirm
+    from hydra_node.console.node_options import NodeOptions
+    from hydra_node.console.options import require_tokens
+    from hydra_node.datasets import tables
 
     options = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
@@ -125,9 +125,9 @@ def forget(
 
     Example: hydra-node data forget 3
     """
-    from hydra_node.campaigns.forget import forget_submission
-    from hydra_node.commands.confirm import confirm
-    from hydra_node.commands.node_options import NodeOptions
+    from hydra_node.campaigns.erasure import forget_submission
+    from hydra_node.console.confirm import confirm
+    from hydra_node.console.node_options import NodeOptions
 
     options = NodeOptions(wallet, rpc, deployment, keystore, password_file, data_dir)
     client = options.client()
@@ -152,9 +152,9 @@ def status(
 
     Example: hydra-node data status --wallet me
     """
-    from hydra_node.chain.books import books
-    from hydra_node.chain.clock import chain_time
-    from hydra_node.commands import session
+    from hydra_node.chain.contracts.projection import books
+    from hydra_node.chain.rpc.clock import chain_time
+    from hydra_node.console import session
 
     address = wallet_address(keystore, wallet)
     client = session.chain(rpc, deployment)
@@ -171,7 +171,7 @@ def status(
     Output(as_json).table("submissions", columns, rows, "no submissions yet")
 
 
-def standing(held: Books, submission: int, now: int) -> str:
+def standing(held: Projection, submission: int, now: int) -> str:
     """What became of a submission by chain time `now`, in a word."""
     from hydra_node.chain.enums import RoundState, SubmissionState
 

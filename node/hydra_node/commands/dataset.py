@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hydra_node.chain.amounts import counted
-from hydra_node.commands.node_options import NodeOptions
-from hydra_node.commands.options import (
+from hydra_node.console.node_options import NodeOptions
+from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
     DeploymentOption,
@@ -23,11 +23,11 @@ from hydra_node.commands.options import (
     YesOption,
     wallet_address,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 
 if TYPE_CHECKING:
     from hydra_node.campaigns.keyring import KeyRing
-    from hydra_node.storage.cid import Cid
+    from hydra_node.storage.ipld.cid import Cid
 
 app = typer.Typer(no_args_is_help=True, help="Make datasets, look at them, take them home, make new versions.")
 
@@ -72,21 +72,21 @@ def create(
 
     Example: hydra-node dataset create digits.npz --scale 16
     """
-    from hydra_node.commands import pixels
-    from hydra_node.storage import owned, tables
-    from hydra_node.storage.blockstore import BlockStore
+    from hydra_node.console import pixel_scale
+    from hydra_node.datasets import local, tables
+    from hydra_node.storage.blockstore.store import BlockStore
 
     owner = wallet_address(keystore, wallet)
     table = tables.read_file(file)
     if scale is None:
         scale = 255 if file.is_dir() else 1
-    schema, found = owned.read_items(table, file, scale=scale, classes=classes)
+    schema, found = local.read_items(table, file, scale=scale, classes=classes)
     output = Output(as_json)
-    if wrong := pixels.misfit(table.features, scale):
+    if wrong := pixel_scale.misfit(table.features, scale):
         text = f"{wrong}: give --scale the largest value that a pixel can have"
         output.event("unusual_scale", text, scale=scale)
     store = BlockStore(NodeOptions(wallet, data_dir=data_dir).folder / "store")
-    cid = str(owned.create(store, schema, found, owner, licence))
+    cid = str(local.create(store, schema, found, owner, licence))
     shape = list(schema.shape)
     text = f"dataset {cid}: {counted(len(found), 'item')} of shape {shape}, classes: {schema.classes}"
     output.event("created", text, cid=cid, items=len(found), shape=shape, classes=schema.classes)
@@ -105,8 +105,8 @@ def show(
 
     Example: hydra-node dataset show bafyrei...
     """
-    from hydra_node.commands import session
-    from hydra_node.commands.reading import manifest_of, reading
+    from hydra_node.console import session
+    from hydra_node.console.dataset_source import manifest_of, reading
 
     options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
 
@@ -150,9 +150,9 @@ def diff(
 
     Example: hydra-node dataset diff bafyrei...old bafyrei...new
     """
-    from hydra_node.commands import session
-    from hydra_node.commands.reading import manifest_of, reading
-    from hydra_node.storage.versions import difference
+    from hydra_node.console import session
+    from hydra_node.console.dataset_source import manifest_of, reading
+    from hydra_node.datasets.versions import difference
 
     options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
 
@@ -185,11 +185,11 @@ def pull(
 
     Example: hydra-node dataset pull bafyrei... --out digits.npz
     """
-    from hydra_node.commands import session
-    from hydra_node.commands.reading import key_ring, reading
-    from hydra_node.storage.cid import Cid
-    from hydra_node.storage.dataset import write_npz
+    from hydra_node.console import session
+    from hydra_node.console.dataset_source import key_ring, reading
+    from hydra_node.datasets.dataset import write_npz
     from hydra_node.storage.disk import appearing
+    from hydra_node.storage.ipld.cid import Cid
 
     options = NodeOptions(wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap))
     cid = Cid.parse(dataset)
@@ -210,10 +210,10 @@ def pull(
 
 async def _bring(options: NodeOptions, dataset: Cid, ring: KeyRing) -> None:
     """Fetch a dataset into this participant's store, and the keys to what is sealed in it."""
-    from hydra_node.commands.progress import arriving
-    from hydra_node.commands.reading import manifest_of, own_storage
-    from hydra_node.storage.blockstore import BlockStore
-    from hydra_node.storage.dataset import locked_entries
+    from hydra_node.console.dataset_source import manifest_of, own_storage
+    from hydra_node.console.progress import arriving
+    from hydra_node.datasets.dataset import locked_entries
+    from hydra_node.storage.blockstore.store import BlockStore
 
     async with own_storage(options) as ipfs:
         manifest = await manifest_of(ipfs, str(dataset))
@@ -242,11 +242,11 @@ def renew(
 
     Example: hydra-node dataset renew bafyrei...
     """
-    from hydra_node.commands import session
-    from hydra_node.commands.reading import manifest_of, own_storage
-    from hydra_node.storage.cid import Cid
-    from hydra_node.storage.dataset import save
-    from hydra_node.storage.versions import without
+    from hydra_node.console import session
+    from hydra_node.console.dataset_source import manifest_of, own_storage
+    from hydra_node.datasets.dataset import save
+    from hydra_node.datasets.versions import without
+    from hydra_node.storage.ipld.cid import Cid
 
     options = NodeOptions(wallet, rpc, deployment, None, None, data_dir, tuple(bootstrap))
     client = session.chain(rpc, deployment)
@@ -283,12 +283,12 @@ def open_dataset(
 
     Example: hydra-node dataset open bafyrei...
     """
-    from hydra_node.commands import session
-    from hydra_node.commands.confirm import confirm
-    from hydra_node.commands.reading import key_ring, manifest_of, own_storage
-    from hydra_node.storage.cid import Cid
-    from hydra_node.storage.dataset import save
-    from hydra_node.storage.versions import opened
+    from hydra_node.console import session
+    from hydra_node.console.confirm import confirm
+    from hydra_node.console.dataset_source import key_ring, manifest_of, own_storage
+    from hydra_node.datasets.dataset import save
+    from hydra_node.datasets.versions import opened
+    from hydra_node.storage.ipld.cid import Cid
 
     options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
     ring = key_ring(options)

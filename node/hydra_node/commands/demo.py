@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from hydra_node.commands.options import JsonOption
+from hydra_node.console.options import JsonOption
 
 PATIENCE = 3.0
 """How many times longer than on a usual machine the story may take on a slow or busy one before it counts as stuck."""
@@ -37,10 +37,11 @@ def demo(
     """
     from rich.console import Console
 
-    from hydra_node.commands import session
-    from hydra_node.devnet import chains, workspace
-    from hydra_node.devnet.demo import Demo, DemoOptions
-    from hydra_node.devnet.screen import Screen, print_report
+    from hydra_node.console import session
+    from hydra_node.demo import workspace
+    from hydra_node.demo.runner import Demo, DemoOptions
+    from hydra_node.demo.screen import Screen, print_report
+    from hydra_node.devnet import chains
     from hydra_node.devnet.supervisor import Supervisor
 
     options = DemoOptions(chain=chain, seed=seed, out=out, without=frozenset(without))

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.commands.options import (
+from hydra_node.console.options import (
     JsonOption,
     KeystoreOption,
     PasswordFileOption,
@@ -15,8 +15,8 @@ from hydra_node.commands.options import (
     WalletOption,
     YesOption,
 )
-from hydra_node.commands.output import Output
-from hydra_node.commands.progress import waiting_for
+from hydra_node.console.output import Output
+from hydra_node.console.progress import waiting_for
 from hydra_node.errors import HydraError
 
 DAY = 86_400
@@ -26,7 +26,7 @@ BLOCKS_SECONDS = 900.0
 """Public chains take some of the transactions into later blocks."""
 
 
-class AlreadyDeployed(HydraError):
+class AlreadyDeployedError(HydraError):
     """The file that would tell of the deployment tells of another."""
 
 
@@ -46,16 +46,18 @@ def deploy(
 
     Example: hydra-node deploy sepolia.json --rpc https://... --wallet me
     """
-    from hydra_node.chain.deploy import Parameters
-    from hydra_node.chain.deploy import deploy as send
-    from hydra_node.chain.rpc import Rpc
-    from hydra_node.chain.sender import Sender
-    from hydra_node.commands import session
-    from hydra_node.commands.confirm import confirm
-    from hydra_node.commands.options import load_wallet
+    from hydra_node.chain.contracts.deploy import Parameters
+    from hydra_node.chain.contracts.deploy import deploy as send
+    from hydra_node.chain.rpc.client import Rpc
+    from hydra_node.chain.tx.sender import Sender
+    from hydra_node.console import session
+    from hydra_node.console.confirm import confirm
+    from hydra_node.console.options import load_wallet
 
     if out.exists():
-        raise AlreadyDeployed(f"{out} exists", remedy="choose another name: it may be the only record of a deployment")
+        raise AlreadyDeployedError(
+            f"{out} exists", remedy="choose another name: it may be the only record of a deployment"
+        )
     signer = load_wallet(keystore, wallet, password_file)
     chain = Rpc(session.endpoint(rpc))
     confirm(f"Deploy the contracts on chain {chain.chain_id} from {signer.address}?", yes=yes, as_json=as_json)

@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.commands.options import JsonOption, KeystoreOption, account_address, default_devnet
-from hydra_node.commands.output import Output
+from hydra_node.console.options import JsonOption, KeystoreOption, account_address, default_devnet
+from hydra_node.console.output import Output
 
 app = typer.Typer(no_args_is_help=True, help="Start and stop a network of your own on this machine.")
 
@@ -30,14 +30,14 @@ def up(
 
     Example: hydra-node devnet up
     """
-    from hydra_node.devnet import chains, first_peer, lifecycle, network_file
+    from hydra_node.devnet import bootstrap_peer, chains, lifecycle, network_file
 
     kind = chains.parse_kind(chain)
     if kind is None:
-        raise chains.UnknownChain(f"{chain} runs already, or not here", expected=", ".join(chains.PROGRAMS))
+        raise chains.UnknownChainError(f"{chain} runs already, or not here", expected=", ".join(chains.PROGRAMS))
     folder = directory or default_devnet()
     status = lifecycle.up(folder, kind, block_time=block_time, port=port)
-    address = first_peer.up(folder)
+    address = bootstrap_peer.up(folder)
     assert status.rpc is not None
     network_file.write(folder, status.rpc, (address,))
     text = f"chain {status.chain_id} at {status.rpc}, peer at {address}; try: hydra-node devnet status"
@@ -50,10 +50,10 @@ def down(directory: DirectoryOption = None, as_json: JsonOption = False) -> None
 
     Example: hydra-node devnet down
     """
-    from hydra_node.devnet import first_peer, lifecycle
+    from hydra_node.devnet import bootstrap_peer, lifecycle
 
     folder = directory or default_devnet()
-    stopped = [first_peer.down(folder), lifecycle.down(folder)]
+    stopped = [bootstrap_peer.down(folder), lifecycle.down(folder)]
     text = "stopped" if any(stopped) else "nothing was running"
     Output(as_json).event("down", text, stopped=any(stopped))
 
@@ -64,13 +64,13 @@ def status(directory: DirectoryOption = None, as_json: JsonOption = False) -> No
 
     Example: hydra-node devnet status
     """
-    from hydra_node.devnet import first_peer, lifecycle
+    from hydra_node.devnet import bootstrap_peer, lifecycle
 
     now = lifecycle.status(directory or default_devnet())
     if not now.running:
         Output(as_json).event("status", "no devnet is running; start one: hydra-node devnet up", running=False)
         return
-    peer = first_peer.running(now.directory)
+    peer = bootstrap_peer.running(now.directory)
     peers = [peer] if peer else []
     lines = [f"{now.kind} chain {now.chain_id} at {now.rpc}, block {now.block}, process {now.pid}"]
     lines += [f"peer at {peer}" if peer else "the first peer does not run; start it: hydra-node devnet up"]
@@ -102,7 +102,7 @@ def fund(
     Example: hydra-node devnet fund me
     """
     from hydra_node.chain.amounts import format_hydra
-    from hydra_node.commands.money import positive_amount
+    from hydra_node.console.options import positive_amount
     from hydra_node.devnet import lifecycle
 
     wei = positive_amount(amount)
@@ -122,7 +122,7 @@ def sample_data(
     Example: hydra-node devnet data build/digits
     """
     from hydra_node.chain.files import private_directory
-    from hydra_node.devnet.scenario import digits_scenario
+    from hydra_node.demo.scenario import digits_scenario
 
     scenario = digits_scenario(seed)
     parts = {"reference": scenario.reference, "test": scenario.test, **scenario.contributors}

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from hydra_node.commands import session
-from hydra_node.commands.options import (
+from hydra_node.console import session
+from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
     DeploymentOption,
@@ -28,13 +28,13 @@ from hydra_node.commands.options import (
     keystore_dir,
     wallet_address,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
-    from hydra_node.chain.contracts import ChainClient
+    from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.p2p.address import PeerAddress
-    from hydra_node.p2p.node import PeerNode
+    from hydra_node.p2p.node.peer import PeerNode
 
 FREE_BYTES = 2 * 10**9
 CLOCK_SECONDS = 120
@@ -42,7 +42,7 @@ GAS = 1_000_000
 """What some ten transactions take: docs/gas.md."""
 
 
-class Unhealthy(HydraError):
+class UnhealthyError(HydraError):
     """A check failed."""
 
 
@@ -93,36 +93,36 @@ def disk(folder: Path) -> str:
     """Whether there is room where the node keeps its files."""
     existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
     if not existing.is_dir():
-        raise Unhealthy(f"{existing} is no folder", remedy="choose another with --data-dir or HYDRA_HOME")
+        raise UnhealthyError(f"{existing} is no folder", remedy="choose another with --data-dir or HYDRA_HOME")
     if not os.access(existing, os.W_OK):
-        raise Unhealthy(
+        raise UnhealthyError(
             f"{existing} cannot be written to", remedy="choose another folder with --data-dir or HYDRA_HOME"
         )
     free = shutil.disk_usage(existing).free
     if free < FREE_BYTES:
-        raise Unhealthy(f"{free / 1e9:.1f} GB are free at {existing}", expected=f"{FREE_BYTES / 1e9:.0f} GB")
+        raise UnhealthyError(f"{free / 1e9:.1f} GB are free at {existing}", expected=f"{FREE_BYTES / 1e9:.0f} GB")
     return f"{free / 1e9:.0f} GB free at {existing}"
 
 
 def keys(folder: Path) -> str:
     """Whether there is a wallet and all are whole and private."""
-    from hydra_node.chain.wallet import WalletStore
+    from hydra_node.chain.wallet.keystore import WalletStore
 
     store = WalletStore(folder)
     names = [entry.name for entry in store.list()]
     if damaged := store.damaged():
-        raise Unhealthy(f"{damaged[0]} is no keystore", remedy="restore it from a copy, or move it away")
+        raise UnhealthyError(f"{damaged[0]} is no keystore", remedy="restore it from a copy, or move it away")
     if not names:
-        raise Unhealthy(f"no wallet in {folder}", remedy="run: hydra-node wallet new me")
+        raise UnhealthyError(f"no wallet in {folder}", remedy="run: hydra-node wallet new me")
     open_ones = [entry.path for entry in store.list() if os.name == "posix" and entry.path.stat().st_mode & 0o077]
     if open_ones:
-        raise Unhealthy(f"others can read {open_ones[0]}", remedy=f"run: chmod 600 {open_ones[0]}")
+        raise UnhealthyError(f"others can read {open_ones[0]}", remedy=f"run: chmod 600 {open_ones[0]}")
     return f"wallets: {', '.join(names)}"
 
 
 def chain(rpc: str, deployment: Path | None, keystore: Path | None, wallet: str) -> list[Finding]:
     """Whether the chain answers and holds the contracts, its clock agrees with this machine's, the wallet has money."""
-    from hydra_node.chain.clock import chain_time
+    from hydra_node.chain.rpc.clock import chain_time
 
     try:
         client = session.chain(rpc, deployment)
@@ -139,14 +139,14 @@ def chain(rpc: str, deployment: Path | None, keystore: Path | None, wallet: str)
 def money(client: ChainClient, wallet: str, address: str) -> str:
     """Whether the wallet can pay for transactions, and has something to stake or to deposit."""
     from hydra_node.chain.amounts import format_coin, format_hydra
-    from hydra_node.chain.fees import market_fees
+    from hydra_node.chain.tx.fees import market_fees
 
     tokens = client.token.balance_of(address)
     coin = int(client.rpc.request("eth_getBalance", address, "latest"), 16)
     enough = GAS * market_fees(client.rpc).limit
     found = f"{wallet} has {format_hydra(tokens)}, and {format_coin(coin)} for gas"
     if not tokens or coin < enough:
-        raise Unhealthy(
+        raise UnhealthyError(
             found,
             expected=f"some HYDRA, and at least {format_coin(enough)} for gas",
             remedy=f"on a devnet run: hydra-node devnet fund {address}; elsewhere ask whoever runs the network",
@@ -156,10 +156,10 @@ def money(client: ChainClient, wallet: str, address: str) -> str:
 
 def announced(rpc: str, deployment: Path | None) -> list[str]:
     """The peers that are announced on chain; none if it cannot be asked, which another check tells."""
-    from hydra_node.training import meeting
+    from hydra_node.jobs import rendezvous
 
     try:
-        return [str(address) for address in meeting.announced(session.chain(rpc, deployment))]
+        return [str(address) for address in rendezvous.announced(session.chain(rpc, deployment))]
     except HydraError:
         return []
 
@@ -167,7 +167,7 @@ def announced(rpc: str, deployment: Path | None) -> list[str]:
 def clock(behind: float) -> str:
     """Whether the newest block is about as old as it should be; peers refuse records of a clock that is wrong."""
     if abs(behind) > CLOCK_SECONDS:
-        raise Unhealthy(
+        raise UnhealthyError(
             f"the newest block is {abs(behind):.0f} s {'old' if behind > 0 else 'ahead of this clock'}",
             expected=f"at most {CLOCK_SECONDS} s",
             remedy="set this machine's clock, or look whether the chain makes blocks",
@@ -177,10 +177,10 @@ def clock(behind: float) -> str:
 
 async def network(listen: str, bootstrap: list[str]) -> list[Finding]:
     """Whether the port is free, and what the peers to start from say of it."""
+    from hydra_node.host import listening, parse_listen
     from hydra_node.p2p.address import PeerAddress
-    from hydra_node.p2p.host import listening, parse_listen
     from hydra_node.p2p.identity import Identity
-    from hydra_node.p2p.node import NodeOptions, PeerNode
+    from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 
     try:
         start = [PeerAddress.parse(text) for text in bootstrap]
@@ -196,7 +196,7 @@ async def network(listen: str, bootstrap: list[str]) -> list[Finding]:
 async def _heard(node: PeerNode, start: list[PeerAddress]) -> list[Finding]:
     """What the peers to start from say."""
     from hydra_node.p2p.errors import PeerError
-    from hydra_node.p2p.reachability import Seen
+    from hydra_node.p2p.node.reachability import Seen
 
     if not start:
         return [Finding("peers", "none is named to start from or announced on chain: this node would be the first")]

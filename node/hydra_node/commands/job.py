@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.commands.options import (
+from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
     DeploymentOption,
@@ -22,14 +22,14 @@ from hydra_node.commands.options import (
     YesOption,
     refuse_beside,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 
 if TYPE_CHECKING:
     from hydra_node.campaigns.sponsor import Sponsor
-    from hydra_node.chain.contracts import ChainClient
-    from hydra_node.commands.node_options import NodeOptions
-    from hydra_node.training.samples import Samples
-    from hydra_node.training.spec import TrainingSpec
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.console.node_options import NodeOptions
+    from hydra_node.training.config.spec import TrainingSpec
+    from hydra_node.training.data.samples import Samples
 
 app = typer.Typer(no_args_is_help=True, help="Open training jobs, see them, and take back what they did not spend.")
 
@@ -83,14 +83,14 @@ def create(
     from hydra_node.chain.amounts import counted, format_hydra
     from hydra_node.chain.bindings.structs import TrainingTerms
     from hydra_node.chain.enums import Role
-    from hydra_node.commands import pixels, session
-    from hydra_node.commands.confirm import confirm
-    from hydra_node.commands.money import BadChoice, positive_amount, require_tokens
-    from hydra_node.commands.node_options import NodeOptions
-    from hydra_node.storage.cid import Cid
-    from hydra_node.training import deterrence
-    from hydra_node.training.presets import digits_spec
-    from hydra_node.training.spec import parse_draft
+    from hydra_node.console import pixel_scale, session
+    from hydra_node.console.confirm import confirm
+    from hydra_node.console.node_options import NodeOptions
+    from hydra_node.console.options import InvalidOptionError, positive_amount, require_tokens
+    from hydra_node.storage.ipld.cid import Cid
+    from hydra_node.training.config import deterrence
+    from hydra_node.training.config.presets import digits_spec
+    from hydra_node.training.config.spec import parse_draft
 
     options = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
@@ -100,7 +100,7 @@ def create(
         try:
             job_spec = parse_draft(spec.read_bytes(), lambda cid: session.run(_size(options, cid)))
         except OSError as error:
-            raise BadChoice(f"{spec} cannot be read ({error.strerror})", remedy="check the path") from None
+            raise InvalidOptionError(f"{spec} cannot be read ({error.strerror})", remedy="check the path") from None
     elif dataset:
         job_spec = digits_spec(
             dataset,
@@ -113,7 +113,7 @@ def create(
             min_trainers=min_trainers,
         )
     else:
-        raise BadChoice("no job is described", remedy="give --spec FILE or --dataset CID")
+        raise InvalidOptionError("no job is described", remedy="give --spec FILE or --dataset CID")
     wei = positive_amount(reward)
     terms = TrainingTerms(
         rate_per_sample=positive_amount(rate),
@@ -131,7 +131,7 @@ def create(
     Cid.parse(job_spec.dataset)
     require_tokens(client, wei)
     output = Output(as_json)
-    if wrong := pixels.misfit(session.run(_samples(options, client, job_spec)).features):
+    if wrong := pixel_scale.misfit(session.run(_samples(options, client, job_spec)).features):
         text = f'{wrong}: describe the job in a file whose "scale" brings them there, see docs/training.md'
         output.event("unusual_scale", text, scale=job_spec.scale)
     if not client.stakes.operators(Role.VALIDATOR):
@@ -157,9 +157,9 @@ def create(
 
 async def _size(options: NodeOptions, dataset: str) -> int:
     """How many samples a dataset has, by its manifest."""
-    from hydra_node.commands.progress import waiting_for
-    from hydra_node.storage.cid import Cid
-    from hydra_node.storage.dataset import load_manifest
+    from hydra_node.console.progress import waiting_for
+    from hydra_node.datasets.dataset import load_manifest
+    from hydra_node.storage.ipld.cid import Cid
 
     async with options.host(options.client()) as host:
         with waiting_for("somebody who has the dataset"):
@@ -169,8 +169,8 @@ async def _size(options: NodeOptions, dataset: str) -> int:
 
 async def _samples(options: NodeOptions, client: ChainClient, spec: TrainingSpec) -> Samples:
     """Fetched, checked and pinned: nothing is paid for a job that nobody could begin."""
-    from hydra_node.commands.progress import waiting_for
-    from hydra_node.training.job import load_samples
+    from hydra_node.console.progress import waiting_for
+    from hydra_node.jobs.job import load_samples
 
     async with options.host(client) as host:
         with waiting_for("somebody who has the dataset"):
@@ -212,9 +212,9 @@ def wait(
     """
     from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.chain.enums import Kind
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import require_job
-    from hydra_node.commands.node_options import NodeOptions
+    from hydra_node.console import session
+    from hydra_node.console.jobs import require_job
+    from hydra_node.console.node_options import NodeOptions
 
     options = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
@@ -245,8 +245,8 @@ def refund(
     Example: hydra-node job refund 2
     """
     from hydra_node.chain.enums import Kind
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import refund_job
+    from hydra_node.console import session
+    from hydra_node.console.jobs import refund_job
 
     client = session.chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     refund_job(client, number, Kind.TRAINING, as_json)
@@ -259,8 +259,8 @@ def list_training(rpc: RpcOption = "", deployment: DeploymentOption = None, as_j
     Example: hydra-node job list
     """
     from hydra_node.chain.enums import Kind
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import MONEY, jobs_of
+    from hydra_node.console import session
+    from hydra_node.console.jobs import MONEY, jobs_of
 
     found = jobs_of(session.chain(rpc, deployment), Kind.TRAINING)
     rows = [(number, *row) for number, row in found.items()]
@@ -280,10 +280,10 @@ def show(
     Example: hydra-node job show 2
     """
     from hydra_node.chain.enums import Kind
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import VISIT_SECONDS, require_job, visiting_host
+    from hydra_node.console import session
+    from hydra_node.console.jobs import VISIT_SECONDS, require_job, visiting_host
     from hydra_node.errors import HydraError
-    from hydra_node.training.job import load_spec
+    from hydra_node.jobs.job import load_spec
 
     client = session.chain(rpc, deployment)
     facts = require_job(client, number, Kind.TRAINING)
@@ -314,7 +314,7 @@ def show(
                 facts.update(
                     dataset=spec.dataset,
                     model=spec.model.family,
-                    optimiser=spec.optimiser.name,
+                    optimizer=spec.optimizer.name,
                     global_batch=spec.global_batch,
                     min_trainers=spec.min_trainers,
                     audit_rate=spec.audit_rate,
@@ -339,15 +339,15 @@ def export(
     """
     from hydra_node.chain.enums import Kind
     from hydra_node.chain.files import write_private
-    from hydra_node.commands import session
-    from hydra_node.commands.jobs import require_job, visiting_host
-    from hydra_node.commands.money import BadChoice
-    from hydra_node.commands.progress import waiting_for
+    from hydra_node.console import session
+    from hydra_node.console.jobs import require_job, visiting_host
+    from hydra_node.console.options import InvalidOptionError
+    from hydra_node.console.progress import waiting_for
+    from hydra_node.jobs.final_checkpoint import final_checkpoint
     from hydra_node.storage.disk import appearing
-    from hydra_node.training.model import final_checkpoint
 
     if not out.absolute().parent.is_dir():
-        raise BadChoice(f"there is no folder {out.parent}", remedy="make it, or choose another")
+        raise InvalidOptionError(f"there is no folder {out.parent}", remedy="make it, or choose another")
     client = session.chain(rpc, deployment)
     require_job(client, number, Kind.TRAINING)
 

@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.amounts import counted
-from hydra_node.commands.node_options import NodeOptions
-from hydra_node.commands.options import (
+from hydra_node.console.node_options import NodeOptions
+from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
     DeploymentOption,
@@ -19,7 +19,7 @@ from hydra_node.commands.options import (
     UploadLimitOption,
     WalletOption,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 
 app = typer.Typer(no_args_is_help=True, help="Say who may read sealed datasets, and serve the keys.")
 
@@ -47,7 +47,7 @@ def grant(
 
     Example: hydra-node keys grant bafyrei... 0x52908400098527886E0F7030069857D2E4169EE7
     """
-    from hydra_node.commands.reading import key_ring, opened_here
+    from hydra_node.console.dataset_source import key_ring, opened_here
 
     options = NodeOptions(wallet, data_dir=data_dir)
     ring, payloads = key_ring(options), opened_here(options, dataset)
@@ -69,7 +69,7 @@ def revoke(
 
     Example: hydra-node keys revoke bafyrei... 0x52908400098527886E0F7030069857D2E4169EE7
     """
-    from hydra_node.commands.reading import key_ring, opened_here
+    from hydra_node.console.dataset_source import key_ring, opened_here
 
     options = NodeOptions(wallet, data_dir=data_dir)
     ring, payloads = key_ring(options), opened_here(options, dataset)
@@ -95,7 +95,7 @@ def serve(
     Example: hydra-node keys serve --wallet sponsor
     """
     from hydra_node.campaigns.keys import KeyExchange
-    from hydra_node.commands import session
+    from hydra_node.console import session
 
     options = NodeOptions(wallet, rpc, deployment, None, None, data_dir, tuple(bootstrap), listen, upload_limit)
     client = session.chain(rpc, deployment)

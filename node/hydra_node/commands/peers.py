@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hydra_node.commands.options import (
+from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
     DeploymentOption,
@@ -16,14 +16,14 @@ from hydra_node.commands.options import (
     RpcOption,
     home,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 
 if TYPE_CHECKING:
-    from hydra_node.chain.contracts import ChainClient
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.jobs.admission import Reputation
     from hydra_node.p2p.address import PeerAddress
     from hydra_node.p2p.identity import PeerId
-    from hydra_node.p2p.node import PeerNode
-    from hydra_node.training.admission import Reputation
+    from hydra_node.p2p.node.peer import PeerNode
 
 MOST = 64
 TOGETHER = 16
@@ -42,9 +42,9 @@ def peers(
 
     Example: hydra-node peers --bootstrap /ip4/192.0.2.7/tcp/4001/p2p/12D3KooW...
     """
-    from hydra_node.commands import session
+    from hydra_node.console import session
+    from hydra_node.jobs.admission import Reputation
     from hydra_node.p2p.address import PeerAddress
-    from hydra_node.training.admission import Reputation
 
     start = [PeerAddress.parse(text) for text in session.bootstrap(list(bootstrap))]
     known = list(dict.fromkeys([*start, *_met(data_dir)]))[:MOST]
@@ -71,7 +71,7 @@ def _current(
 
 
 def _reputations(client: ChainClient) -> dict[PeerId, Reputation]:
-    from hydra_node.training.admission import reputations
+    from hydra_node.jobs.admission import reputations
 
     client.history.refresh()
     deployment = client.deployment
@@ -81,11 +81,11 @@ def _reputations(client: ChainClient) -> dict[PeerId, Reputation]:
 
 def _met(data_dir: Path | None) -> Iterable[PeerAddress]:
     """What the nodes of this machine remember, the peers last heard of first."""
-    from hydra_node.p2p.book import AddressBook, read_addresses
+    from hydra_node.p2p.transport.peerstore import PeerStore, read_addresses
 
     folders = [data_dir] if data_dir else (home() / "nodes").glob("*")
     files = [file for folder in folders if (file := folder / "peer" / "peers.json").exists()]
-    book = AddressBook()
+    book = PeerStore()
     for file in sorted(files, key=lambda file: file.stat().st_mtime):
         book.add(read_addresses(file))
     for peer in book.peers():
@@ -95,7 +95,7 @@ def _met(data_dir: Path | None) -> Iterable[PeerAddress]:
 async def survey(known: list[PeerAddress]) -> list[list[object]]:
     """Each address is tried by a node of its own that is gone afterwards."""
     from hydra_node.p2p.identity import Identity
-    from hydra_node.p2p.node import NodeOptions, PeerNode
+    from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 
     room = asyncio.Semaphore(TOGETHER)
 

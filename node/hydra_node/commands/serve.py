@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.commands.options import (
+from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
     DeploymentOption,
@@ -18,10 +18,10 @@ from hydra_node.commands.options import (
     UploadLimitOption,
     WalletOption,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 
 if TYPE_CHECKING:
-    from hydra_node.training.stake_gate import StakeGate
+    from hydra_node.jobs.stake_gate import StakeGate
 
 
 def serve(
@@ -46,11 +46,11 @@ def serve(
 
     Example: hydra-node serve --listen 127.0.0.1:4001
     """
-    from hydra_node.commands import session
-    from hydra_node.commands.node_options import NodeOptions
-    from hydra_node.p2p.host import Host
-    from hydra_node.p2p.node import NodeOptions as PeerOptions
-    from hydra_node.p2p.transport import TransportOptions
+    from hydra_node.console import session
+    from hydra_node.console.node_options import NodeOptions
+    from hydra_node.host import Host
+    from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
+    from hydra_node.p2p.transport.manager import TransportOptions
 
     folder = NodeOptions(wallet, data_dir=data_dir).folder
     gate = _gate(min_stake, rpc, deployment) if min_stake else None
@@ -72,8 +72,8 @@ def serve(
 
 
 def _gate(min_stake: str, rpc: str, deployment: Path | None) -> StakeGate:
-    from hydra_node.commands import session
-    from hydra_node.commands.money import positive_amount
-    from hydra_node.training.stake_gate import StakeGate
+    from hydra_node.console import session
+    from hydra_node.console.options import positive_amount
+    from hydra_node.jobs.stake_gate import StakeGate
 
     return StakeGate(session.chain(rpc, deployment), positive_amount(min_stake))

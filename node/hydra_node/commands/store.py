@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.commands.node_options import NodeOptions
-from hydra_node.commands.options import BootstrapOption, DataDirOption, JsonOption, WalletOption
-from hydra_node.commands.output import Output
-from hydra_node.commands.progress import arriving, counted, progress
+from hydra_node.console.node_options import NodeOptions
+from hydra_node.console.options import BootstrapOption, DataDirOption, JsonOption, WalletOption
+from hydra_node.console.output import Output
+from hydra_node.console.progress import arriving, counted, progress
 
 if TYPE_CHECKING:
-    from hydra_node.storage.blockstore import BlockStore
-    from hydra_node.storage.cid import Cid
+    from hydra_node.storage.blockstore.store import BlockStore
+    from hydra_node.storage.ipld.cid import Cid
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
 FETCH_SECONDS = 3600.0
@@ -32,7 +32,7 @@ def add(
 
     Example: hydra-node data add photos
     """
-    from hydra_node.storage.trees import import_tree, size_of
+    from hydra_node.storage.ipld.filesystem import import_tree, size_of
 
     size = size_of(path)
     store = _store(NodeOptions(wallet, data_dir=data_dir))
@@ -55,9 +55,9 @@ def get(
 
     Example: hydra-node data get bafybei... photos
     """
-    from hydra_node.storage.cid import Cid
     from hydra_node.storage.disk import appearing
-    from hydra_node.storage.trees import export_tree
+    from hydra_node.storage.ipld.cid import Cid
+    from hydra_node.storage.ipld.filesystem import export_tree
 
     root = Cid.parse(content)
     with appearing(path) as fresh:
@@ -87,9 +87,9 @@ def export(
 
     Example: hydra-node data export bafyrei... digits.car
     """
-    from hydra_node.storage.car import export_car
-    from hydra_node.storage.cid import Cid
+    from hydra_node.storage.blockstore.car import export_car
     from hydra_node.storage.disk import appearing
+    from hydra_node.storage.ipld.cid import Cid
 
     root = Cid.parse(content)
     size = 0
@@ -112,7 +112,7 @@ def import_archive(
 
     Example: hydra-node data import digits.car
     """
-    from hydra_node.storage.car import import_car
+    from hydra_node.storage.blockstore.car import import_car
 
     store = _store(NodeOptions(wallet, data_dir=data_dir))
     with (
@@ -137,7 +137,7 @@ def keep(
 
     Example: hydra-node data keep bafyrei...
     """
-    from hydra_node.storage.cid import Cid
+    from hydra_node.storage.ipld.cid import Cid
 
     _store(NodeOptions(wallet, data_dir=data_dir)).want(Cid.parse(content))
     Output(as_json).event(
@@ -167,7 +167,7 @@ def remove(
 
     Example: hydra-node data remove bafybei...
     """
-    from hydra_node.storage.cid import Cid
+    from hydra_node.storage.ipld.cid import Cid
 
     size = _store(NodeOptions(wallet, data_dir=data_dir)).discard(Cid.parse(content))
     Output(as_json).event("removed", f"{size} bytes removed", cid=content, size=size)
@@ -212,8 +212,8 @@ def check(wallet: WalletOption = "me", data_dir: DataDirOption = None, as_json: 
 
 def _complete(options: NodeOptions, root: Cid) -> BlockStore:
     """This participant's store, which has `root` with all below it when this returns."""
-    from hydra_node.commands import session
-    from hydra_node.commands.reading import own_storage
+    from hydra_node.console import session
+    from hydra_node.console.dataset_source import own_storage
 
     store = _store(options)
     if root not in store.pins() or root in store.incomplete_pins():
@@ -230,6 +230,6 @@ def _complete(options: NodeOptions, root: Cid) -> BlockStore:
 
 
 def _store(options: NodeOptions) -> BlockStore:
-    from hydra_node.storage.blockstore import BlockStore
+    from hydra_node.storage.blockstore.store import BlockStore
 
     return BlockStore(options.folder / "store")

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.commands.options import (
+from hydra_node.console.options import (
     AnnounceOption,
     BootstrapOption,
     DataDirOption,
@@ -21,7 +21,7 @@ from hydra_node.commands.options import (
     WalletOption,
     YesOption,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 
 
 def stake_and_train(
@@ -62,22 +62,22 @@ def stake_and_train(
     Example: hydra-node stake-and-train --job auto --stake "100 HYDRA"
     """
     if int(os.environ.get("RANK", "0")) > 0:
-        from hydra_node.training.team import follow
+        from hydra_node.training.engine.data_parallel import follow
 
         follow(device)
         return
     from hydra_node.chain.amounts import format_hydra
     from hydra_node.chain.enums import Kind, Role
-    from hydra_node.commands import session
-    from hydra_node.commands.confirm import confirm
-    from hydra_node.commands.jobs import require_job
-    from hydra_node.commands.money import BadChoice, positive_amount, require_tokens
-    from hydra_node.commands.node_options import NodeOptions
-    from hydra_node.commands.training_screen import TrainingScreen
-    from hydra_node.training.enlist import require_open
+    from hydra_node.console import session
+    from hydra_node.console.confirm import confirm
+    from hydra_node.console.jobs import require_job
+    from hydra_node.console.node_options import NodeOptions
+    from hydra_node.console.options import InvalidOptionError, positive_amount, require_tokens
+    from hydra_node.console.training_screen import TrainingScreen
+    from hydra_node.jobs.registration import require_open
 
     if job != "auto" and not (job.isdecimal() and int(job) > 0):
-        raise BadChoice(f"{job!r} is no job", expected="a number or auto", remedy="see: hydra-node job list")
+        raise InvalidOptionError(f"{job!r} is no job", expected="a number or auto", remedy="see: hydra-node job list")
     wei = positive_amount(stake) if stake else 0
     node = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit, announce
@@ -92,19 +92,19 @@ def stake_and_train(
         require_tokens(client, wei - client.stakes.stake_of(Role.TRAINER, client.address))
         confirm(f"Stake up to {format_hydra(wei)} from {client.address}?", yes=yes, as_json=as_json)
     # torch takes seconds to load: what is wrong with wallet or chain is said before
-    from hydra_node.training.adversary import Adversary
-    from hydra_node.training.compute import usable
-    from hydra_node.training.limits import Hours, Limits
-    from hydra_node.training.team import led
-    from hydra_node.training.trainer import Trainer, TrainerOptions
-    from hydra_node.training.workload import Manner
+    from hydra_node.testing.adversaries.gradients import Adversary
+    from hydra_node.trainer.agent import Trainer, TrainerOptions
+    from hydra_node.trainer.availability import Hours, Limits
+    from hydra_node.training.engine.compute import usable
+    from hydra_node.training.engine.data_parallel import led
+    from hydra_node.training.engine.workload import WorkerOptions
 
     usable(device)
     options = TrainerOptions(
         folder=node.folder / "training",
         job_id=None if job == "auto" else int(job),
         stake=wei,
-        manner=Manner(
+        manner=WorkerOptions(
             cpu_limit=cpu_limit,
             device=device,
             memory_limit=None if memory_limit is None else int(memory_limit * 1e6),

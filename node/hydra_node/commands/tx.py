@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from hydra_node.commands.confirm import confirm
-from hydra_node.commands.options import (
+from hydra_node.console.confirm import confirm
+from hydra_node.console.options import (
     DeploymentOption,
     JsonOption,
     KeystoreOption,
@@ -17,12 +17,12 @@ from hydra_node.commands.options import (
     WalletOption,
     YesOption,
 )
-from hydra_node.commands.output import Output
+from hydra_node.console.output import Output
 
 if TYPE_CHECKING:
-    from hydra_node.chain.fees import Fees
-    from hydra_node.chain.outbox import Entry, Outbox
-    from hydra_node.chain.sender import Sender
+    from hydra_node.chain.tx.fees import Fees
+    from hydra_node.chain.tx.outbox import Entry, Outbox
+    from hydra_node.chain.tx.sender import Sender
 
 app = typer.Typer(no_args_is_help=True, help="What an account has sent, and what became of it.", rich_markup_mode=None)
 NumberArgument = Annotated[int, typer.Argument(help="The number that `tx list` shows.")]
@@ -118,11 +118,11 @@ def cancel(
 def _outbox(rpc: str, deployment: Path | None, keystore: Path | None, wallet: str) -> Outbox:
     """The account's transactions, with what the chain says of them now; that needs no password."""
     from hydra_node.chain.deployment import chain_name
-    from hydra_node.chain.outbox import Outbox
-    from hydra_node.chain.sender import outbox_path
-    from hydra_node.chain.tracking import Tracker
-    from hydra_node.commands import session
-    from hydra_node.commands.options import wallet_address
+    from hydra_node.chain.tx.outbox import Outbox
+    from hydra_node.chain.tx.sender import outbox_path
+    from hydra_node.chain.tx.tracking import Tracker
+    from hydra_node.console import session
+    from hydra_node.console.options import wallet_address
 
     address = wallet_address(keystore, wallet)
     client = session.chain(rpc, deployment)
@@ -136,7 +136,7 @@ def _sender(
 ) -> Sender:
     """The account's sender, which knows what became of everything; it has sent nothing."""
     from hydra_node.chain.amounts import parse_gas_price
-    from hydra_node.commands import session
+    from hydra_node.console import session
 
     limit = parse_gas_price(max_fee) if max_fee else None
     client = session.chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)

@@ -8,8 +8,8 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.commands.options import JsonOption, KeystoreOption, PasswordFileOption, keystore_dir
-from hydra_node.commands.output import Output
+from hydra_node.console.options import JsonOption, KeystoreOption, PasswordFileOption, keystore_dir
+from hydra_node.console.output import Output
 
 app = typer.Typer(no_args_is_help=True, help="Make, list and import wallets.")
 
@@ -27,8 +27,8 @@ def new(
 
     Example: hydra-node wallet new me
     """
-    from hydra_node.chain.password import read_password
-    from hydra_node.chain.wallet import WalletStore
+    from hydra_node.chain.wallet.keystore import WalletStore
+    from hydra_node.chain.wallet.password import read_password
 
     store = WalletStore(keystore_dir(keystore))
     store.check_free(name)
@@ -42,7 +42,7 @@ def list_wallets(keystore: KeystoreOption = None, as_json: JsonOption = False) -
 
     Example: hydra-node wallet list --json
     """
-    from hydra_node.chain.wallet import WalletStore
+    from hydra_node.chain.wallet.keystore import WalletStore
 
     store = WalletStore(keystore_dir(keystore))
     entries = store.list()
@@ -74,11 +74,11 @@ def import_wallet(
 
     Example: hydra-node wallet import old --key-file key.txt
     """
-    from hydra_node.chain.password import read_password
-    from hydra_node.chain.wallet import BadWallet, WalletStore, read_secret
+    from hydra_node.chain.wallet.keystore import InvalidWalletError, WalletStore, read_secret
+    from hydra_node.chain.wallet.password import read_password
 
     if key_file and mnemonic_file:
-        raise BadWallet("a wallet has one source", expected="--key-file or --mnemonic-file, not both")
+        raise InvalidWalletError("a wallet has one source", expected="--key-file or --mnemonic-file, not both")
     store = WalletStore(keystore_dir(keystore))
     store.check_free(name)
     if file := key_file or mnemonic_file:
@@ -87,7 +87,9 @@ def import_wallet(
         secret = typer.prompt("Private key (hex) or recovery phrase", hide_input=True)
     is_phrase = mnemonic_file is not None or (key_file is None and len(secret.split()) > 1)
     if account and not is_phrase:
-        raise BadWallet("a private key is of one account", remedy="leave --account out, or give a recovery phrase")
+        raise InvalidWalletError(
+            "a private key is of one account", remedy="leave --account out, or give a recovery phrase"
+        )
     is_keystore = key_file is not None and secret.startswith("{")
     password = read_password(password_file, confirm=not is_keystore)
     if key_file is not None and is_keystore:

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES
 from hydra_node.errors import HydraError
-from hydra_node.storage.cid import Cid, Codec
-from hydra_node.storage.dag import Node
-from hydra_node.storage.ipfs import IpfsClient
+from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.storage.ipld.dag import Node
+from hydra_node.storage.kubo.client import IpfsClient
 
 FETCH_SECONDS = 10.0
 AGAIN_SECONDS = 15.0

@@ -11,7 +11,7 @@ from pathlib import Path
 import aiohttp
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from hydra_node.p2p.host import API_FILE
+from hydra_node.host import API_FILE
 
 ANSWER_SECONDS = 2.0
 _API = re.compile(r"/ip4/127\.0\.0\.1/tcp/([0-9]{1,5})/http", re.ASCII)

@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.contracts import ChainClient
-from hydra_node.chain.rewards import RewardTree
-from hydra_node.chain.simulation import Simulation
-from hydra_node.chain.transactions import ContractCall
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rewards.tree import RewardTree
+from hydra_node.chain.tx.simulation import Simulation
+from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.dashboard.submissions import Kept
 from hydra_node.errors import HydraError
 
 
-class NothingToDo(HydraError):
+class NothingToDoError(HydraError):
     """No transaction would change anything now."""
 
 
@@ -77,11 +77,11 @@ def reveal(client: ChainClient, kept: Kept, number: int) -> Proposal:
 
 
 def claim(client: ChainClient, account: str, tree: RewardTree) -> Proposal:
-    """Take what a job's newest root gives. Raises NothingToDo."""
+    """Take what a job's newest root gives. Raises NothingToDoError."""
     reward = tree.reward_of(account)
     due = reward.cumulative - client.rewards.claimed(tree.job_id, account) if reward else 0
     if reward is None or due <= 0:
-        raise NothingToDo(f"job {tree.job_id} owes {account} nothing")
+        raise NothingToDoError(f"job {tree.job_id} owes {account} nothing")
     call = client.rewards.call("claim", tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
     words = (f"You are paid {format_hydra(due)} for your part in job {tree.job_id}.",)
     return Proposal(account, "Claim your reward", words, call)
@@ -90,7 +90,7 @@ def claim(client: ChainClient, account: str, tree: RewardTree) -> Proposal:
 def offered(client: ChainClient, proposal: Proposal) -> dict[str, Any]:
     """The proposal as the page gets it, after a trial run on the newest state.
 
-    Raises Reverted when the chain would refuse it, InsufficientFunds when the account cannot pay the fee.
+    Raises RevertedError when the chain would refuse it, InsufficientFundsError when the account cannot pay the fee.
     """
     call = proposal.call
     assert call.address is not None

@@ -15,16 +15,16 @@ import msgspec
 from aiohttp import hdrs, web
 
 from hydra_node.dashboard import proposals
-from hydra_node.dashboard.guard import Guard, add_headers
+from hydra_node.dashboard.access_control import Guard, add_headers
 from hydra_node.dashboard.metrics import CONTENT_TYPE, exposition
 from hydra_node.dashboard.pages import PAGES
 from hydra_node.dashboard.pages.data import policy_of
 from hydra_node.dashboard.snapshot import Snapshot
 from hydra_node.dashboard.submissions import Submissions, standing
 from hydra_node.dashboard.watcher import Watcher
+from hydra_node.datasets.items import MAX_PAYLOAD_BYTES
 from hydra_node.errors import HydraError
 from hydra_node.storage.http_listener import listen
-from hydra_node.storage.items import MAX_PAYLOAD_BYTES
 
 TICK_SECONDS = 1.0
 MAX_STREAMS = 32
@@ -32,11 +32,11 @@ MAX_FORM_BYTES = 4096
 _TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 
 
-class PageUnavailable(HydraError):
+class PageUnavailableError(HydraError):
     """The page cannot be served where it was asked to be."""
 
 
-class BadAsk(HydraError):
+class InvalidRequestError(HydraError):
     """The browser asked for something in a form that the dashboard does not know."""
 
 
@@ -52,14 +52,14 @@ class Dashboard:
 
     @contextlib.asynccontextmanager
     async def running(self, host: str, port: int) -> AsyncIterator[int]:
-        """Listen; the port, which is the system's choice for 0. Raises PageUnavailable."""
+        """Listen; the port, which is the system's choice for 0. Raises PageUnavailableError."""
         runner = web.AppRunner(self._application(), access_log=None, shutdown_timeout=0.5, handler_cancellation=True)
         await runner.setup()
         try:
             try:
                 listener = await listen(runner, host, port)
             except OSError as error:
-                raise PageUnavailable(
+                raise PageUnavailableError(
                     f"the page cannot be served at {host}:{port} ({error.strerror})", remedy="choose another --web"
                 ) from None
             with contextlib.closing(listener):
@@ -157,7 +157,7 @@ class Dashboard:
         account = _account(request, needed=True)
         campaign, licence = request.query.get("campaign", ""), request.query.get("licence", "")
         if not (campaign.isascii() and campaign.isdecimal() and len(campaign) < 18):
-            raise BadAsk("no campaign is named")
+            raise InvalidRequestError("no campaign is named")
         with tempfile.TemporaryDirectory(prefix="hydra-upload-") as folder:
             path = Path(folder) / plain_name(request.query.get("name", ""))
             await _receive(request, path)
@@ -165,7 +165,7 @@ class Dashboard:
                 kept = await self._submissions.add(int(campaign), account, path, licence)
             except HydraError as error:
                 # The user knows the file by its name alone.
-                raise BadAsk(str(error).replace(f"{folder}/", "")) from None
+                raise InvalidRequestError(str(error).replace(f"{folder}/", "")) from None
         return web.json_response({"key": kept.key, "items": kept.item_count, "size": kept.size, "cid": kept.cid})
 
     async def _propose(self, request: web.Request) -> web.StreamResponse:
@@ -175,7 +175,7 @@ class Dashboard:
         seen = await self._watcher.look(kept.account)
         now = standing(kept, seen)
         if now.action != action:
-            raise proposals.NothingToDo(f"this cannot be done now: {now.words}")
+            raise proposals.NothingToDoError(f"this cannot be done now: {now.words}")
         if action == "claim":
             return await self._claim(kept.campaign, kept.account)
         if action == "reveal":
@@ -192,7 +192,7 @@ class Dashboard:
     async def _claim(self, job: int, account: str) -> web.StreamResponse:
         client, tree = self._watcher.client, self._watcher.rewards(job)
         if tree is None:
-            raise proposals.NothingToDo(f"the rewards of job {job} are not here", remedy="try again soon")
+            raise proposals.NothingToDoError(f"the rewards of job {job} are not here", remedy="try again soon")
         proposal = await asyncio.to_thread(proposals.claim, client, account, tree)
         return web.json_response(await asyncio.to_thread(proposals.offered, client, proposal))
 
@@ -220,14 +220,14 @@ async def _receive(request: web.Request, path: Path) -> None:
 
 
 def _account(request: web.Request, *, needed: bool = False) -> str:
-    """The browser's account that a request names, with its checksum; empty when none is. Raises BadAsk, BadAccount."""
+    """The browser's account that a request names, with its checksum; empty when none is. Raises InvalidRequestError, InvalidAccountError."""
     from hydra_node.chain.addresses import parse_address
 
     given = request.query.get("account", "")
     if not given and not needed:
         return ""
     if not given:
-        raise BadAsk("no account is named", remedy="connect a wallet")
+        raise InvalidRequestError("no account is named", remedy="connect a wallet")
     return parse_address(given)
 
 

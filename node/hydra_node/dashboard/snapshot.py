@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from hydra_node.chain.books import Books
-from hydra_node.chain.event_store import EventStore
-from hydra_node.chain.rewards import RewardTree
+from hydra_node.chain.contracts.projection import Projection
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rewards.tree import RewardTree
 from hydra_node.dashboard.nodes import RunningNode
 from hydra_node.dashboard.progress import Progress
-from hydra_node.storage.dag import Node
+from hydra_node.storage.ipld.dag import Node
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class Snapshot:
     chain_id: int
     now: int
     history: EventStore
-    books: Books
+    books: Projection
     document: Callable[[str], Node | None]
     rewards: Callable[[int], RewardTree | None]
     wallets: Mapping[str, str] = field(default_factory=dict)

@@ -14,20 +14,20 @@ from typing import TYPE_CHECKING, Any
 
 from hydra_node.campaigns.keyring import KeyRing
 from hydra_node.campaigns.submit import fetch_policy, prepare, seal
-from hydra_node.chain.contracts import ChainClient
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import RoundState, SubmissionState
-from hydra_node.chain.secrets import SecretStore
+from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.dashboard.pages.data import scores_of
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
     from hydra_node.dashboard.snapshot import Snapshot
-    from hydra_node.p2p.host import Host
+    from hydra_node.host import Host
 
 _PREFIX = "browser-"
 
 
-class UnknownSubmission(HydraError):
+class UnknownSubmissionError(HydraError):
     """A submission that this node does not keep."""
 
 
@@ -74,7 +74,7 @@ class Submissions:
     async def add(self, campaign: int, account: str, path: Path, licence: str) -> Kept:
         """Read, check and store a file, and remember how to reveal it. The same file again is the same submission.
 
-        Raises NoSuchCampaign, NotAcceptedHere and storage's errors for files that cannot be read.
+        Raises NoSuchCampaignError, SubmissionRejectedError and storage's errors for files that cannot be read.
         """
         client = self._client
         policy = await fetch_policy(client, self._host, client.history, campaign)
@@ -110,10 +110,10 @@ class Submissions:
         return kept
 
     def get(self, key: str) -> Kept:
-        """Raises UnknownSubmission."""
+        """Raises UnknownSubmissionError."""
         record = self._secrets.get(key) if key.startswith(_PREFIX) else None
         if record is None:
-            raise UnknownSubmission("this node keeps no such submission", remedy="choose the file again")
+            raise UnknownSubmissionError("this node keeps no such submission", remedy="choose the file again")
         return _of(record)
 
     def of(self, account: str) -> list[Kept]:

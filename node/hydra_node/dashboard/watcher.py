@@ -12,16 +12,16 @@ from typing import Self
 import aiohttp
 
 from hydra_node.campaigns.claims import newest_documents
-from hydra_node.chain.books import Books, books
-from hydra_node.chain.clock import chain_time
-from hydra_node.chain.contracts import ChainClient
-from hydra_node.chain.rewards import BadRewards, RewardTree
-from hydra_node.chain.wallet import WalletStore
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.projection import Projection, books
+from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.dashboard import nodes
 from hydra_node.dashboard.documents import Documents
 from hydra_node.dashboard.progress import ProgressReader
 from hydra_node.dashboard.snapshot import Holdings, Snapshot
-from hydra_node.storage.ipfs import IpfsClient
+from hydra_node.storage.kubo.client import IpfsClient
 
 MAX_ACCOUNTS = 20
 """Wallets whose holdings are asked for."""
@@ -43,7 +43,7 @@ class Watcher:
         self._progress = ProgressReader()
         self._one_at_a_time = asyncio.Lock()
         self._seen: tuple[int, bytes] | None = None
-        self._books = Books()
+        self._books = Projection()
         self._settled: dict[int, str] = {}
         self._trees: dict[tuple[int, bytes], RewardTree] = {}
         self._holdings: dict[str, Holdings] = {}
@@ -94,7 +94,7 @@ class Watcher:
             return None
         try:
             tree = RewardTree.from_document(job, document, root)
-        except BadRewards:
+        except InvalidRewardsError:
             return None
         self._trees[job, root] = tree
         return tree

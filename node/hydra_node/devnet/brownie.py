@@ -11,23 +11,23 @@ import subprocess
 import sys
 from pathlib import Path
 
-from hydra_node.chain.deploy import Parameters
-from hydra_node.chain.rpc import Rpc
+from hydra_node.chain.contracts.deploy import Parameters
+from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
 
 TIMEOUT = 300.0
 
 
-class BrownieMissing(HydraError):
+class BrownieMissingError(HydraError):
     """brownie, or the checkout with the contracts, is not here."""
 
 
-class BrownieFailed(HydraError):
+class BrownieFailedError(HydraError):
     """brownie ended with an error."""
 
 
 def deploy(rpc_url: str, deployment: Path, parameters: Parameters, workspace: Path) -> None:
-    """Have brownie run `scripts/deploy.py`, which writes `deployment`. Raises BrownieMissing, BrownieFailed."""
+    """Have brownie run `scripts/deploy.py`, which writes `deployment`. Raises BrownieMissingError, BrownieFailedError."""
     root = _checkout()
     home = workspace / "brownie-home"
     chain_id = Rpc(rpc_url).chain_id
@@ -53,7 +53,7 @@ def _checkout() -> Path:
     for root in (Path.cwd(), *Path.cwd().parents, Path(__file__).parents[3]):
         if (root / "scripts" / "deploy.py").exists() and (root / ".venv-contracts" / "bin" / "brownie").exists():
             return root
-    raise BrownieMissing(
+    raise BrownieMissingError(
         "brownie is not installed beside the contracts", remedy="in a checkout of Hydra, run: make demo CHAIN=ganache"
     )
 
@@ -64,7 +64,7 @@ def _run(command: list[str], directory: Path, environment: dict[str, str]) -> No
             command, cwd=directory, env=environment, capture_output=True, text=True, timeout=TIMEOUT, check=False
         )
     except subprocess.TimeoutExpired:
-        raise BrownieFailed(f"{Path(command[0]).name} did not end in {TIMEOUT:.0f} s") from None
+        raise BrownieFailedError(f"{Path(command[0]).name} did not end in {TIMEOUT:.0f} s") from None
     if done.returncode:
         lines = [line for line in (done.stdout + done.stderr).splitlines() if line.strip()]
-        raise BrownieFailed(f"{Path(command[0]).name} failed: {lines[-1] if lines else 'it said nothing'}")
+        raise BrownieFailedError(f"{Path(command[0]).name} failed: {lines[-1] if lines else 'it said nothing'}")

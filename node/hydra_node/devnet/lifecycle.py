@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING
 from filelock import FileLock, Timeout
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from hydra_node.chain.deployment import BadDeployment, Deployment
+from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.files import private_directory, write_private
-from hydra_node.devnet.background import end_process, started_at
-from hydra_node.devnet.chains import DEV_MNEMONIC, ChainFailed, ChainSpec, LocalChain, PortTaken, launch
+from hydra_node.devnet.chains import DEV_MNEMONIC, ChainFailedError, ChainSpec, LocalChain, PortTakenError, launch
+from hydra_node.devnet.daemon import end_process, started_at
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
-    from hydra_node.chain.deploy import Parameters
-    from hydra_node.chain.rpc import Rpc
-    from hydra_node.chain.sender import Sender
+    from hydra_node.chain.contracts.deploy import Parameters
+    from hydra_node.chain.rpc.client import Rpc
+    from hydra_node.chain.tx.sender import Sender
 
 FUND_ETHER = 10**18
 DEFAULT_PORT = 8545
@@ -32,19 +32,19 @@ _POLL_SECONDS = 0.05
 _LOCK_SECONDS = 0.2
 
 
-class DevnetBusy(HydraError):
+class DevnetBusyError(HydraError):
     """Another command is starting or stopping this devnet."""
 
 
-class DevnetRunning(HydraError):
+class DevnetRunningError(HydraError):
     """The devnet runs already, and not as asked."""
 
 
-class DevnetDown(HydraError):
+class DevnetDownError(HydraError):
     """A running devnet is needed."""
 
 
-class DevnetDamaged(HydraError):
+class DevnetCorruptError(HydraError):
     """The devnet's directory holds something that this version cannot use."""
 
 
@@ -114,8 +114,8 @@ def up(
 ) -> Status:
     """Start the chain in the background unless it runs, deploy unless that is done, and say what there is.
 
-    `port` None means wherever it runs already, else 8545 if that is free; 0 any. Raises DevnetRunning when it runs
-    elsewhere, ChainNotInstalled, ChainFailed, DevnetBusy, and what a deployment raises; the chain is then stopped
+    `port` None means wherever it runs already, else 8545 if that is free; 0 any. Raises DevnetRunningError when it runs
+    elsewhere, ChainNotInstalledError, ChainFailedError, DevnetBusyError, and what a deployment raises; the chain is then stopped
     again if this call started it.
     """
     devnet = Devnet(directory)
@@ -123,7 +123,7 @@ def up(
         record = _running_record(devnet)
         if record is not None:
             if port and not record.rpc.endswith(f":{port}"):
-                raise DevnetRunning(
+                raise DevnetRunningError(
                     f"the devnet runs at {record.rpc}", remedy="to move it, run first: hydra-node devnet down"
                 )
             _deploy_if_missing(devnet, record, parameters)
@@ -142,7 +142,7 @@ def up(
 
 
 def down(directory: Path) -> bool:
-    """Stop the chain; its data stays. False if none was running. Raises ProcessStuck, DevnetBusy."""
+    """Stop the chain; its data stays. False if none was running. Raises ProcessStuckError, DevnetBusyError."""
     devnet = Devnet(directory)
     if not devnet.record.exists():
         return False
@@ -178,15 +178,15 @@ def status(directory: Path) -> Status:
 def fund(directory: Path, account: str, tokens: int) -> None:
     """Give an account `tokens` wei of the token, and ether for its gas, from the devnet's deployer.
 
-    Raises DevnetDown when no devnet runs there.
+    Raises DevnetDownError when no devnet runs there.
     """
-    from hydra_node.chain.deploy import Funds
-    from hydra_node.chain.deploy import fund as send
+    from hydra_node.chain.contracts.deploy import Funds
+    from hydra_node.chain.contracts.deploy import fund as send
 
     devnet = Devnet(directory)
     record = _running_record(devnet)
     if record is None:
-        raise DevnetDown(
+        raise DevnetDownError(
             "no devnet is running here",
             remedy="if you joined a network, ask whoever runs it; to start your own: hydra-node devnet up",
         )
@@ -196,31 +196,31 @@ def fund(directory: Path, account: str, tokens: int) -> None:
 def _launch_at_the_usual_port(spec: ChainSpec, log: Path) -> LocalChain:
     try:
         return launch(replace(spec, port=DEFAULT_PORT), log)
-    except PortTaken:
+    except PortTakenError:
         return launch(spec, log)
 
 
 def _deployer(devnet: Devnet, record: ChainRecord) -> Sender:
-    from hydra_node.chain.sender import Sender
-    from hydra_node.chain.wallet import Wallet
+    from hydra_node.chain.tx.sender import Sender
+    from hydra_node.chain.wallet.keystore import Wallet
 
     key = LocalChain(record.rpc, record.chain_id, mnemonic=DEV_MNEMONIC).deployer_key()
     return Sender(_rpc(record), Wallet.from_key(key), private_directory(devnet.deployer))
 
 
 def _deploy_if_missing(devnet: Devnet, record: ChainRecord, parameters: Parameters | None) -> None:
-    from hydra_node.chain.deploy import deploy
+    from hydra_node.chain.contracts.deploy import deploy
 
     rpc = _rpc(record)
     if devnet.deployment.exists():
-        with contextlib.suppress(BadDeployment):
+        with contextlib.suppress(InvalidDeploymentError):
             Deployment.load(devnet.deployment).check(rpc)
             return
     deploy(rpc, _deployer(devnet, record), devnet.deployment, parameters)
 
 
 def _rpc(record: ChainRecord) -> Rpc:
-    from hydra_node.chain.rpc import Rpc
+    from hydra_node.chain.rpc.client import Rpc
 
     return Rpc(record.rpc, chain_id=record.chain_id)
 
@@ -229,7 +229,7 @@ def _record(spec: ChainSpec, chain: LocalChain) -> ChainRecord:
     assert chain.process is not None
     started = started_at(chain.process.pid)
     if started is None:
-        raise ChainFailed("the chain ended as soon as it had started", remedy="see its log")
+        raise ChainFailedError("the chain ended as soon as it had started", remedy="see its log")
     return ChainRecord(
         kind=spec.kind,
         pid=chain.process.pid,
@@ -247,7 +247,7 @@ def _running_record(devnet: Devnet) -> ChainRecord | None:
     except FileNotFoundError:
         return None
     except (ValidationError, OSError) as error:
-        raise DevnetDamaged(
+        raise DevnetCorruptError(
             f"{devnet.record} cannot be read", remedy="end the chain by hand if it runs, and delete the file"
         ) from error
     return record if started_at(record.pid) == record.started else None
@@ -259,7 +259,7 @@ def _alone(devnet: Devnet) -> Iterator[None]:
     try:
         lock.acquire(timeout=_LOCK_SECONDS)
     except Timeout:
-        raise DevnetBusy(
+        raise DevnetBusyError(
             f"another command is starting or stopping the devnet in {devnet.directory}", remedy="wait until it is done"
         ) from None
     try:

@@ -12,7 +12,7 @@ from hydra_node.errors import HydraError
 NAME = "network.json"
 
 
-class BadNetworkFile(HydraError):
+class InvalidNetworkFileError(HydraError):
     """It does not say how to reach a network."""
 
 
@@ -26,14 +26,14 @@ class Network(BaseModel):
 
 
 def read(directory: Path) -> Network | None:
-    """The network that was started in `directory`, or None where there is none. Raises BadNetworkFile."""
+    """The network that was started in `directory`, or None where there is none. Raises InvalidNetworkFileError."""
     path = directory / NAME
     try:
         return Network.model_validate_json(path.read_bytes())
     except FileNotFoundError:
         return None
     except ValidationError:
-        raise BadNetworkFile(f"{path} is damaged", remedy="run: hydra-node devnet up") from None
+        raise InvalidNetworkFileError(f"{path} is damaged", remedy="run: hydra-node devnet up") from None
 
 
 def write(directory: Path, rpc: str, bootstrap: tuple[str, ...]) -> None:

@@ -23,7 +23,7 @@ from typing import Any
 
 import psutil
 
-from hydra_node.devnet.background import KILL
+from hydra_node.devnet.daemon import KILL
 from hydra_node.errors import HydraError
 
 Event = Mapping[str, Any]
@@ -32,7 +32,7 @@ STOP_SECONDS = 8.0
 _GONE_SECONDS = 1.0
 
 
-class ParticipantFailed(HydraError):
+class ParticipantFailedError(HydraError):
     """A process of the network ended, or did not say in time what it had to say."""
 
 
@@ -66,7 +66,7 @@ class Participant:
         return next((event for event in reversed(self.events) if event.get("event") == kind), None)
 
     async def wait_for(self, wanted: Callable[[Event], bool], what: str, timeout: float) -> Event:
-        """The first event, past or future, that `wanted` accepts. Raises ParticipantFailed at deadline or end."""
+        """The first event, past or future, that `wanted` accepts. Raises ParticipantFailedError at deadline or end."""
         seen = 0
         try:
             async with asyncio.timeout(timeout * self.patience):
@@ -83,7 +83,7 @@ class Participant:
             raise self._failed(f"did not get to {what} in {timeout * self.patience:.0f} s") from error
 
     async def wait_end(self, timeout: float) -> int:
-        """Its exit status. Raises ParticipantFailed when it is still running after `timeout` seconds."""
+        """Its exit status. Raises ParticipantFailedError when it is still running after `timeout` seconds."""
         assert self.process is not None
         try:
             async with asyncio.timeout(timeout * self.patience), self._news:
@@ -99,9 +99,9 @@ class Participant:
         with self.log.with_suffix(".jsonl").open("a", encoding="utf-8") as events:
             events.write(json.dumps({"at": round(time.time(), 3), **event}) + "\n")
 
-    def _failed(self, what: str) -> ParticipantFailed:
+    def _failed(self, what: str) -> ParticipantFailedError:
         tail = _tail(self.log)
-        return ParticipantFailed(f"{self.name} {what}", remedy=f"see {self.log}" + (f": {tail}" if tail else ""))
+        return ParticipantFailedError(f"{self.name} {what}", remedy=f"see {self.log}" + (f": {tail}" if tail else ""))
 
     async def read(self, stream: asyncio.StreamReader, listener: Callable[[str, Event], None]) -> None:
         """Keeps every JSON line of the process as an event, and in a file, until the stream ends."""

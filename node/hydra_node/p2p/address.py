@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Self
 
-from hydra_node.p2p.errors import BadAddress, BadPeerId
+from hydra_node.p2p.errors import InvalidAddressError, InvalidPeerIdError
 from hydra_node.p2p.identity import PeerId, parse_peer_id
 
 MAX_ADDRESS_TEXT = 256
@@ -29,21 +29,21 @@ class PeerAddress:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read multiaddr text; raises BadAddress."""
+        """Read multiaddr text; raises InvalidAddressError."""
         if len(text) > MAX_ADDRESS_TEXT:
-            raise BadAddress(f"an address of {len(text)} characters", expected=_FORM)
+            raise InvalidAddressError(f"an address of {len(text)} characters", expected=_FORM)
         direct, circuit, peer = text.partition("/p2p-circuit/p2p/")
         parts = direct.split("/")
         if len(parts) != 7 or parts[0] or parts[1] not in {"ip4", "ip6"} or parts[3::2] != ["tcp", "p2p"]:
-            raise BadAddress(f"{text!r} is not a peer address", expected=_FORM)
+            raise InvalidAddressError(f"{text!r} is not a peer address", expected=_FORM)
         host = _parse_host(parts[1], parts[2])
         try:
             dialled = parse_peer_id(parts[6])
             if not circuit:
                 return cls(host, parse_port(parts[4]), dialled)
             return cls(host, parse_port(parts[4]), parse_peer_id(peer), relay=dialled)
-        except BadPeerId as error:
-            raise BadAddress(f"{text!r} names no peer: {error.what}", expected=_FORM) from error
+        except InvalidPeerIdError as error:
+            raise InvalidAddressError(f"{text!r} names no peer: {error.what}", expected=_FORM) from error
 
     def __str__(self) -> str:
         family = "ip6" if ":" in self.host else "ip4"
@@ -61,9 +61,9 @@ class PeerAddress:
 
 
 def parse_port(text: str) -> int:
-    """A port number as decimal text; raises BadAddress."""
+    """A port number as decimal text; raises InvalidAddressError."""
     if not (text.isascii() and text.isdecimal() and len(text) <= 5 and 0 < int(text) < 65536):
-        raise BadAddress(f"{text!r} is not a port", expected="a number from 1 to 65535")
+        raise InvalidAddressError(f"{text!r} is not a port", expected="a number from 1 to 65535")
     return int(text)
 
 
@@ -72,7 +72,7 @@ def _parse_host(family: str, text: str) -> str:
     try:
         host = ip_address(text)
     except ValueError as error:
-        raise BadAddress(f"{text!r} is not an IP address", expected=f"an {family} literal") from error
+        raise InvalidAddressError(f"{text!r} is not an IP address", expected=f"an {family} literal") from error
     if not isinstance(host, kind):
-        raise BadAddress(f"{text!r} is not of the family {family}", expected=f"an {family} literal")
+        raise InvalidAddressError(f"{text!r} is not of the family {family}", expected=f"an {family} literal")
     return str(host)

@@ -4,7 +4,7 @@ import random
 from collections import OrderedDict
 from dataclasses import dataclass
 
-from hydra_node.p2p.errors import PeerUnreachable
+from hydra_node.p2p.errors import PeerUnreachableError
 from hydra_node.p2p.identity import PeerId
 
 FIRST = 0.1
@@ -17,7 +17,7 @@ class _Failure:
     count: int
     at: float
     retry_at: float
-    error: PeerUnreachable
+    error: PeerUnreachableError
 
 
 class Backoff:
@@ -27,7 +27,7 @@ class Backoff:
         self._jitter = jitter or random.Random()
         self._failures: OrderedDict[PeerId, _Failure] = OrderedDict()
 
-    def failed(self, peer_id: PeerId, now: float, error: PeerUnreachable) -> None:
+    def failed(self, peer_id: PeerId, now: float, error: PeerUnreachableError) -> None:
         """Note a failed attempt."""
         previous = self._failures.pop(peer_id, None)
         count = previous.count + 1 if previous else 1
@@ -45,7 +45,7 @@ class Backoff:
         failure = self._failures.get(peer_id)
         return 0.0 if failure is None else max(0.0, failure.retry_at - now)
 
-    def error_since(self, peer_id: PeerId, moment: float) -> PeerUnreachable | None:
+    def error_since(self, peer_id: PeerId, moment: float) -> PeerUnreachableError | None:
         """The error of an attempt that failed after `moment`: who asked before need not try the same again."""
         failure = self._failures.get(peer_id)
         return failure.error if failure is not None and failure.at >= moment else None

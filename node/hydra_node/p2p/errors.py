@@ -12,15 +12,15 @@ class PeerError(HydraError):
     """Something went wrong between this node and another peer."""
 
 
-class BadPeerId(PeerError):
+class InvalidPeerIdError(PeerError):
     """A text is not a peer id."""
 
 
-class BadAddress(PeerError):
+class InvalidAddressError(PeerError):
     """A text is not a peer address."""
 
 
-class IdentityFileUnusable(PeerError):
+class IdentityFileUnusableError(PeerError):
     """The key file is damaged, of another kind, or readable by others."""
 
 
@@ -28,47 +28,47 @@ class FrameError(PeerError):
     """The other side broke the framing rules; its connection is closed."""
 
 
-class UnsupportedVersion(FrameError):
+class UnsupportedVersionError(FrameError):
     """The other side speaks another version of the protocol."""
 
 
-class FrameTooLarge(FrameError):
+class FrameTooLargeError(FrameError):
     """A header or payload is larger than its bound."""
 
 
-class MalformedFrame(FrameError):
+class MalformedFrameError(FrameError):
     """Bytes that are no frame of this protocol."""
 
 
-class FrameOutOfPlace(FrameError):
+class UnexpectedFrameError(FrameError):
     """A well-formed frame that may not come here, such as data of a stream that was never opened."""
 
 
-class TooManyStreams(FrameError):
+class TooManyStreamsError(FrameError):
     """The other side began more messages at once than agreed."""
 
 
-class HandshakeFailed(PeerError):
+class HandshakeFailedError(PeerError):
     """A connection was closed before both sides knew each other."""
 
 
-class WrongPeer(HandshakeFailed):
+class WrongPeerError(HandshakeFailedError):
     """The peer that answered holds another key than the one expected."""
 
 
-class NotAdmitted(HandshakeFailed):
+class NotAdmittedError(HandshakeFailedError):
     """The other side refuses this peer."""
 
 
-class PeerUnreachable(PeerError):
+class PeerUnreachableError(PeerError):
     """No connection to the peer could be made."""
 
 
-class PeerDisconnected(PeerError):
+class PeerDisconnectedError(PeerError):
     """The connection closed while an answer was awaited."""
 
 
-class RequestTimeout(PeerError):
+class RequestTimeoutError(PeerError):
     """The peer did not answer within the deadline."""
 
 
@@ -83,23 +83,23 @@ class RemoteError(PeerError):
         self.text = text
 
 
-class UnknownProtocol(PeerError):
+class UnknownProtocolError(PeerError):
     """No handler is registered for the protocol of a request."""
 
 
-class PeerBusy(PeerError):
+class PeerBusyError(PeerError):
     """More requests of one peer are being handled than allowed."""
 
 
-class DirectoryBusy(PeerError):
+class DirectoryBusyError(PeerError):
     """Another process runs a node from the same directory, and so with the same key."""
 
 
-class NotRelayed(PeerError):
+class NotRelayedError(PeerError):
     """A relay does not pass a connection on: it is not willing, or not connected to the other end."""
 
 
-class PortUnavailable(PeerError):
+class PortUnavailableError(PeerError):
     """The address cannot be bound."""
 
     @classmethod
@@ -122,13 +122,13 @@ def reason(error: OSError) -> str:
     return os.strerror(error.errno).lower()
 
 
-class BadDatagram(PeerError):
+class InvalidDatagramError(PeerError):
     """A datagram of the DHT breaks a rule; it is ignored, and the log says why."""
 
 
-class BadRecord(PeerError):
+class InvalidRecordError(PeerError):
     """A DHT record breaks a rule: size, key, lifetime or signature."""
 
 
-class BlockUnavailable(PeerError):
+class BlockUnavailableError(PeerError):
     """A peer has not got a block that it was asked for."""

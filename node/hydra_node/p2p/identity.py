@@ -21,7 +21,7 @@ from multiformats import multibase
 from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey
 
-from hydra_node.p2p.errors import BadPeerId, IdentityFileUnusable
+from hydra_node.p2p.errors import IdentityFileUnusableError, InvalidPeerIdError
 
 PeerId = NewType("PeerId", str)
 
@@ -35,30 +35,30 @@ _MAX_PEER_ID_TEXT = 64
 
 @lru_cache(maxsize=4096)
 def peer_id_of(public_key: bytes) -> PeerId:
-    """The peer id of a raw 32-byte Ed25519 public key; raises BadPeerId on another length."""
+    """The peer id of a raw 32-byte Ed25519 public key; raises InvalidPeerIdError on another length."""
     if len(public_key) != PUBLIC_KEY_SIZE:
-        raise BadPeerId(f"a public key of {len(public_key)} bytes", expected=f"{PUBLIC_KEY_SIZE} bytes")
+        raise InvalidPeerIdError(f"a public key of {len(public_key)} bytes", expected=f"{PUBLIC_KEY_SIZE} bytes")
     return PeerId(multibase.encode(_PEER_ID_PREFIX + public_key, "base58btc")[1:])
 
 
 @lru_cache(maxsize=4096)
 def public_key_of(peer_id: str) -> bytes:
-    """The raw 32-byte public key that a peer id carries; raises BadPeerId if the text is no peer id."""
+    """The raw 32-byte public key that a peer id carries; raises InvalidPeerIdError if the text is no peer id."""
     expected = "the form 12D3KooW..., the peer id of an Ed25519 key"
     if not isinstance(peer_id, str) or not 0 < len(peer_id) <= _MAX_PEER_ID_TEXT:
-        raise BadPeerId("a peer id of impossible length", expected=expected)
+        raise InvalidPeerIdError("a peer id of impossible length", expected=expected)
     try:
         raw = multibase.decode("z" + peer_id)
     except (ValueError, KeyError) as error:
-        raise BadPeerId(f"{peer_id!r} is not base58", expected=expected) from error
+        raise InvalidPeerIdError(f"{peer_id!r} is not base58", expected=expected) from error
     key = raw[len(_PEER_ID_PREFIX) :]
     if not raw.startswith(_PEER_ID_PREFIX) or len(key) != PUBLIC_KEY_SIZE or peer_id_of(key) != peer_id:
-        raise BadPeerId(f"{peer_id!r} is not a peer id", expected=expected)
+        raise InvalidPeerIdError(f"{peer_id!r} is not a peer id", expected=expected)
     return key
 
 
 def parse_peer_id(text: str) -> PeerId:
-    """The text as a PeerId; raises BadPeerId."""
+    """The text as a PeerId; raises InvalidPeerIdError."""
     public_key_of(text)
     return PeerId(text)
 
@@ -74,7 +74,7 @@ def verify(peer_id: str, message: bytes, signature: bytes, *, domain: str = "mes
     try:
         # libsodium takes half of OpenSSL's time for it, and refuses keys for which a signature fits many messages
         VerifyKey(public_key_of(peer_id)).verify(_bound(domain, message), signature)
-    except (BadPeerId, CryptoError):
+    except (InvalidPeerIdError, CryptoError):
         return False
     return True
 
@@ -106,7 +106,7 @@ class Identity:
     def load_or_create(cls, path: Path) -> Self:
         """The identity kept in `path`; made there, readable by the owner alone, if there is none.
 
-        Two processes that create at once end with the same key. Raises IdentityFileUnusable.
+        Two processes that create at once end with the same key. Raises IdentityFileUnusableError.
         """
         if not path.exists():
             _create_exclusively(path, cls.generate()._pem())
@@ -114,14 +114,14 @@ class Identity:
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """The identity kept in `path`; raises IdentityFileUnusable."""
+        """The identity kept in `path`; raises IdentityFileUnusableError."""
         try:
             mode = path.stat().st_mode
             pem = path.read_bytes()
         except OSError as error:
-            raise IdentityFileUnusable(f"cannot read the peer key {path}: {error.strerror}") from error
+            raise IdentityFileUnusableError(f"cannot read the peer key {path}: {error.strerror}") from error
         if os.name == "posix" and mode & 0o077:
-            raise IdentityFileUnusable(
+            raise IdentityFileUnusableError(
                 f"the peer key {path} is readable by others",
                 expected="mode 600",
                 remedy=f"run: chmod 600 {path}",
@@ -129,11 +129,11 @@ class Identity:
         try:
             key = load_pem_private_key(pem, password=None)
         except (ValueError, TypeError) as error:
-            raise IdentityFileUnusable(
+            raise IdentityFileUnusableError(
                 f"the peer key {path} is damaged", remedy="restore it, or move it away to get a new identity"
             ) from error
         if not isinstance(key, Ed25519PrivateKey):
-            raise IdentityFileUnusable(f"the peer key {path} is of another kind", expected="an Ed25519 key")
+            raise IdentityFileUnusableError(f"the peer key {path} is of another kind", expected="an Ed25519 key")
         return cls(key)
 
     def sign(self, message: bytes, *, domain: str = "message") -> bytes:
@@ -155,14 +155,14 @@ def _create_exclusively(path: Path, content: bytes) -> None:
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise IdentityFileUnusable(
+        raise IdentityFileUnusableError(
             f"the folder {path.parent} cannot be made ({error.strerror})", remedy="choose one that you may write to"
         ) from error
     draft = path.with_name(f".{path.name}.{uuid4().hex}")
     try:
         handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
-        raise IdentityFileUnusable(
+        raise IdentityFileUnusableError(
             f"no file can be made in {path.parent} ({error.strerror})", remedy="choose a folder that you may write to"
         ) from error
     try:

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-from hydra_node.storage.errors import UnreadableFile
+from hydra_node.storage.errors import UnreadableFileError
 
 SYNCS_AT_ONCE = 8
 
@@ -57,7 +57,7 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
 def appearing(path: Path) -> Iterator[Path]:
     """Where to make a file or a folder that becomes `path` if all goes well; otherwise nothing is left of it.
 
-    Raises UnreadableFile when `path` exists, before and after the work.
+    Raises UnreadableFileError when `path` exists, before and after the work.
     """
     _expect_free(path)
     path.parent.stat()  # a missing folder is told now, not after the work
@@ -78,7 +78,7 @@ def _beside(path: Path) -> Path:
 
 def _expect_free(path: Path) -> None:
     if os.path.lexists(path):
-        raise UnreadableFile(f"{path} exists", remedy="choose another place")
+        raise UnreadableFileError(f"{path} exists", remedy="choose another place")
 
 
 def remove(path: Path) -> None:

@@ -7,51 +7,51 @@ class StorageError(HydraError):
     """Base of every error of `hydra_node.storage`."""
 
 
-class InvalidCid(StorageError):
+class InvalidCidError(StorageError):
     """A text or byte string is not a content identifier this system reads."""
 
 
-class CorruptBlock(StorageError):
+class CorruptBlockError(StorageError):
     """Bytes do not hash to the CID they were stored or sent under."""
 
 
-class BlockNotFound(StorageError):
+class BlockNotFoundError(StorageError):
     """A block is not in this store."""
 
 
-class MalformedNode(StorageError):
+class MalformedNodeError(StorageError):
     """A block is intact but its contents break the rules of its codec or of UnixFS."""
 
 
-class TooLarge(StorageError):
+class TooLargeError(StorageError):
     """Content is larger than the caller allows."""
 
 
-class QuotaExceeded(StorageError):
+class QuotaExceededError(StorageError):
     """Writing would take the store past its quota."""
 
 
-class StoreBusy(StorageError):
+class StoreBusyError(StorageError):
     """Another process held the store's lock for too long."""
 
 
-class NotPinned(StorageError):
+class NotPinnedError(StorageError):
     """A pin that should be removed or shown does not exist."""
 
 
-class StorageUnavailable(StorageError):
+class StorageUnavailableError(StorageError):
     """The storage node cannot be reached or did not answer in time."""
 
 
-class ContentNotFound(StorageError):
+class ContentNotFoundError(StorageError):
     """The storage node could not find the content, in its store or among its peers."""
 
 
-class UnreadableFile(StorageError):
+class UnreadableFileError(StorageError):
     """A file the user named is missing, empty, corrupt or of an unknown kind."""
 
 
-class MalformedSubmission(StorageError):
+class MalformedSubmissionError(StorageError):
     """A submission payload breaks its format; `items` lists the offending items where that is known."""
 
     def __init__(self, what: str, *, expected: str = "", remedy: str = "", items: tuple[int, ...] = ()) -> None:
@@ -59,13 +59,13 @@ class MalformedSubmission(StorageError):
         self.items = items
 
 
-class KeyMissing(StorageError):
+class KeyMissingError(StorageError):
     """Sealed items, and no key to them here."""
 
 
-class WrongKey(StorageError):
+class WrongKeyError(StorageError):
     """A key, or an envelope with keys, that does not open what it should."""
 
 
-class MalformedManifest(StorageError):
+class MalformedManifestError(StorageError):
     """A dataset manifest breaks its format, or does not fit the payloads it names."""

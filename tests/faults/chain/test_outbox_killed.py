@@ -7,24 +7,20 @@ import os
 import random
 import secrets
 import signal
-import sys
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from fault_proxy import FaultProxy, Plan
-from mortal import MOMENTS, pay
-
-from hydra_node.chain.outbox import TxState
-from hydra_node.chain.rpc import Rpc
-from hydra_node.chain.sender import Sender
-from hydra_node.chain.transactions import ContractCall
-from hydra_node.chain.wallet import Wallet
-from hydra_node.devnet.chains import ChainNotInstalled, ChainSpec, LocalChain, launch
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.tx.outbox import TxState
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.tx.transactions import ContractCall
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, LocalChain, launch
+from tests.support.chain.crashing_sender import MOMENTS, pay
+from tests.support.chain.fault_proxy import FaultProxy, Plan
 
 SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES") or 2 * int(os.environ.get("HYDRA_TRIALS", "30")))
 SEED = int(os.environ.get("HYDRA_SEED", "1"))
@@ -36,9 +32,7 @@ WEI_FOR_GAS = 10**16
 
 # Processes are forked from one that has everything imported: hundreds of them would else spend their time importing.
 FORKS = multiprocessing.get_context("forkserver")
-FORKS.set_forkserver_preload(["mortal"])
-# Where that process finds the module: it does not take this one's sys.path.
-os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [str(Path(__file__).parent), os.environ.get("PYTHONPATH")]))
+FORKS.set_forkserver_preload([pay.__module__])
 
 
 @pytest.fixture(scope="module", params=["embedded", "anvil"])
@@ -47,7 +41,7 @@ def chain(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     kind: str = request.param
     try:
         started = launch(ChainSpec(kind, block_time=0), tmp_path_factory.mktemp(kind) / "chain.log")
-    except ChainNotInstalled as missing:
+    except ChainNotInstalledError as missing:
         pytest.skip(str(missing))
     with started:
         yield started

@@ -6,7 +6,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from swarm_world import STEPS, Swarm, check_alike, swarm_in
+
+from tests.support.collective.collective_swarm import STEPS, Swarm, check_alike, swarm_in
 
 
 @pytest.fixture

@@ -8,7 +8,8 @@ import os
 import random
 
 import pytest
-from benchmarks.networks import NoNetworks, Switch
+
+from benchmarks.networks import NoNetworksError, Switch
 from benchmarks.recovery import swarm
 
 PEERS = 4
@@ -31,7 +32,7 @@ async def test_whoever_is_cut_off_the_others_commit_the_same_bytes_and_let_it_in
     with contextlib.ExitStack() as stack:
         try:
             network = stack.enter_context(Switch(PEERS + 1))
-        except NoNetworks as error:
+        except NoNetworksError as error:
             pytest.skip(str(error))
         async with swarm(PEERS, network=network, mb=8) as running:
             for number in range(TRIALS):

@@ -8,7 +8,9 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
-EXAMPLE = Path(__file__).parents[3] / "examples" / "digits.py"
+from tests.support.paths import ROOT
+
+EXAMPLE = ROOT / "examples" / "digits.py"
 LINE = re.compile(r"step (\d+) .* model (\w+)")
 
 

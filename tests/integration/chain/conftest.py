@@ -10,19 +10,19 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.chain.contracts import ChainClient
-from hydra_node.chain.deploy import Funds, deploy, fund
-from hydra_node.chain.rpc import Rpc
-from hydra_node.chain.sender import Sender
-from hydra_node.chain.wallet import Wallet
-from hydra_node.devnet.chains import PROGRAMS, ChainNotInstalled, ChainSpec, LocalChain, launch
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.deploy import Funds, deploy, fund
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.devnet.chains import PROGRAMS, ChainNotInstalledError, ChainSpec, LocalChain, launch
 
 
 def running(kind: str, directory: Path, block_time: int = 0) -> Iterator[LocalChain]:
     """The chain while the generator is open."""
     try:
         chain = launch(ChainSpec(kind, block_time=block_time), directory / "chain.log")
-    except ChainNotInstalled as missing:
+    except ChainNotInstalledError as missing:
         pytest.skip(str(missing))
     with chain:
         yield chain

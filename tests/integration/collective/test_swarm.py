@@ -3,7 +3,7 @@
 import asyncio
 from pathlib import Path
 
-from swarm_world import check_alike, swarm_in
+from tests.support.collective.collective_swarm import check_alike, swarm_in
 
 
 async def test_four_members_end_with_the_same_state(tmp_path: Path) -> None:

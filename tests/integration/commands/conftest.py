@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from commands_world import TITLE, Command, run_in, save, started, until
 
-from hydra_node.chain.contracts import connect
-from hydra_node.chain.wallet import WalletStore
+from hydra_node.chain.contracts.client import connect
+from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.devnet import network_file
+from tests.support.commands import TITLE, Command, run_in, save, started, until
 
 Holdings = Callable[[], tuple[int, int]]
 

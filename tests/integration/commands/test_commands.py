@@ -11,17 +11,17 @@ from typing import Any
 
 import numpy as np
 import pytest
-from commands_world import PASSWORD, Command, run_in, stored_digits
 from sklearn.datasets import load_digits
 
-from hydra_node.chain.abi import names
-from hydra_node.chain.actions import open_job
-from hydra_node.chain.clock import chain_time, moment
-from hydra_node.chain.contracts import connect
+from hydra_node.chain.abi.artifacts import names
+from hydra_node.chain.contracts.actions import open_job
+from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.wallet import WalletStore
+from hydra_node.chain.rpc.clock import chain_time, moment
+from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.devnet import network_file
-from hydra_node.training.presets import digits_spec
+from hydra_node.training.config.presets import digits_spec
+from tests.support.commands import PASSWORD, Command, run_in, stored_digits
 
 Holdings = Callable[[], tuple[int, int]]
 DATASET = "bafyreiepcdjchzpfvsajpm4jiw5f6arhth52ojpxj2onzyzsqttzbqu5t4"

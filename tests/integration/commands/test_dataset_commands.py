@@ -13,19 +13,20 @@ from typing import Any
 
 import numpy as np
 import pytest
-from commands_world import PASSWORD, entry_of, node, run_in
 
 from hydra_node.campaigns.keyring import Held, KeyRing
-from hydra_node.chain.secrets import SecretStore
-from hydra_node.chain.wallet import Kdf, WalletStore
-from hydra_node.p2p.host import Host
-from hydra_node.storage import items, sealing, unixfs
-from hydra_node.storage.blockstore import BlockStore
-from hydra_node.storage.cid import Cid, Codec
-from hydra_node.storage.dataset import Manifest
-from hydra_node.storage.versions import without
-from hydra_node.training.job import load_samples
-from hydra_node.training.presets import digits_spec
+from hydra_node.chain.wallet.keystore import Kdf, WalletStore
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets import items, sealing
+from hydra_node.datasets.dataset import Manifest
+from hydra_node.datasets.versions import without
+from hydra_node.host import Host
+from hydra_node.jobs.job import load_samples
+from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld import unixfs
+from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.training.config.presets import digits_spec
+from tests.support.commands import PASSWORD, entry_of, node, run_in
 
 SCHEMA = items.Schema("u1", (2, 2), 16, 10)
 FEATURES = np.arange(24, dtype=np.uint8).reshape(6, 2, 2)

@@ -9,22 +9,22 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from commands_world import PASSWORD, Command, run_in
 
 from hydra_node.chain.amounts import parse_hydra
-from hydra_node.chain.contracts import connect
-from hydra_node.chain.wallet import WalletStore
-from hydra_node.commands.node_options import NodeOptions as Participant
+from hydra_node.chain.contracts.client import connect
+from hydra_node.chain.wallet.keystore import WalletStore
+from hydra_node.console.node_options import NodeOptions as Participant
 from hydra_node.devnet import network_file
+from hydra_node.jobs import rendezvous
+from hydra_node.jobs.registration import bind_peer, stake_up_to
+from hydra_node.jobs.stake_gate import StakeGate
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.book import write_json
-from hydra_node.p2p.errors import PeerUnreachable
+from hydra_node.p2p.errors import PeerUnreachableError
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node import NodeOptions, PeerNode
-from hydra_node.p2p.transport import TransportOptions
-from hydra_node.training import meeting
-from hydra_node.training.enlist import bind_peer, stake_up_to
-from hydra_node.training.stake_gate import StakeGate
+from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+from hydra_node.p2p.transport.manager import TransportOptions
+from hydra_node.p2p.transport.peerstore import write_json
+from tests.support.commands import PASSWORD, Command, run_in
 
 
 def items(text: str) -> list[dict[str, Any]]:
@@ -108,7 +108,7 @@ async def test_who_knows_only_the_chain_finds_the_others(
     deployment = home / "devnet" / "deployment.json"
     client = connect(known.rpc, deployment, WalletStore(home / "keystore").load("me", PASSWORD), tmp_path)
     monkeypatch.setenv("HYDRA_HOME", str(tmp_path))
-    monkeypatch.setattr(meeting, "LONELY_SECONDS", 0.5)
+    monkeypatch.setattr(rendezvous, "LONELY_SECONDS", 0.5)
     await asyncio.to_thread(stake_up_to, client, parse_hydra("10 HYDRA"))
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -116,8 +116,8 @@ async def test_who_knows_only_the_chain_finds_the_others(
     trainer = Participant("me", data_dir=tmp_path / "trainer", listen=place, announce="127.0.0.1")
     newcomer = Participant("you", data_dir=tmp_path / "newcomer")
     async with newcomer.host(connect(known.rpc, deployment)) as early, trainer.host(client) as host:
-        assert host.address in await asyncio.to_thread(meeting.announced, client)
-        assert not await asyncio.to_thread(meeting.announce, client, host.identity, host.address)
+        assert host.address in await asyncio.to_thread(rendezvous.announced, client)
+        assert not await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
         async with asyncio.timeout(30):
             while not early.node.dht.contacts:  # noqa: ASYNC110  a node does not say when it has joined
                 await asyncio.sleep(0.1)
@@ -146,10 +146,10 @@ async def test_a_peer_without_the_demanded_stake_is_refused_at_the_handshake(hom
                 PeerNode.start(stranger, bootstrap=[demanding.address]) as refused,
                 PeerNode.start(trainer, bootstrap=[demanding.address]) as staked,
             ):
-                with pytest.raises(PeerUnreachable, match="not admitted"):
+                with pytest.raises(PeerUnreachableError, match="not admitted"):
                     await refused.seen_by(demanding.address)
                 if admitted:
                     await staked.seen_by(demanding.address)
                 else:
-                    with pytest.raises(PeerUnreachable, match="not admitted"):
+                    with pytest.raises(PeerUnreachableError, match="not admitted"):
                         await staked.seen_by(demanding.address)

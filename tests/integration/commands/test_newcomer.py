@@ -14,9 +14,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from commands_world import PASSWORD, TITLE, Command, run_in, save, started, until
 
-DOCS = Path(__file__).parents[3] / "docs"
+from tests.support.commands import PASSWORD, TITLE, Command, run_in, save, started, until
+from tests.support.paths import ROOT
+
+DOCS = ROOT / "docs"
 MOST_TO_SUBMIT, MOST_TO_TRAIN = 10, 5
 pytestmark = pytest.mark.slow
 

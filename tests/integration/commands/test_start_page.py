@@ -10,9 +10,9 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from commands_world import PASSWORD, run_in
 
-ROOT = Path(__file__).parents[3]
+from tests.support.commands import PASSWORD, run_in
+from tests.support.paths import ROOT
 
 
 @pytest.mark.slow

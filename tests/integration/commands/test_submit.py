@@ -10,11 +10,11 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from commands_world import TITLE, Command, run_in, save, started, until
 
-from hydra_node.chain.clock import chain_time, moment, wait_until
-from hydra_node.chain.rpc import Rpc
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.clock import chain_time, moment, wait_until
 from hydra_node.devnet import network_file
+from tests.support.commands import TITLE, Command, run_in, save, started, until
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from commands_world import Command
+from tests.support.commands import Command
 
 
 def test_what_was_sent_is_listed_and_shown(hydra: Command) -> None:

@@ -11,27 +11,27 @@ from typing import Any, ClassVar
 
 import pytest
 
-from hydra_node.chain.clock import chain_time, wait_until
-from hydra_node.chain.contracts import ChainClient
-from hydra_node.chain.deploy import ADMIN_ROLE, HYDRA, Funds, Parameters, creation_address, deploy, fund
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.deploy import ADMIN_ROLE, HYDRA, Funds, Parameters, creation_address, deploy, fund
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.rpc import Rpc
-from hydra_node.chain.sender import Sender
-from hydra_node.chain.wallet import Wallet
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.clock import chain_time, wait_until
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import (
     PROGRAMS,
-    ChainFailed,
-    ChainNotInstalled,
+    ChainFailedError,
+    ChainNotInstalledError,
     ChainSpec,
     LocalChain,
-    UnknownChain,
+    UnknownChainError,
     attach,
     free_port,
     launch,
     parse_kind,
     wait_ready,
 )
-from hydra_node.devnet.lifecycle import DevnetDamaged, down, status, up
+from hydra_node.devnet.lifecycle import DevnetCorruptError, down, status, up
 
 
 def started(kind: str, directory: Path, block_time: int = 0) -> LocalChain:
@@ -39,7 +39,7 @@ def started(kind: str, directory: Path, block_time: int = 0) -> LocalChain:
     assert chosen is not None
     try:
         return launch(ChainSpec(chosen, block_time=block_time), directory / "chain.log")
-    except ChainNotInstalled as error:
+    except ChainNotInstalledError as error:
         pytest.skip(str(error))
 
 
@@ -114,9 +114,9 @@ def test_a_chain_that_is_already_there_is_used(tmp_path: Path) -> None:
 
 def test_what_is_no_chain_is_named() -> None:
     assert parse_kind("http://127.0.0.1:8545") is None
-    with pytest.raises(UnknownChain, match="embedded, ganache, anvil"):
+    with pytest.raises(UnknownChainError, match="embedded, ganache, anvil"):
         parse_kind("genache")
-    with pytest.raises(ChainFailed, match="no chain answers"):
+    with pytest.raises(ChainFailedError, match="no chain answers"):
         wait_ready(f"http://127.0.0.1:{free_port()}", timeout=0)
 
 
@@ -125,7 +125,7 @@ def test_an_occupied_port_is_named(tmp_path: Path) -> None:
         other.bind(("127.0.0.1", 0))
         other.listen()
         port = other.getsockname()[1]
-        with pytest.raises(ChainFailed, match=f"port {port} of this machine is in use"):
+        with pytest.raises(ChainFailedError, match=f"port {port} of this machine is in use"):
             launch(ChainSpec("embedded", port=port), tmp_path / "log")
 
 
@@ -143,7 +143,7 @@ def test_two_devnets_started_at_once_get_ports_of_their_own(tmp_path: Path) -> N
 
 def test_a_chain_that_cannot_start_leaves_its_reason(tmp_path: Path) -> None:
     (tmp_path / "chain.sqlite").write_bytes(b"something else entirely, long enough to have a header" * 40)
-    with pytest.raises(ChainFailed, match="is not a chain database"):
+    with pytest.raises(ChainFailedError, match="is not a chain database"):
         launch(ChainSpec("embedded", data=tmp_path), tmp_path / "log")
 
 
@@ -153,7 +153,7 @@ def test_a_devnet_stays_up_and_comes_back_with_its_contracts(kind: str, tmp_path
     assert not status(directory).running
     try:
         first = up(directory, kind, port=0)
-    except ChainNotInstalled as error:
+    except ChainNotInstalledError as error:
         pytest.skip(str(error))
     try:
         assert first.running and first.contracts is not None
@@ -171,5 +171,5 @@ def test_a_devnet_stays_up_and_comes_back_with_its_contracts(kind: str, tmp_path
 
 def test_a_damaged_record_is_named(tmp_path: Path) -> None:
     (tmp_path / "chain.json").write_text("{")
-    with pytest.raises(DevnetDamaged, match=r"chain\.json"):
+    with pytest.raises(DevnetCorruptError, match=r"chain\.json"):
         status(tmp_path)

@@ -22,7 +22,7 @@ from eth_account.signers.local import LocalAccount
 from web3 import HTTPProvider, Web3
 from web3.exceptions import ContractCustomError, Web3RPCError
 
-from hydra_node.chain.abi import ARTIFACTS
+from hydra_node.chain.abi.artifacts import ARTIFACTS
 from hydra_node.devnet.chains import DEV_MNEMONIC
 from hydra_node.devnet.embedded.accounts import dev_accounts
 

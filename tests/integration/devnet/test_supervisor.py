@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from hydra_node.devnet.supervisor import ParticipantFailed, Supervisor
+from hydra_node.devnet.supervisor import ParticipantFailedError, Supervisor
 
 SAYS = 'import json, sys; print(json.dumps({"event": "hello", "n": 7}), flush=True); sys.stdin.read()\n'
 STUBBORN = (
@@ -96,7 +96,7 @@ async def test_an_end_before_the_word_is_named_with_its_cause(tmp_path: Path) ->
     supervisor = Supervisor(tmp_path)
     async with supervisor.running():
         failing = await supervisor.start("failing", python(FAILS))
-        with pytest.raises(ParticipantFailed, match=r"failing ended.*before a word.*the cause of it"):
+        with pytest.raises(ParticipantFailedError, match=r"failing ended.*before a word.*the cause of it"):
             await failing.wait_for(lambda _e: True, "a word", 30)
 
 
@@ -104,7 +104,7 @@ async def test_a_word_that_does_not_come_in_time_is_named(tmp_path: Path) -> Non
     supervisor = Supervisor(tmp_path)
     async with supervisor.running():
         silent = await supervisor.start("silent", python(LASTING))
-        with pytest.raises(ParticipantFailed, match="silent did not get to a word"):
+        with pytest.raises(ParticipantFailedError, match="silent did not get to a word"):
             await silent.wait_for(lambda _e: True, "a word", 0.2)
 
 

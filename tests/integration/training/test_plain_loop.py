@@ -12,16 +12,16 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 import hydra_node
-from hydra_node.p2p.errors import DirectoryBusy
-from hydra_node.training.order import SampleOrder
-from hydra_node.training.swarm import OutOfTurn
+from hydra_node.p2p.errors import DirectoryBusyError
+from hydra_node.training.api.swarm import CallOrderError
+from hydra_node.training.data.sampler import Sampler
 
 GENERATOR = torch.Generator().manual_seed(5)
 FEATURES = torch.rand(300, 12, generator=GENERATOR)
 LABELS = (FEATURES.sum(1) > 6).long()
 DATASET = TensorDataset(FEATURES, LABELS)
 
-Optimiser = Callable[[nn.Module], torch.optim.Optimizer]
+Optimizer = Callable[[nn.Module], torch.optim.Optimizer]
 
 
 def make_model(seed: int = 0) -> nn.Module:
@@ -42,8 +42,8 @@ def halving(optimizer: torch.optim.Optimizer) -> torch.optim.lr_scheduler.LRSche
     return torch.optim.lr_scheduler.StepLR(optimizer, step_size=10, gamma=0.5)
 
 
-def train(swarm: hydra_node.Swarm, model: nn.Module, optimiser: Optimiser = adamw, **options: Any) -> None:
-    optimizer = optimiser(model)
+def train(swarm: hydra_node.Swarm, model: nn.Module, make_optimizer: Optimizer = adamw, **options: Any) -> None:
+    optimizer = make_optimizer(model)
     scheduler = halving(optimizer)
     for features, labels in swarm.batches(DATASET, **options):
         loss = nn.functional.cross_entropy(model(features), labels)
@@ -56,20 +56,20 @@ def values(model: nn.Module) -> torch.Tensor:
     return torch.cat([parameter.detach().reshape(-1) for parameter in model.parameters()])
 
 
-@pytest.mark.parametrize("optimiser", [adamw, nesterov])
-def test_alone_it_trains_as_a_plain_loop_does(optimiser: Optimiser) -> None:
+@pytest.mark.parametrize("make_optimizer", [adamw, nesterov])
+def test_alone_it_trains_as_a_plain_loop_does(make_optimizer: Optimizer) -> None:
     job = hydra_node.SwarmJob("alone", steps=25, global_batch=40, seed=3)
     model = make_model()
     with hydra_node.Swarm.join(job) as swarm:
         # In pieces, as a machine with little memory would.
-        train(swarm, model, optimiser, largest=16)
+        train(swarm, model, make_optimizer, largest=16)
     assert swarm.steps == 25
     assert swarm.ledger.counted() == ((0, 1000),)
 
     plain = make_model()
-    optimizer = optimiser(plain)
+    optimizer = make_optimizer(plain)
     scheduler = halving(optimizer)
-    order = SampleOrder(3, len(DATASET))
+    order = Sampler(3, len(DATASET))
     for step in range(25):
         indices = order.indices(40 * step, 40 * step + 40)
         nn.functional.cross_entropy(plain(FEATURES[indices]), LABELS[indices]).backward()  # type: ignore[no-untyped-call]
@@ -122,7 +122,10 @@ def test_a_folder_is_one_members_who_forgets_the_others_after_the_last_step(tmp_
             train(swarm, make_model())
 
     with hydra_node.Swarm.join(job, folder=folders[0]) as swarm:
-        with pytest.raises(DirectoryBusy, match="choose another folder"), hydra_node.Swarm.join(job, folder=folders[0]):
+        with (
+            pytest.raises(DirectoryBusyError, match="choose another folder"),
+            hydra_node.Swarm.join(job, folder=folders[0]),
+        ):
             pass
         other = threading.Thread(target=second, args=(swarm.address,))
         other.start()
@@ -135,7 +138,7 @@ def test_a_folder_is_one_members_who_forgets_the_others_after_the_last_step(tmp_
 def test_a_forgotten_step_is_named() -> None:
     with (
         hydra_node.Swarm.join(hydra_node.SwarmJob("forgetful", steps=5, global_batch=4)) as swarm,
-        pytest.raises(OutOfTurn, match="not followed by a step"),
+        pytest.raises(CallOrderError, match="not followed by a step"),
     ):
         for _ in swarm.batches(DATASET):
             pass

@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from hydra_node.collective.schedule import Schedule
-from hydra_node.collective.simulator import run
+from hydra_node.testing.collective.schedule import Schedule
+from hydra_node.testing.collective.simulator import run
 
 SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "20000"))
 BLOCK = 100

@@ -8,22 +8,22 @@ from typing import Literal
 import numpy as np
 import pytest
 
-from hydra_node.collective import certificate as certificates
-from hydra_node.collective import layout, vectors
-from hydra_node.collective import messages as msg
-from hydra_node.collective.context import Context
-from hydra_node.collective.events import Action, Applied, Apply, Event, LeaveRequested, PeerDown, Role
-from hydra_node.collective.log import Log
+from hydra_node.collective.allreduce import ReduceSpec, Round
+from hydra_node.collective.consensus.proposer import Proposal, Proposer
+from hydra_node.collective.consensus.slot import Slot
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
-from hydra_node.collective.proposer import Proposal, Proposer
-from hydra_node.collective.record import StepRecord, ViewRecord
-from hydra_node.collective.round import Recipe, Round
-from hydra_node.collective.schedule import Cut, Death, Pause, Schedule
-from hydra_node.collective.simulator import Violation, World, run
-from hydra_node.collective.slot import Slot
-from hydra_node.collective.vectors import raw
-from hydra_node.collective.workload import CommittedStep
+from hydra_node.collective.protocol import certificate as certificates
+from hydra_node.collective.protocol import messages as msg
+from hydra_node.collective.protocol.context import Context
+from hydra_node.collective.protocol.events import Action, Applied, Apply, Event, LeaveRequested, PeerDown, Role
+from hydra_node.collective.protocol.log import Log
+from hydra_node.collective.protocol.record import StepRecord, ViewRecord
+from hydra_node.collective.protocol.workload import CommittedStep
+from hydra_node.collective.tensor import sharding, vectors
+from hydra_node.collective.tensor.vectors import raw
+from hydra_node.testing.collective.schedule import Cut, Death, Pause, Schedule
+from hydra_node.testing.collective.simulator import InvariantViolationError, World, run
 
 
 @pytest.mark.usefixtures("seldom_collected")
@@ -71,7 +71,7 @@ def test_where_a_chain_pays_half_of_the_members_force_no_state_on_the_others() -
     world = World(Schedule(seed=1, peers=2, steps=3, chain=True, limit=20.0))
     one, odd = world.machines.values()
     odd.parameters += np.float32(1)
-    with pytest.raises(Violation, match="no progress"):
+    with pytest.raises(InvariantViolationError, match="no progress"):
         world.run()
     assert one.step == odd.step == 1 and np.allclose(odd.parameters, one.parameters + 1), "each keeps its own"
 
@@ -206,13 +206,13 @@ def test_on_slow_links_everybody_s_work_counts() -> None:
 @pytest.fixture
 def small_groups(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
     """Small groups and small chunks, so that everybody owns something."""
-    monkeypatch.setattr(layout, "LARGEST", 2)
+    monkeypatch.setattr(sharding, "LARGEST", 2)
     monkeypatch.setattr(vectors, "MIN_CHUNK", 256)
     vectors.shards.cache_clear()
-    layout.layout.cache_clear()
+    sharding.layout.cache_clear()
     yield monkeypatch
     vectors.shards.cache_clear()
-    layout.layout.cache_clear()
+    sharding.layout.cache_clear()
 
 
 @pytest.mark.usefixtures("small_groups")
@@ -230,7 +230,7 @@ def test_groups_pass_on_unfinished_sums_with_all_their_bits() -> None:
 
 @pytest.mark.slow
 def test_128_members_reduce_in_groups_and_survive_a_death_among_them(small_groups: pytest.MonkeyPatch) -> None:
-    small_groups.setattr(layout, "LARGEST", 32)
+    small_groups.setattr(sharding, "LARGEST", 32)
     small_groups.setattr(vectors, "MIN_CHUNK", 32)
     death = Death(40, 700, False, None)
     world = World(Schedule(seed=1, peers=128, steps=3, deaths=(death,)), options=Options(128, max_members=128))
@@ -272,7 +272,7 @@ def test_a_member_that_leaves_is_replaced_by_a_view_without_it() -> None:
             return actions
 
     world = World(Schedule(seed=10, peers=4, steps=5, limit=30.0), Leaver)
-    with pytest.raises(Violation, match=r"'peer00': \(True, [23], 'left'\)"):
+    with pytest.raises(InvariantViolationError, match=r"'peer00': \(True, [23], 'left'\)"):
         # the world waits for all; the one that left is the only one not to finish
         world.run()
     others = [machine for name, machine in world.machines.items() if name != "peer00"]
@@ -330,7 +330,7 @@ class Eager(Member):
 class ArrivalOrder(Slot):
     """Adds up in the order in which contributions came."""
 
-    def _summation_order(self, current: Round, recipe: Recipe) -> tuple[str, ...]:
+    def _summation_order(self, current: Round, recipe: ReduceSpec) -> tuple[str, ...]:
         return tuple(peer for peer in current.shards if peer in recipe.contributors)
 
 
@@ -358,7 +358,7 @@ class Unlocked(Slot):
 class OwnSet(Slot):
     """Leaves out of its shard whoever was late here, whatever was agreed."""
 
-    def _summation_order(self, current: Round, recipe: Recipe) -> tuple[str, ...]:
+    def _summation_order(self, current: Round, recipe: ReduceSpec) -> tuple[str, ...]:
         order = super()._summation_order(current, recipe)
         return order[1:] if self.context.me == self.view.members[-1] and len(order) > 2 else order
 
@@ -433,6 +433,6 @@ def test_a_planted_bug_is_found(bug: str) -> None:
         for schedule in harsh(seed):
             try:
                 run(schedule, BUGS[bug])
-            except Violation:
+            except InvariantViolationError:
                 return
     pytest.fail(f"{bug!r} was not found")

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.devnet import network_file
-from hydra_node.devnet.network_file import BadNetworkFile, Network
+from hydra_node.devnet.network_file import InvalidNetworkFileError, Network
 
 
 def test_it_is_read_as_written_until_it_is_removed(tmp_path: Path) -> None:
@@ -19,6 +19,6 @@ def test_it_is_read_as_written_until_it_is_removed(tmp_path: Path) -> None:
 
 def test_a_damaged_one_is_named_with_what_to_do(tmp_path: Path) -> None:
     (tmp_path / network_file.NAME).write_text('{"rpc": ')
-    with pytest.raises(BadNetworkFile, match="is damaged") as caught:
+    with pytest.raises(InvalidNetworkFileError, match="is damaged") as caught:
         network_file.read(tmp_path)
     assert "devnet up" in str(caught.value.remedy)

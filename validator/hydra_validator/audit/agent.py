@@ -9,26 +9,26 @@ import asyncio
 import contextlib
 from dataclasses import replace
 
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import counted
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.contract import NoWallet
+from hydra_node.chain.contracts.base import NoWalletError
 from hydra_node.chain.enums import State
-from hydra_node.chain.events import Event
-from hydra_node.chain.reverts import Reverted
+from hydra_node.chain.events.logs import Event
 from hydra_node.errors import HydraError
+from hydra_node.jobs.job import load
 from hydra_node.logs import about
-from hydra_node.storage.cid import Cid
-from hydra_node.storage.ipfs import IpfsClient
-from hydra_node.training.job import load
-from hydra_node.training.spec import parameter_count
-from hydra_validator.audit import adversary as adversaries
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import parameter_count
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.findings import Findings
 from hydra_validator.audit.rounds import Rounds
 from hydra_validator.audit.settlement import Settlement
 from hydra_validator.audit.spool import Spool
 from hydra_validator.audit.windows import Window
-from hydra_validator.watch import Report, TooLate, Watch
+from hydra_validator.testing import adversaries
+from hydra_validator.watch import DeadlinePassedError, Report, Watch
 
 RETRY_SECONDS = 2.0
 LONGEST_RETRY_SECONDS = 15.0
@@ -95,7 +95,7 @@ class JobAudit:
         self._adversary = adversary
         self._rounds = Rounds(watch, ipfs, job_id)
         if watch.client.sender is None:
-            raise NoWallet("an auditor attests from a wallet", remedy="name one with --wallet")
+            raise NoWalletError("an auditor attests from a wallet", remedy="name one with --wallet")
         self._sender = watch.client.sender
 
     def ended(self) -> bool:
@@ -182,7 +182,7 @@ class JobAudit:
             try:
                 by = self._watch.now + REATTEST_SECONDS
                 await self._watch.until(lambda: len(self._rounds.settled()) > window.number or None, "a quorum", by)
-            except TooLate:
+            except DeadlinePassedError:
                 fields = {"job": self._job_id, "round": window.number}
                 self._report("no_quorum_yet", f"job {self._job_id}: round {window.number} waits for others", fields)
         return complete
@@ -213,7 +213,7 @@ class JobAudit:
         )
         try:
             await asyncio.to_thread(self._sender.send, call)
-        except Reverted as error:
+        except RevertedError as error:
             if error.error_name not in {"WrongRound", "NotRunning", "RootDisputed"}:
                 raise
             return False

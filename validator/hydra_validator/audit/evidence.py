@@ -8,17 +8,17 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from hydra_node.chain.events import Event
-from hydra_node.collective.ruling import Rule, no_chain
+from hydra_node.chain.events.logs import Event
+from hydra_node.collective.protocol.ruling import Rule, no_chain
 from hydra_node.errors import HydraError
-from hydra_node.storage.cid import Cid
-from hydra_node.storage.errors import StorageError, TooLarge
-from hydra_node.storage.ipfs import IpfsClient
-from hydra_node.training.job import Job
-from hydra_node.training.journal import MAX_SEGMENT, BadJournal, SegmentDocument, read_segment
-from hydra_node.training.spec import MAX_ROUND_BYTES, parameter_count
+from hydra_node.jobs.job import Job
+from hydra_node.storage.errors import StorageError, TooLargeError
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import MAX_ROUND_BYTES, parameter_count
+from hydra_node.training.journal.journal import MAX_SEGMENT, InvalidJournalError, SegmentDocument, read_segment
+from hydra_validator.audit.certified_log import CertifiedLog, Part, Promise
 from hydra_validator.audit.findings import Findings, find
-from hydra_validator.audit.material import Material, Part, Promise
 from hydra_validator.audit.replay import Auditor, Shown
 from hydra_validator.audit.spool import Spool
 from hydra_validator.audit.windows import Window
@@ -71,7 +71,7 @@ class Evidence:
         self._report = report
         self._spool = spool
         self._seed = seed
-        self._material = Material(swarm, (), job.spec.steps, spool, rule)
+        self._material = CertifiedLog(swarm, (), job.spec.steps, spool, rule)
         self._auditor: Auditor | None = None
         self._promises: tuple[Promise, ...] = ()
         # By post: the records of the steps to which its document says it contributed; None if the document is none.
@@ -147,7 +147,7 @@ class Evidence:
         except StorageError as error:
             self._report("segment_missing", f"steps {first} to {last} of {trainer}: {error}", fields)
             return
-        except BadJournal as error:
+        except InvalidJournalError as error:
             self._report("segment_refused", f"steps {first} to {last} of {trainer}: {error}", fields)
             self._read[_key(post)] = None
             return
@@ -168,7 +168,7 @@ class Evidence:
         self._read[_key(post)] = {e.step: hashlib.sha256(e.record).digest() for e in document.entries if e.sent}
 
     async def _document(self, post: Event) -> SegmentDocument:
-        """One segment's document, checked against its digest on chain. Raises StorageError, BadJournal."""
+        """One segment's document, checked against its digest on chain. Raises StorageError, InvalidJournalError."""
         cid, steps = str(post.args["cid"]), int(post.args["lastStep"]) - int(post.args["firstStep"]) + 1
         data = await self._fetch(cid, min(MAX_SEGMENT, steps * _ENTRY_BYTES + _VIEWS_BYTES))
         document = await asyncio.to_thread(read_segment, data, bytes(post.args["digest"]))
@@ -189,7 +189,7 @@ class Evidence:
         fields = {"job": self.job.job_id, "trainer": file.trainer, "cid": file.cid}
         try:
             digests = await self._vectors(file.cid, len(file.parts))
-        except TooLarge as error:
+        except TooLargeError as error:
             self._report("file_refused", f"results of {file.trainer}: {error}", fields)
             return True
         except StorageError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from hydra_validator.audit.material import Material, Promise
+from hydra_validator.audit.certified_log import CertifiedLog, Promise
 from hydra_validator.audit.replay import Auditor, Replay, Step, Verdict
 
 
@@ -22,7 +22,7 @@ class Findings:
     left_out: Mapping[str, Mapping[str, int]]
 
 
-def find(auditor: Auditor, material: Material, promises: Iterable[Promise]) -> Findings:
+def find(auditor: Auditor, material: CertifiedLog, promises: Iterable[Promise]) -> Findings:
     """Judge everything at hand. Pure: every auditor with the same material and promises finds the same."""
     steps = material.chain()
     replay = auditor.judge(steps, material.shown(steps, promises))

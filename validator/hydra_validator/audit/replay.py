@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.collective import vectors
-from hydra_node.training.ledger import BadPlan, Ranges, length
-from hydra_node.training.order import SampleOrder
-from hydra_node.training.samples import Samples
-from hydra_node.training.spec import TrainingSpec
-from hydra_validator.audit.draw import TOLERANCES, drawn, tolerance
+from hydra_node.collective.tensor import vectors
+from hydra_node.training.config.spec import TrainingSpec
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.sampler_state import InvalidPlanError, Ranges, length
+from hydra_node.training.data.samples import Samples
+from hydra_validator.audit.sampling import TOLERANCES, drawn, tolerance
 
 if TYPE_CHECKING:
-    from hydra_node.training.state import TrainState
-    from hydra_validator.audit.exact import ExactModel
+    from hydra_node.training.engine.state import TrainState
+    from hydra_validator.audit.fp64_reference import ExactModel
 
 Vector = NDArray[np.float32]
 
@@ -123,8 +123,8 @@ class Auditor:
 
     def __init__(self, spec: TrainingSpec, samples: Samples, vector: Callable[[bytes], Vector]) -> None:
         # Here, so that a validator that audits nothing never imports torch.
-        from hydra_node.training import compute
-        from hydra_node.training.state import TrainState
+        from hydra_node.training.engine import compute
+        from hydra_node.training.engine.state import TrainState
 
         compute.single_threaded()
         self._spec = spec
@@ -132,7 +132,7 @@ class Auditor:
         self._vector = vector
         self._model = compute.FlatModel.of(spec)
         self._exact: ExactModel | None = None
-        self._order = SampleOrder(spec.seed, len(samples))
+        self._order = Sampler(spec.seed, len(samples))
         self._start = TrainState.start(spec, self._model)
         self._states: deque[tuple[bytes, TrainState]] = deque(maxlen=KEPT_STATES)  # with the record before each
         # What was found out, by the digest of the step's record: that fixes everything it follows from.
@@ -200,7 +200,7 @@ class Auditor:
         for step, peers in zip(steps[state.step : places[-1] + 1], todo[state.step :], strict=False):
             try:
                 ledger = state.ledger.after(step.ranges, step.contributors, self._spec.global_batch)
-            except BadPlan as bad:
+            except InvalidPlanError as bad:
                 stopped = str(bad)
                 break
             for peer in peers:
@@ -219,8 +219,8 @@ class Auditor:
 
     def _distance(self, state: TrainState, step: Step, peer: str) -> float:
         """How far a contribution is from the true gradient."""
-        from hydra_node.training import compute
-        from hydra_validator.audit.exact import ExactModel
+        from hydra_node.training.engine import compute
+        from hydra_validator.audit.fp64_reference import ExactModel
 
         batch = self._samples.drawn(self._order, step.ranges.get(peer, ()))
         sent = self._vector(step.digests[peer])

@@ -6,18 +6,18 @@ import asyncio
 from collections.abc import Collection, Iterable, Sequence
 
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.events import Event
-from hydra_node.chain.rewards import NO_ROOT, RewardTree
-from hydra_node.collective.ruling import Ruling
-from hydra_node.storage.cid import Cid
-from hydra_node.storage.ipfs import IpfsClient
-from hydra_node.training.admission import Roster, roster
-from hydra_node.training.job import Job, swarm_id
-from hydra_node.training.verdict import EVENTS as VERDICT_EVENTS
-from hydra_node.training.verdict import verdict
-from hydra_validator.audit.draw import block_after
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.rewards.tree import NO_ROOT, RewardTree
+from hydra_node.collective.protocol.ruling import Ruling
+from hydra_node.jobs.admission import Roster, roster
+from hydra_node.jobs.job import Job, swarm_id
+from hydra_node.jobs.rulings import EVENTS as VERDICT_EVENTS
+from hydra_node.jobs.rulings import verdict
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.audit.findings import Findings
 from hydra_validator.audit.replay import PAID, Replay, Verdict
+from hydra_validator.audit.sampling import block_after
 from hydra_validator.audit.settlement import Settlement, Terms, Work, settle
 from hydra_validator.audit.windows import Window, active_validators, contradicted, due, funded, overturned, windows
 from hydra_validator.watch import Watch, position
@@ -82,7 +82,7 @@ class Rounds:
         return Ruling(ruled.founder_peers(self._roster()))
 
     def seed(self, post: Event) -> bytes:
-        """What draws the contributions that are audited of a post. Raises NotDrawnYet."""
+        """What draws the contributions that are audited of a post. Raises NotDrawnYetError."""
         seed = self._seeds.get(post.block_hash)
         if seed is None:
             seed = block_after(self._watch.client.rpc, post.block)

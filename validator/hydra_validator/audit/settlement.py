@@ -10,8 +10,9 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from hydra_node.chain.rewards import Reward, RewardTree
-from hydra_node.storage import dag, merkle
+from hydra_node.chain.rewards.tree import Reward, RewardTree
+from hydra_node.datasets import merkle
+from hydra_node.storage.ipld import dag
 from hydra_validator.rewards import split
 
 MAX_CHEATS = 32  # of one attestation, as in the contract; more wait for the next round

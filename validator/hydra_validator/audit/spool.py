@@ -7,8 +7,8 @@ import threading
 from types import TracebackType
 from typing import Self
 
-from hydra_node.collective import vectors
-from hydra_node.collective.vectors import Vector
+from hydra_node.collective.tensor import vectors
+from hydra_node.collective.tensor.vectors import Vector
 
 
 class Spool:

@@ -7,19 +7,19 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from hydra_node.chain.clock import chain_time
-from hydra_node.chain.contracts import ChainClient
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
-from hydra_node.storage.ipfs import IpfsClient
-from hydra_node.training.job import load
-from hydra_node.training.spec import parameter_count
+from hydra_node.jobs.job import load
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import parameter_count
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.rounds import Rounds
 from hydra_validator.audit.spool import Spool
 from hydra_validator.watch import Report, Watch
 
 
-class NothingSettled(HydraError):
+class NothingSettledError(HydraError):
     """A job has no settlement that could be verified."""
 
 
@@ -47,13 +47,13 @@ class Comparison:
 
 
 async def verify(client: ChainClient, ipfs: IpfsClient, job_id: int, report: Report) -> Comparison:
-    """Judge all that was posted until the newest settled round, and settle it again. Raises NothingSettled."""
+    """Judge all that was posted until the newest settled round, and settle it again. Raises NothingSettledError."""
     watch = Watch(client, report)
     await asyncio.to_thread(client.history.refresh)
     watch.now = await asyncio.to_thread(chain_time, client.rpc)
     rounds = Rounds(watch, ipfs, job_id)
     if not (settled := rounds.settled()):
-        raise NothingSettled(f"no round of job {job_id} is settled", remedy="see: hydra-node job show")
+        raise NothingSettledError(f"no round of job {job_id} is settled", remedy="see: hydra-node job show")
     event, job = settled[-1], await asyncio.to_thread(load, client, ipfs, job_id)
     with Spool(parameter_count(job.spec)) as spool:
         evidence = Evidence(job, rounds.swarm, spool, ipfs, report, rule=rounds.ruling, seed=rounds.seed)
@@ -62,7 +62,7 @@ async def verify(client: ChainClient, ipfs: IpfsClient, job_id: int, report: Rep
         complete = (await evidence.judge()).replay.steps == job.spec.steps
         window = rounds.due(job.terms, len(settled) - 1, event.timestamp, complete=complete)
         if window is None:
-            raise NothingSettled(f"round {len(settled) - 1} of job {job_id} was settled before its time")
+            raise NothingSettledError(f"round {len(settled) - 1} of job {job_id} was settled before its time")
         every = [*before, window]
         missing = await evidence.fetch(every, rounds.peers())
         findings = await evidence.judge()

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events import Event
+from hydra_node.chain.events.logs import Event
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.storage.items import Item
+from hydra_node.datasets.items import Item
 from hydra_validator.scoring.labels import Labels
 from hydra_validator.scoring.neighbours import nearest, root
 from hydra_validator.scoring.novelty import Novelty
@@ -42,7 +42,7 @@ class Explanation:
 
 
 def explain(item: Item, reference: Sequence[Item], schema: ItemSchema, *, seed: int, rule: Rule = RULE) -> Explanation:
-    """Measure one item of the schema's form as `score_campaign` does. Raises BadReference."""
+    """Measure one item of the schema's form as `score_campaign` does. Raises InvalidReferenceError."""
     known, encoder = read_reference(reference, schema)
     row = encode([decode([item], schema)], encoder)
     validity = Validity.fit(known, seed, rule)

@@ -19,7 +19,7 @@ from hydra_validator.scoring.rows import Integers, Rows
 PIECE = 1024  # rows
 
 
-class NoCluster(HydraError):
+class NoClusterError(HydraError):
     """There is no Ray cluster to score on."""
 
 
@@ -35,7 +35,7 @@ def in_pieces(measure: Callable[[Rows], Integers], rows: Rows) -> Integers:
 def using(cluster: str = "") -> Iterator[None]:
     """What this thread measures meanwhile is measured on all cores, or on the Ray cluster at an address.
 
-    "auto" is the cluster that this machine is part of. Raises NoCluster.
+    "auto" is the cluster that this machine is part of. Raises NoClusterError.
     """
     if not cluster:
         with parallel_config(backend="threading", n_jobs=os.cpu_count()):
@@ -47,7 +47,7 @@ def using(cluster: str = "") -> Iterator[None]:
 
         ray.init(cluster, ignore_reinit_error=True, log_to_driver=False)
     except (ImportError, ConnectionError, ValueError) as error:
-        raise NoCluster(
+        raise NoClusterError(
             f"there is no Ray cluster at {cluster!r} ({error})",
             remedy="run `pip install ray` and `ray start --head`, or score without --ray",
         ) from error

@@ -15,10 +15,11 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from hydra_node.chain.rewards import Reward, RewardTree
+from hydra_node.chain.rewards.tree import Reward, RewardTree
+from hydra_node.datasets import merkle
+from hydra_node.datasets.items import MAX_CLASSES
 from hydra_node.errors import HydraError
-from hydra_node.storage import dag, merkle
-from hydra_node.storage.items import MAX_CLASSES
+from hydra_node.storage.ipld import dag
 from hydra_validator.rewards import split
 from hydra_validator.scoring.derived import DERIVED, TOO_FEW
 from hydra_validator.scoring.duplicates import EXACT_DUPLICATE, NEAR_DUPLICATE
@@ -49,7 +50,7 @@ LIBRARIES = ("datasketch", "numpy", "scikit-learn")  # whose releases may measur
 Document = dict[str, Any]
 
 
-class BadReport(HydraError):
+class InvalidReportError(HydraError):
     """A report that is malformed, or does not lead to the root and total it is shown for."""
 
 
@@ -165,38 +166,40 @@ def score_id(rule: str, versions: Mapping[str, str], reference: str, seed: bytes
 def verify(document: object, root: bytes, total: int) -> Report:
     """Recompute amounts, evidence, root and total from the buckets; the report, if all agree.
 
-    Raises BadReport, naming the first thing that differs. Whether the buckets themselves are right only a new
+    Raises InvalidReportError, naming the first thing that differs. Whether the buckets themselves are right only a new
     scoring can tell.
     """
     report = read(document)
     if report.score_id != score_id(report.rule, report.versions, report.reference, report.seed):
-        raise BadReport("the report's score id does not follow from its rule, versions, reference and seed")
+        raise InvalidReportError("the report's score id does not follow from its rule, versions, reference and seed")
     for entry in report.submissions:
         _check_entry(entry, len(report.reasons))
     price = int(report.price) if report.price else None
     amounts = _amounts(int(report.budget), price, [entry.score for entry in report.submissions])
     for entry, amount in zip(report.submissions, amounts, strict=True):
         if int(entry.amount) != amount:
-            raise BadReport(f"submission {entry.id} is given {entry.amount} wei", expected=f"{amount} wei by its score")
+            raise InvalidReportError(
+                f"submission {entry.id} is given {entry.amount} wei", expected=f"{amount} wei by its score"
+            )
     tree = RewardTree(report.job, _rewards(report.submissions))
     shown = [(leaf.account, int(leaf.cumulative), leaf.evidence) for leaf in report.leaves]
     if shown != [(r.account, r.cumulative, r.evidence) for r in tree.rewards]:
-        raise BadReport("the report's leaves do not follow from its submissions")
+        raise InvalidReportError("the report's leaves do not follow from its submissions")
     if tree.root != root:
-        raise BadReport(f"the report leads to the root {tree.root.hex()}", expected=root.hex())
+        raise InvalidReportError(f"the report leads to the root {tree.root.hex()}", expected=root.hex())
     if tree.total != total or int(report.total) != total:
-        raise BadReport(f"the report's amounts sum to {tree.total} wei", expected=f"{total} wei")
+        raise InvalidReportError(f"the report's amounts sum to {tree.total} wei", expected=f"{total} wei")
     return report
 
 
 def read(document: object) -> Report:
-    """Check a document's form. Raises BadReport."""
+    """Check a document's form. Raises InvalidReportError."""
     try:
         return Report.model_validate(document)
     except ValidationError as error:
         first = error.errors(include_url=False, include_input=False)[0]
         where = ".".join(str(part) for part in first["loc"]) or "its start"
-        raise BadReport(f"the scoring report is malformed at {where}: {first['msg']}") from None
+        raise InvalidReportError(f"the scoring report is malformed at {where}: {first['msg']}") from None
 
 
 def _amounts(budget: int, price: int | None, scores: Sequence[int]) -> list[int]:
@@ -223,10 +226,12 @@ def _entry(entry: SubmissionScore, payload: Payload, amount: int) -> Entry:
 
 def _check_entry(entry: Entry, reasons: int) -> None:
     if len(entry.buckets) != len(entry.reasons):
-        raise BadReport(f"submission {entry.id} has {len(entry.buckets)} buckets and {len(entry.reasons)} reasons")
+        raise InvalidReportError(
+            f"submission {entry.id} has {len(entry.buckets)} buckets and {len(entry.reasons)} reasons"
+        )
     for bucket, reason in zip(entry.buckets, entry.reasons, strict=True):
         if bucket > RULE.buckets or reason >= reasons or (bucket > 0) == (reason > 0):
-            raise BadReport(f"submission {entry.id} has an item with bucket {bucket} and reason {reason}")
+            raise InvalidReportError(f"submission {entry.id} has an item with bucket {bucket} and reason {reason}")
 
 
 def _rewards(entries: Iterable[Entry]) -> list[Reward]:

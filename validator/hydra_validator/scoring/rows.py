@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.storage.items import Item, item_hash
+from hydra_node.datasets.items import Item, item_hash
 from hydra_validator.scoring.encoders import Encoder, Features, Values
 
 WRONG_SHAPE = "wrong-shape"

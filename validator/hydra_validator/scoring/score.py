@@ -13,8 +13,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_node.storage.items import Item
 from hydra_validator.scoring import encoders
 from hydra_validator.scoring.crops import Crops, can_be_cut
 from hydra_validator.scoring.derived import DERIVED, NEIGHBOURS, TOO_FEW, Derived
@@ -36,7 +36,7 @@ OVER_LIMIT = "over-the-limit"
 MAX_REFERENCE = 100_000
 
 
-class BadReference(HydraError):
+class InvalidReferenceError(HydraError):
     """A reference set that nothing can be measured against."""
 
 
@@ -134,7 +134,7 @@ def score_campaign(
     """Score `submissions`, given in chain order of their commits (block, transaction index).
 
     `seed` (0 <= seed < 2^31) fixes the isolation forests; `civil`, `weights` and `max_items_each` are the policy's. Bad
-    submissions get reasons; only a reference that cannot be used raises BadReference.
+    submissions get reasons; only a reference that cannot be used raises InvalidReferenceError.
     """
     known, encoder = read_reference(reference, schema)
     decoded = [decode(() if entry.fault else entry.items, schema) for entry in submissions]
@@ -260,10 +260,10 @@ def _spread(found: Mask, standing: Mask) -> Mask:
 
 
 def read_reference(items: Sequence[Item], schema: ItemSchema) -> tuple[Rows, Encoder]:
-    """The sponsor's reference set as rows, and the encoder that made them. Raises BadReference."""
+    """The sponsor's reference set as rows, and the encoder that made them. Raises InvalidReferenceError."""
     need = NEIGHBOURS + 2
     if not need <= len(items) <= MAX_REFERENCE:
-        raise BadReference(
+        raise InvalidReferenceError(
             f"the reference set has {len(items)} items",
             expected=f"{need} to {MAX_REFERENCE}",
             remedy="the sponsor must open the campaign with another reference set",
@@ -271,7 +271,7 @@ def read_reference(items: Sequence[Item], schema: ItemSchema) -> tuple[Rows, Enc
     decoded = decode(items, schema)
     for place, fault in enumerate(decoded.faults):
         if fault:
-            raise BadReference(
+            raise InvalidReferenceError(
                 f"item {place} of the reference set is malformed ({fault})",
                 remedy="the sponsor must open the campaign with another reference set",
             )

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from hydra_node.campaigns.claims import evidence_of
-from hydra_node.campaigns.policy import BadPolicy, CampaignPolicy
-from hydra_node.campaigns.scored import BadScores, Scores, read_scores
+from hydra_node.campaigns.policy import CampaignPolicy, InvalidPolicyError
+from hydra_node.campaigns.scores import InvalidScoresError, Scores, read_scores
 from hydra_node.chain.bindings.structs import Submission
 from hydra_node.chain.enums import Kind
 from hydra_node.dashboard.pages.phases import phase_of
@@ -30,7 +30,7 @@ def policy_of(seen: Snapshot, number: int) -> CampaignPolicy | None:
         return None
     try:
         return CampaignPolicy.from_bytes(document, digest=bytes(opened.args["specHash"]))
-    except BadPolicy:
+    except InvalidPolicyError:
         return None
 
 
@@ -64,7 +64,7 @@ def scores_of(seen: Snapshot, number: int) -> Scores | None:
         return None
     try:
         return read_scores(document)
-    except BadScores:
+    except InvalidScoresError:
         return None
 
 

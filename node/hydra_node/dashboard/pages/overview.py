@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from hydra_node.chain.enums import Kind, Role, State
+from hydra_node.dashboard.pages.activity import story
 from hydra_node.dashboard.pages.phases import phase_of
-from hydra_node.dashboard.pages.story import story
 from hydra_node.dashboard.snapshot import Snapshot
 
 HAPPENINGS = 15

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from hydra_node.chain import phases
+from hydra_node.chain.contracts import phases
 from hydra_node.dashboard.snapshot import Snapshot
 
 

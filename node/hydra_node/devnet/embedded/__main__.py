@@ -26,7 +26,7 @@ from hydra_node.devnet.embedded.evm import GAS_LIMIT, EvmChain, Genesis
 from hydra_node.devnet.embedded.pool import TransactionPool
 from hydra_node.devnet.embedded.producer import BlockProducer, ChainClock
 from hydra_node.devnet.embedded.server import RpcServer
-from hydra_node.devnet.embedded.store import BlockStore, DatabaseUnusable
+from hydra_node.devnet.embedded.store import BlockStore, DatabaseUnusableError
 from hydra_node.devnet.embedded.unlocked import UnlockedAccounts
 from hydra_node.errors import HydraError
 
@@ -37,7 +37,7 @@ MNEMONIC_FILE = "mnemonic"
 _SHUTDOWN_SECONDS = 2.0
 
 
-class PortInUse(HydraError):
+class PortInUseError(HydraError):
     """Another program listens where the chain was to listen."""
 
 
@@ -158,7 +158,7 @@ def _listen(host: str, port: int) -> socket.socket:
         listener.listen(128)
     except OSError as error:
         listener.close()
-        raise PortInUse(
+        raise PortInUseError(
             f"cannot listen on {host} port {port}: {error.strerror}",
             remedy="stop the program that uses it, or choose another port (0 picks a free one)",
         ) from error
@@ -171,7 +171,7 @@ def _database(data: Path | None) -> Path | None:
     try:
         data.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise DatabaseUnusable(
+        raise DatabaseUnusableError(
             f"cannot make the data directory {data}: {error.strerror}", remedy="choose another with --data"
         ) from error
     return data / DATABASE

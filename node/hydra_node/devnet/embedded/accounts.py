@@ -14,7 +14,7 @@ from hydra_node.chain.files import write_private
 from hydra_node.errors import HydraError
 
 
-class BadMnemonic(HydraError):
+class InvalidMnemonicError(HydraError):
     """A phrase that no wallet would accept."""
 
 
@@ -27,11 +27,11 @@ class DevAccount:
 
 
 def dev_accounts(mnemonic: str, count: int) -> list[DevAccount]:
-    """The first `count` accounts of a mnemonic. Raises BadMnemonic."""
+    """The first `count` accounts of a mnemonic. Raises InvalidMnemonicError."""
     try:
         seed = seed_from_mnemonic(mnemonic, "")
     except ValidationError as error:
-        raise BadMnemonic(
+        raise InvalidMnemonicError(
             "the mnemonic is not a valid BIP-39 phrase",
             expected="12 to 24 words of the English list with a right checksum",
             remedy="omit it to have one made",

@@ -175,7 +175,7 @@ class EthApi:
         state = self._state(tag)
         try:
             return work(state, self._parse_call(call, self._chain.head.gas_limit))
-        except calls.CallFailed as error:
+        except calls.CallFailedError as error:
             if error.data is None:
                 raise RpcError(FAILED, str(error)) from error
             raise RpcError(REVERTED, str(error), data(error.data)) from error

@@ -19,7 +19,7 @@ _ESTIMATE_TOLERANCE = 0.015
 _ERROR_STRING = bytes.fromhex("08c379a0")
 
 
-class CallFailed(Exception):
+class CallFailedError(Exception):
     """A call that ended in an error. `data` is what the contract returned with a revert, else None."""
 
     def __init__(self, message: str, data: bytes | None) -> None:
@@ -39,7 +39,7 @@ class Call:
 
 
 def execute(state: StateAPI, call: Call) -> bytes:
-    """The returned bytes. Raises CallFailed; ValidationError when value or gas is more than there is."""
+    """The returned bytes. Raises CallFailedError; ValidationError when value or gas is more than there is."""
     computation = _run(state, call, call.gas)
     _raise_on_error(computation)
     return bytes(computation.output)
@@ -50,7 +50,7 @@ def estimate(state: StateAPI, call: Call) -> int:
 
     As in go-ethereum: a run with all the gas tells what is used, which is nearly always the answer. It is not when
     calls within the call, which get at most 63/64 of the gas left, hit that limit: then a little more usually does,
-    else bisect. Raises CallFailed if it fails even with `call.gas`.
+    else bisect. Raises CallFailedError if it fails even with `call.gas`.
     """
     first = _run(state, call, call.gas)
     _raise_on_error(first)
@@ -109,5 +109,5 @@ def _raise_on_error(computation: ComputationAPI) -> None:
         return
     if isinstance(computation.error, Revert):
         output = bytes(computation.output)
-        raise CallFailed(revert_message(output), output)
-    raise CallFailed(f"{type(computation.error).__name__}: {computation.error}", None)
+        raise CallFailedError(revert_message(output), output)
+    raise CallFailedError(f"{type(computation.error).__name__}: {computation.error}", None)

@@ -36,7 +36,7 @@ _CACHED_HEADERS = 8192
 Transaction = Waiting[SignedTransactionAPI]
 
 
-class ChainMismatch(HydraError):
+class ChainMismatchError(HydraError):
     """The data directory holds another chain than the one asked for."""
 
 
@@ -92,11 +92,11 @@ class EvmChain:
 
     @classmethod
     def open(cls, store: BlockStore, genesis: Genesis) -> EvmChain:
-        """Continue the chain in `store`, or begin one. Raises ChainMismatch when the store has another chain id."""
+        """Continue the chain in `store`, or begin one. Raises ChainMismatchError when the store has another chain id."""
         if _CHAIN_ID_KEY in store:
             found = int.from_bytes(store[_CHAIN_ID_KEY], "big")
             if found != genesis.chain_id:
-                raise ChainMismatch(
+                raise ChainMismatchError(
                     f"the data directory holds a chain with id {found}",
                     expected=f"chain id {genesis.chain_id}",
                     remedy=f"start with --chain-id {found} or choose another data directory",

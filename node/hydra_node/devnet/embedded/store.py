@@ -16,11 +16,11 @@ from hydra_node.chain.database import transaction
 from hydra_node.errors import HydraError
 
 
-class DataDirLocked(HydraError):
+class DataDirLockedError(HydraError):
     """Another process has this chain's database open."""
 
 
-class DatabaseUnusable(HydraError):
+class DatabaseUnusableError(HydraError):
     """The file cannot be opened as a chain database."""
 
 
@@ -32,7 +32,7 @@ class BlockStore(BaseDB):
     """
 
     def __init__(self, path: Path | None) -> None:
-        """Open or create the database at `path`, or one in memory. Raises DataDirLocked, DatabaseUnusable."""
+        """Open or create the database at `path`, or one in memory. Raises DataDirLockedError, DatabaseUnusableError."""
         self._lock = threading.Lock()
         location = ":memory:" if path is None else str(path)
         self._db = sqlite3.connect(location, timeout=0, isolation_level=None, check_same_thread=False)
@@ -49,17 +49,17 @@ class BlockStore(BaseDB):
         except sqlite3.OperationalError as error:
             self._db.close()
             if "locked" not in str(error):
-                raise DatabaseUnusable(
+                raise DatabaseUnusableError(
                     f"cannot open the chain database {location}: {error}",
                     remedy="check the directory's permissions and free space, or choose another data directory",
                 ) from error
-            raise DataDirLocked(
+            raise DataDirLockedError(
                 f"the chain database {location} is in use by another process",
                 remedy="stop that chain or choose another data directory",
             ) from error
         except sqlite3.DatabaseError as error:
             self._db.close()
-            raise DatabaseUnusable(
+            raise DatabaseUnusableError(
                 f"{location} is not a chain database: {error}",
                 expected="a file written by the embedded chain",
                 remedy="choose another data directory or delete this one",

@@ -1,0 +1,1 @@
+"""Contract artifacts, value conversion and revert reasons."""

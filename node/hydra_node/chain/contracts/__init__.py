@@ -1,0 +1,1 @@
+"""The contract client, deployment, and state projected from events."""

@@ -1,0 +1,1 @@
+"""Contract event logs and their reorg-aware local store."""

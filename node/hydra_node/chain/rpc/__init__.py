@@ -1,0 +1,1 @@
+"""JSON-RPC with retries and endpoint failover."""

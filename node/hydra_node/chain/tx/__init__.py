@@ -1,0 +1,1 @@
+"""Transaction sending: the durable outbox, nonces, fees and confirmation tracking."""

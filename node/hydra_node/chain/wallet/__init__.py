@@ -1,0 +1,1 @@
+"""Keystores, passwords, signatures and commit-reveal secrets."""

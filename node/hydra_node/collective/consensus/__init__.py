@@ -1,0 +1,1 @@
+"""Single-decree Paxos for each slot of the replicated log."""

@@ -1,0 +1,1 @@
+"""Failure detection, the first view, and recovery from loss of quorum."""

@@ -1,0 +1,1 @@
+"""Records, messages, events and shared state of the sans-IO protocol."""

@@ -1,0 +1,1 @@
+"""Catch-up for lagging members: log replay, anti-entropy and state transfer."""

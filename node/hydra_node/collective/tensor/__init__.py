@@ -1,0 +1,1 @@
+"""Deterministic vector arithmetic, sharding and quantization."""

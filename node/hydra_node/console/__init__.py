@@ -1,0 +1,1 @@
+"""Command-line infrastructure shared by `hydra-node` and `hydra-validator`."""

@@ -1,0 +1,1 @@
+"""Dataset manifests, submission payloads, encryption and file readers."""

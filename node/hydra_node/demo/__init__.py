@@ -1,0 +1,1 @@
+"""The end-to-end demo: participants, runner, report and checks."""

@@ -1,0 +1,1 @@
+"""Training jobs as recorded on chain: specification, registration, admission and results."""

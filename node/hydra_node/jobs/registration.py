@@ -1,0 +1,101 @@
+"""What a trainer does on chain before it trains: stake, bind its peer to the wallet, join the job. All blocking."""
+
+from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.phases import phase_now
+from hydra_node.chain.enums import Role, State
+from hydra_node.errors import HydraError
+from hydra_node.jobs.admission import sign_binding
+from hydra_node.p2p.identity import Identity
+
+
+class RegistrationError(HydraError):
+    """This wallet cannot train in this job."""
+
+
+def stake_up_to(client: ChainClient, amount: int) -> int:
+    """Stakes what is missing to `amount` wei as a trainer; the wei that were added. Raises RegistrationError."""
+    missing = amount - client.stakes.stake_of(Role.TRAINER, client.address)
+    if missing <= 0:
+        return 0
+    balance = client.token.balance_of(client.address)
+    if balance < missing:
+        raise RegistrationError(
+            f"the wallet {client.address} holds {format_hydra(balance)}",
+            expected=f"{format_hydra(missing)} to stake",
+            remedy="stake less, or ask whoever runs the network to send it more",
+        )
+    actions.stake(client, Role.TRAINER, missing)
+    return missing
+
+
+def bind_peer(client: ChainClient, identity: Identity) -> bool:
+    """Binds the peer key to the wallet unless it is bound already; whether a transaction was sent."""
+    if client.training.peer_of(client.address) == identity.public_key:
+        return False
+    registry = client.deployment.address("TrainingRegistry")
+    signature = sign_binding(identity, client.deployment.chain_id, registry, client.address)
+    client.training.bind_peer(identity.public_key, signature)
+    return True
+
+
+def require_open(client: ChainClient, job_id: int) -> None:
+    """Raises RegistrationError if the job takes no trainers, and this wallet is none of those that it has."""
+    is_open = client.escrow.job(job_id).state == State.COLLECTING
+    if not is_open and not any(client.training.trainer_peer(job_id, client.address)):
+        raise RegistrationError(
+            f"job {job_id}: {phase_now(client, job_id)}",
+            expected="a job that is open for trainers",
+            remedy="see: hydra-node job list",
+        )
+
+
+def join(client: ChainClient, identity: Identity, job_id: int) -> bool:
+    """Joins the job unless this wallet joined it before; whether a transaction was sent. Raises RegistrationError."""
+    if client.training.is_banned(job_id, client.address):
+        raise RegistrationError(
+            f"the wallet {client.address} is banned from job {job_id}",
+            remedy="train in another job",
+        )
+    joined_with = client.training.trainer_peer(job_id, client.address)
+    if any(joined_with):
+        if joined_with != identity.public_key:
+            raise RegistrationError(
+                f"the wallet {client.address} joined job {job_id} with another peer key",
+                remedy="use the data directory it joined with",
+            )
+        return False
+    require_open(client, job_id)
+    stake, least = client.stakes.stake_of(Role.TRAINER, client.address), client.training.terms(job_id).min_stake
+    if stake < least:
+        raise RegistrationError(
+            f"the wallet {client.address} has staked {format_hydra(stake)} as a trainer",
+            expected=f"at least {format_hydra(least)} for job {job_id}",
+            remedy="run: " + client.command(f"stake '{format_hydra(least - stake)}' --role trainer"),
+        )
+    client.training.join(job_id)
+    return True
+
+
+def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
+    """The jobs that still collect and have not banned this wallet, as its history knows them.
+
+    First those that it has begun: the others may not be able to go on without it. Then the newest.
+    """
+    opened = client.history.find("TrainingOpened")
+    newest_first = sorted(opened, key=lambda event: (event.block, event.log_index), reverse=True)
+    open_ones = [
+        job_id
+        for job_id in (int(event.args["jobId"]) for event in newest_first)
+        if client.escrow.job(job_id).state == State.COLLECTING and not client.training.is_banned(job_id, client.address)
+    ]
+    return sorted(open_ones, key=lambda job_id: not _has_begun(client, identity, job_id))
+
+
+def _has_begun(client: ChainClient, identity: Identity, job_id: int) -> bool:
+    """Whether this peer has joined the job and not posted its last step."""
+    if client.training.trainer_peer(job_id, client.address) != identity.public_key:
+        return False
+    last = client.training.terms(job_id).steps - 1
+    return not client.history.find("RecordPosted", jobId=job_id, trainer=client.address, lastStep=last)

@@ -1,0 +1,1 @@
+"""Dedicated encrypted connections for large payloads such as gradients."""

@@ -1,0 +1,1 @@
+"""A Kademlia DHT with signed records."""

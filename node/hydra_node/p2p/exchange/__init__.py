@@ -1,0 +1,1 @@
+"""Block exchange: provider records and rarest-first downloads from several peers."""

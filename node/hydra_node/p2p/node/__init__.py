@@ -1,0 +1,1 @@
+"""A running peer: transport and DHT, with reachability and liveness probes."""

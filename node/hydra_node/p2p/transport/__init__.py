@@ -1,0 +1,1 @@
+"""Authenticated TLS connections between peers: framing, multiplexing, relays and the peer store."""

@@ -1,0 +1,1 @@
+"""The on-disk block store: pins, garbage collection, repair and CAR archives."""

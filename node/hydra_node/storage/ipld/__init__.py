@@ -1,0 +1,1 @@
+"""CIDs and the IPLD formats: dag-cbor, dag-pb and UnixFS."""

@@ -1,0 +1,1 @@
+"""The Kubo RPC API (embedded server and client) and HTTP gateways."""

@@ -1,0 +1,1 @@
+"""Simulators and adversaries for tests, benchmarks and devnets. Production code does not import this package."""

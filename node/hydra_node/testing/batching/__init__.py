@@ -1,0 +1,1 @@
+"""A simulated heterogeneous cluster and its Gymnasium environment."""

@@ -1,0 +1,1 @@
+"""The agent behind `hydra-node stake-and-train`."""

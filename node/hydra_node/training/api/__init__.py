@@ -1,0 +1,1 @@
+"""`Swarm`: distributed training from an ordinary PyTorch loop."""

@@ -1,0 +1,1 @@
+"""The training specification and its validation; importable without torch."""

@@ -1,0 +1,1 @@
+"""Samples, the seekable sampler and its replicated state."""

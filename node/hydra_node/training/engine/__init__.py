@@ -1,0 +1,1 @@
+"""Gradient computation, DiLoCo, training state and local checkpoints."""

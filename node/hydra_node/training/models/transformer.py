@@ -1,0 +1,105 @@
+"""Transformers with the norm before each part (Vaswani et al. 2017, Radford et al. 2019): two heads on one body."""
+
+import math
+
+import torch
+from torch import nn
+from torch.nn import functional
+
+from hydra_node.training.config.model_config import GptSpec, TextSpec
+from hydra_node.training.models.dropout import Dropout
+
+EMBEDDING_SCALE = 0.1
+PADDING = 0
+
+
+class Gpt(nn.Module):
+    """(samples, length) tokens -> (samples, length, classes): logits of the token after each."""
+
+    def __init__(self, spec: GptSpec, length: int, classes: int) -> None:
+        super().__init__()
+        self.body = Body(spec, classes, length, causal=True)
+        self.head = nn.Linear(spec.width, classes)
+
+    def forward(self, tokens: torch.Tensor) -> torch.Tensor:
+        """Logits."""
+        logits: torch.Tensor = self.head(self.body(tokens.long(), None))
+        return logits
+
+
+class TextClassifier(nn.Module):
+    """(samples, length) tokens -> (samples, classes); padding is not looked at."""
+
+    def __init__(self, spec: TextSpec, length: int, classes: int) -> None:
+        super().__init__()
+        self.body = Body(spec, spec.vocabulary, length, causal=False)
+        self.head = nn.Linear(spec.width, classes)
+
+    def forward(self, tokens: torch.Tensor) -> torch.Tensor:
+        """Logits of the mean over the text."""
+        tokens = tokens.long()
+        there = tokens != PADDING
+        # An empty text still has one token to look at.
+        there[:, 0] = True
+        values = self.body(tokens, there[:, None, None, :]) * there[:, :, None]
+        logits: torch.Tensor = self.head(values.sum(1) / there.sum(1, keepdim=True))
+        return logits
+
+
+class Body(nn.Module):
+    """Tokens and their places, `layers` blocks, a norm."""
+
+    def __init__(self, spec: GptSpec | TextSpec, vocabulary: int, length: int, *, causal: bool) -> None:
+        super().__init__()
+        self.tokens = _embedding(vocabulary, spec.width)
+        self.places = _embedding(length, spec.width)
+        self.blocks = nn.ModuleList(
+            Block(spec.width, spec.heads, spec.layers, spec.dropout, causal=causal) for _ in range(spec.layers)
+        )
+        self.norm = nn.LayerNorm(spec.width)
+
+    def forward(self, tokens: torch.Tensor, mask: torch.Tensor | None) -> torch.Tensor:
+        """(samples, length) -> (samples, length, width); `mask` says which tokens may be looked at."""
+        values = self.tokens(tokens) + self.places.weight[: tokens.shape[1]]
+        for block in self.blocks:
+            values = block(values, mask)
+        result: torch.Tensor = self.norm(values)
+        return result
+
+
+class Block(nn.Module):
+    """Attention, then a layer four times as wide; each adds to what comes in."""
+
+    def __init__(self, width: int, heads: int, layers: int, dropout: float, *, causal: bool) -> None:
+        super().__init__()
+        self.heads = heads
+        self.causal = causal
+        self.norms = nn.ModuleList([nn.LayerNorm(width), nn.LayerNorm(width)])
+        self.queries = nn.Linear(width, 3 * width)
+        self.attended = _residual(nn.Linear(width, width), layers)
+        self.wide = nn.Linear(width, 4 * width)
+        self.narrow = _residual(nn.Linear(4 * width, width), layers)
+        self.dropout = nn.ModuleList([Dropout(dropout), Dropout(dropout)])
+
+    def forward(self, values: torch.Tensor, mask: torch.Tensor | None) -> torch.Tensor:
+        """(samples, length, width) -> the same."""
+        samples, length, width = values.shape
+        mixed = self.queries(self.norms[0](values)).view(samples, length, 3, self.heads, width // self.heads)
+        query, key, value = mixed.permute(2, 0, 3, 1, 4)
+        seen = functional.scaled_dot_product_attention(query, key, value, mask, is_causal=self.causal)
+        values = values + self.dropout[0](self.attended(seen.transpose(1, 2).reshape(samples, length, width)))
+        wide = functional.gelu(self.wide(self.norms[1](values)), approximate="tanh")
+        result: torch.Tensor = values + self.dropout[1](self.narrow(wide))
+        return result
+
+
+def _embedding(count: int, width: int) -> nn.Embedding:
+    embedding = nn.Embedding(count, width)
+    embedding.start_scale = EMBEDDING_SCALE  # type: ignore[assignment]  # read by models.build
+    return embedding
+
+
+def _residual(linear: nn.Linear, layers: int) -> nn.Linear:
+    """Many of them add up: each begins smaller."""
+    linear.start_scale = 1 / math.sqrt(2 * layers)  # type: ignore[assignment]  # read by models.build
+    return linear

@@ -1,0 +1,118 @@
+"""MNIST under chaos: the training never starts again, no sample is counted twice or lost, all end alike.
+
+`make test-chaos` does 100 things to six trainers; HYDRA_FAULTS=6, six to four. HYDRA_SEED draws others.
+"""
+
+import asyncio
+import gzip
+import os
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from hydra_node.collective.protocol import record as records
+from hydra_node.jobs.job import load
+from hydra_node.training.config.model_config import CnnSpec
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.config.spec import AdamWSpec, TrainingSpec
+from hydra_node.training.data.sampler_state import SamplerState
+from hydra_node.training.engine.baseline import train_single
+from hydra_node.training.journal.journal import Journal
+from tests.support.paths import SHARED_DATA
+from tests.support.training.chaos import Trainer, faults
+from tests.support.training.trainers import FIRST_TRAINER, World, is_
+
+DATA = SHARED_DATA
+FAULTS = int(os.environ.get("HYDRA_FAULTS", "6"))
+SEED = int(os.environ.get("HYDRA_SEED", "1"))
+TRAINERS = 6 if FAULTS > 20 else 4
+
+pytestmark = [
+    pytest.mark.timeout(1800 + 60 * FAULTS),
+    pytest.mark.skipif("HYDRA_FAULTS" not in os.environ, reason="a run of its own: make test-chaos"),
+    pytest.mark.skipif(not DATA.exists(), reason="the MNIST images of ../shared/data are not here"),
+]
+
+
+def mnist() -> tuple[np.ndarray, np.ndarray]:
+    images = gzip.decompress((DATA / "mnist-t10k-images-idx3-ubyte.gz").read_bytes())
+    labels = gzip.decompress((DATA / "mnist-t10k-labels-idx1-ubyte.gz").read_bytes())
+    return np.frombuffer(images, np.uint8, offset=16).reshape(-1, 28, 28), np.frombuffer(labels, np.uint8, offset=8)
+
+
+def committed(trainers: list[Trainer]) -> list[records.StepRecord]:
+    """Every step that some trainer has in its journal, from the first on; who has the same one has the same record."""
+    found: dict[int, bytes] = {}
+    for trainer in trainers:
+        with Journal(trainer.journal) as journal:
+            for entry in journal.entries(0, journal.last):
+                assert found.setdefault(entry.step, entry.record) == entry.record, f"step {entry.step} happened twice"
+    assert sorted(found) == list(range(len(found))), "a step is in no journal"
+    decoded = [records.decode(found[step]) for step in range(len(found))]
+    return [record for record in decoded if isinstance(record, records.StepRecord)]
+
+
+def check_samples(spec: TrainingSpec, steps: list[records.StepRecord]) -> None:
+    """Counts each position anew and compares with the ledger: once, or skipped by name."""
+    ledger = SamplerState()
+    counted = np.zeros(2 * len(steps) * spec.global_batch, int)
+    for record in steps:
+        ledger = ledger.after(record.ranges, record.contributors, spec.global_batch)
+        for peer in record.contributors:
+            for start, stop in record.ranges.get(peer, ()):
+                counted[start:stop] += 1
+    assert counted.max() == 1, "a sample was counted twice"
+    named = np.zeros_like(counted)
+    for skip in ledger.closed().skipped:
+        named[skip.start : skip.stop] += 1
+        assert skip.reason
+    assert (counted + named == (np.arange(len(counted)) < ledger.cursor)).all(), "a sample was lost"
+    print(f"{len(steps)} steps, {ledger.cursor} samples, {named.sum()} of them skipped by name")
+
+
+async def test_chaos_costs_no_step_and_no_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HYDRA_HOME", str(tmp_path / "home"))
+    # Each trainer's folder keeps its errors.log: it shows what became of a run that hangs or fails.
+    monkeypatch.setenv("HYDRA_LOG", "info")
+    async with World.start(tmp_path) as world:
+        images, labels = mnist()
+        dataset = await asyncio.to_thread(world.add_items, images, labels, 255)
+        trainers = [Trainer(world, FIRST_TRAINER + number) for number in range(TRAINERS)]
+        for trainer in trainers:
+            await trainer.start()
+        for trainer in trainers:
+            await trainer.processes[0].hear(is_("waiting"), 300)
+        # More steps than there is time for: the test ends when everything has happened.
+        spec = digits_spec(dataset, seed=SEED, steps=100_000, round_steps=50, min_trainers=TRAINERS).model_copy(
+            update={
+                "shape": (28, 28),
+                "model": CnnSpec(family="cnn", channels=(8, 16), depth=1),
+                "optimizer": AdamWSpec(name="adamw", lr=1e-3),
+                "held_out": 0.2,
+                "global_batch": 128,
+            }
+        )
+        job = await asyncio.to_thread(world.open_job, spec)
+        await asyncio.gather(*(trainer.at_work() for trainer in trainers))
+        await faults(trainers, FAULTS, SEED)
+        newest = max(event["step"] for trainer in trainers for event in trainer.steps())
+        for trainer in trainers:
+            await trainer.processes[-1].hear(lambda event: event["event"] == "step" and event["step"] > newest, 300)
+
+        for trainer in trainers:
+            taken = [event["step"] for event in trainer.steps()]
+            assert taken == sorted(set(taken)), f"{trainer.name} did a step twice"
+        digests = {(event["step"], event["digest"]) for trainer in trainers for event in trainer.steps()}
+        assert len(digests) == len({step for step, _ in digests}), "members differed on the way"
+
+        loaded = await asyncio.to_thread(load, world.client(0), world.host.ipfs, job)
+        await world.stop()
+        check_samples(spec, committed(trainers))
+        saved = [event for process in world.trainers for event in process.events if event["event"] == "checkpoint"]
+        model = max(saved, key=lambda event: int(event["step"]))
+        as_long = spec.model_copy(update={"steps": model["step"]})
+        alone = await asyncio.to_thread(train_single, as_long, loaded.samples, loaded.held_out)
+        together = model["held_out_accuracy"]
+        print(f"accuracy after {model['step']} steps {together:.4f}, in one process {alone.test_accuracy:.4f}")
+        assert abs(together - alone.test_accuracy) <= 0.02

@@ -1,0 +1,47 @@
+"""The slow network that benchmarks measure on is as slow as it says."""
+
+import contextlib
+import socket
+import struct
+import threading
+
+import pytest
+
+from benchmarks.networks import NoNetworksError, SlowLinks
+
+DELAY = 0.02
+MIN_RTT = 148
+"""Where the shortest round trip in microseconds is, in Linux's `struct tcp_info`."""
+
+
+def keep_the_interpreter(until: threading.Event) -> None:
+    while not until.is_set():
+        sum(range(1_000_000))
+
+
+def test_tcp_never_sees_a_shorter_way_than_there_is_however_busy_the_machine() -> None:
+    with contextlib.ExitStack() as stack:
+        try:
+            network = stack.enter_context(SlowLinks(2, 12.5e6, DELAY))
+        except NoNetworksError as error:
+            pytest.skip(str(error))
+        with network.joined(0):
+            listener = stack.enter_context(socket.create_server((network.address(0), 0)))
+        with network.joined(1):
+            sender = stack.enter_context(socket.create_connection(listener.getsockname(), 30))
+        receiver = stack.enter_context(listener.accept()[0])
+        receiver.settimeout(30)
+        done = threading.Event()
+        busy = threading.Thread(target=keep_the_interpreter, args=(done,))
+        busy.start()
+        try:
+            for _ in range(30):
+                sender.sendall(bytes(50_000))
+                left = 50_000
+                while left:
+                    left -= len(receiver.recv(left))
+        finally:
+            done.set()
+            busy.join()
+        (shortest,) = struct.unpack_from("I", sender.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 256), MIN_RTT)
+        assert shortest >= 2 * DELAY * 1e6

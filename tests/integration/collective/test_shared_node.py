@@ -1,0 +1,57 @@
+"""One node in several swarms, one after the other and side by side."""
+
+import asyncio
+from collections.abc import Mapping
+
+import numpy as np
+
+from hydra_node.batching.telemetry import Telemetry
+from hydra_node.collective.options import Options
+from hydra_node.collective.protocol.record import Ranges
+from hydra_node.collective.protocol.workload import ANYTHING, CommittedStep, Contribution
+from hydra_node.collective.runtime.driver import Collective
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import PeerNode
+
+ALONE = Options(min_members=1)
+
+
+class Counting:
+    """A training that only counts its steps."""
+
+    outlook = ANYTHING
+
+    def __init__(self) -> None:
+        self.step = 0
+
+    def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
+        return dict.fromkeys(members, ((step, step + 1),))
+
+    async def contribute(self, step: int, ranges: Ranges) -> Contribution:
+        return Contribution(np.ones(10, np.float32), 1, Telemetry(1, 0.0))
+
+    async def apply(self, committed: CommittedStep) -> bytes:
+        self.step = committed.step + 1
+        return b""
+
+    async def state(self) -> tuple[int, bytes]:
+        return self.step, b""
+
+    async def restore(self, step: int, state: memoryview) -> None:
+        self.step = step
+
+
+async def test_who_has_left_a_swarm_takes_part_in_it_again_with_the_same_node() -> None:
+    identity = Identity.generate()
+    async with PeerNode.start(identity, "127.0.0.1") as node:
+        for _ in range(2):
+            work = Counting()
+            await Collective(node, identity, b"job", work, ALONE).run(3)
+            assert work.step == 3
+
+
+async def test_swarms_whose_long_names_begin_alike_are_two() -> None:
+    identity = Identity.generate()
+    async with PeerNode.start(identity, "127.0.0.1") as node, asyncio.TaskGroup() as tasks:
+        for name in (b"1", b"2"):
+            tasks.create_task(Collective(node, identity, 64 * b"x" + name, Counting(), ALONE).run(3))

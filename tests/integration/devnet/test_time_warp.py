@@ -1,0 +1,58 @@
+"""The clock of each local chain can be turned on, and is turned no further than to the end of the window."""
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.clock import chain_time, wait_until
+from hydra_node.devnet import time_warp
+from hydra_node.devnet.chains import PROGRAMS, ChainNotInstalledError, ChainSpec, launch
+from hydra_node.devnet.time_warp import TimeWarp
+
+WINDOW = 500
+FAR = 100
+"""Seconds: less than a window, more than the test takes."""
+
+
+@pytest.mark.parametrize("kind", PROGRAMS)
+async def test_a_window_that_nobody_needs_ends_at_once(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    try:
+        chain = launch(ChainSpec(kind, block_time=1), tmp_path / "log")
+    except ChainNotInstalledError as missing:
+        pytest.skip(str(missing))
+    with chain:
+        rpc = Rpc(chain.rpc_url)
+        end = chain_time(rpc) + WINDOW
+        client = SimpleNamespace(rpc=rpc, history=SimpleNamespace(refresh=lambda: None))
+        monkeypatch.setattr(TimeWarp, "unneeded", lambda _self: iter([end]))
+        turning = asyncio.create_task(TimeWarp(cast(ChainClient, client), 1, 1).run())
+        reached = await wait_until(rpc, end, 60)
+        later = await wait_until(rpc, reached + 3, 60)
+        turning.cancel()
+        assert end <= reached <= later < end + FAR
+
+
+async def test_a_turn_that_a_reorganisation_undid_is_made_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(time_warp, "TURN_SECONDS", 2.0)
+    with launch(ChainSpec("embedded", block_time=1), tmp_path / "log") as chain:
+        rpc, undone = Rpc(chain.rpc_url), ["evm_increaseTime"]
+        end, ask = chain_time(rpc) + WINDOW, rpc.request
+
+        def request(method: str, *arguments: Any) -> Any:
+            return undone.pop() if method in undone else ask(method, *arguments)
+
+        monkeypatch.setattr(rpc, "request", request)
+        client = SimpleNamespace(rpc=rpc, history=SimpleNamespace(refresh=lambda: None))
+        monkeypatch.setattr(TimeWarp, "unneeded", lambda _self: iter([end]))
+        turning = asyncio.create_task(TimeWarp(cast(ChainClient, client), 1, 1).run())
+        assert end <= await wait_until(Rpc(chain.rpc_url), end, 60) < end + FAR
+        turning.cancel()

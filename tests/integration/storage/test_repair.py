@@ -1,0 +1,30 @@
+"""What a contributor serves stays whole although its disk damages it, and nobody else has it yet."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from hydra_node.campaigns.submit import keep_whole
+from hydra_node.host import Host
+from hydra_node.storage.errors import CorruptBlockError
+from hydra_node.storage.ipld.layout import block_path
+
+DATA = bytes(range(256)) * 40
+
+
+async def test_a_block_that_the_disk_damaged_is_put_back(tmp_path: Path) -> None:
+    async with Host.start(tmp_path) as host:
+        cid = await asyncio.to_thread(host.ipfs.add, DATA)
+        keeping = asyncio.create_task(keep_whole(host, {cid: DATA}))
+        block = block_path(tmp_path / "store" / "blocks", cid.digest)
+        for _ in range(2):
+            block.chmod(0o600)
+            block.write_bytes(DATA[::-1])
+            with pytest.raises(CorruptBlockError):
+                host.store.get(cid)
+            async with asyncio.timeout(30):
+                while not host.store.has(cid):  # noqa: ASYNC110  the store has no event to wait for
+                    await asyncio.sleep(0.05)
+            assert host.store.get(cid) == DATA
+        keeping.cancel()

@@ -1,0 +1,120 @@
+"""Collective and training together, in three processes: exact, with shares that follow the speeds."""
+
+import contextlib
+import json
+import sys
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from sklearn.datasets import load_digits
+
+from hydra_node.collective.protocol import record as records
+from hydra_node.collective.tensor.vectors import weighted_mean
+from hydra_node.host import Host
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.config.spec import TrainingSpec
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.samples import Samples, for_spec
+from hydra_node.training.engine.compute import FlatModel, gradient, single_threaded
+from hydra_node.training.engine.state import TrainState
+from hydra_node.training.journal.journal import Journal
+from hydra_node.training.optim.optimizers import Vector
+from tests.support.paths import ROOT
+from tests.support.training.trainers import TrainerProcess, is_, launch, stop
+
+PROGRAM = ROOT / "tests" / "support" / "training" / "training_process.py"
+COUNT = 400
+SPEC = digits_spec("none", seed=8, steps=40, scale=1 / 16).model_copy(update={"global_batch": 90})
+
+
+@contextlib.asynccontextmanager
+async def swarm(
+    folder: Path, spec: TrainingSpec, *members: dict[str, Any], within: Sequence[str] = ()
+) -> AsyncIterator[list[TrainerProcess]]:
+    """Processes, the first of them started by the command `within`."""
+    async with Host.start(folder / "first") as host:
+        processes = []
+        try:
+            for place, more in enumerate(members):
+                own = folder / f"member-{place}"
+                own.mkdir()
+                options = {
+                    "spec": spec.canonical_bytes().decode(),
+                    "count": COUNT,
+                    "swarm": "test",
+                    "folder": str(own),
+                    "bootstrap": [str(host.address)],
+                    "members": len(members),
+                    **more,
+                }
+                (own / "options.json").write_text(json.dumps(options))
+                processes.append(await launch(PROGRAM, own, within=() if place else within))
+            yield processes
+        finally:
+            await stop(processes)
+
+
+def by_one_process(spec: TrainingSpec, journal: Path, samples: Samples) -> Vector:
+    """The parameters of one process that computes everybody's shares itself and adds them in the same order."""
+    single_threaded()
+    model, state, order = FlatModel.of(spec), TrainState.start(spec), Sampler(spec.seed, len(samples))
+    with Journal(journal) as steps:
+        for entry in steps.entries(0, spec.steps - 1):
+            record = records.decode(entry.record)
+            assert isinstance(record, records.StepRecord)
+            shares = [samples.drawn(order, record.ranges[peer]) for peer in record.contributors]
+            parts = [gradient(model, state.parameters, share).vector for share in shares]
+            mean = weighted_mean(parts, record.samples, record.clip_factors)
+            state.apply(mean, state.ledger.after(record.ranges, record.contributors, spec.global_batch))
+    assert state.step == spec.steps
+    return state.parameters
+
+
+@pytest.mark.parametrize("steps", [40, pytest.param(200, marks=pytest.mark.slow)])
+async def test_three_processes_end_bit_identical_where_one_process_does(tmp_path: Path, steps: int) -> None:
+    spec = SPEC.model_copy(update={"steps": steps})
+    async with swarm(tmp_path, spec, {}, {}, {"cpu_limit": 0.05}) as processes:
+        ends = [await process.hear(is_("trained")) for process in processes]
+        for process in processes:
+            assert await process.end() == 0
+    assert len({end["parameters"] for end in ends}) == 1
+    assert len({end["digest"] for end in ends}) == 1
+    assert ends[0]["counted"] == [[0, spec.steps * spec.global_batch]]
+
+    digits = load_digits()
+    samples = for_spec(spec, digits.images[:COUNT], digits.target[:COUNT])
+    together = np.frombuffer((tmp_path / "member-0" / "parameters.f4").read_bytes(), np.float32)
+    assert (together == by_one_process(spec, tmp_path / "member-0" / "journal", samples)).all()
+
+    # The fastest, for a busy machine may hold up one of the two others as much as the limit does the third.
+    credited = ends[0]["credited"]
+    slow, fastest = credited[ends[2]["me"]], max(credited[end["me"]] for end in ends[:2])
+    assert slow < 0.5 * fastest, "the throttled machine did not get less"
+
+
+async def test_a_team_of_processes_is_one_member(tmp_path: Path) -> None:
+    spec = SPEC.model_copy(update={"steps": 15})
+    torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2", "--no-python"]
+    async with swarm(tmp_path, spec, {}, {}, within=torchrun) as processes:
+        ends = [await process.hear(is_("trained")) for process in processes]
+        for process in processes:
+            assert await process.end() == 0
+    assert len({end["digest"] for end in ends}) == 1
+    assert len(ends[0]["credited"]) == 2 and min(ends[0]["credited"].values()) > 0
+
+    # What the team sent is what one process computes, but for the order of sums.
+    digits = load_digits()
+    samples = for_spec(spec, digits.images[:COUNT], digits.target[:COUNT])
+    single_threaded()
+    with Journal(tmp_path / "member-0" / "journal") as steps:
+        first = next(steps.entries(0, 0))
+    record = records.decode(first.record)
+    assert isinstance(record, records.StepRecord)
+    share = samples.drawn(Sampler(spec.seed, COUNT), record.ranges[ends[0]["me"]])
+    model = FlatModel.of(spec)
+    alone = gradient(model, model.vector(), share).vector
+    sent = np.frombuffer(first.contribution, np.float32)
+    assert np.linalg.norm(sent - alone) <= 1e-6 * np.linalg.norm(alone)

@@ -1,0 +1,102 @@
+"""A sealed campaign, every participant with a node of its own: who opens what, and what revoking does."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from hydra_node.campaigns.erasure import forget_submission
+from hydra_node.campaigns.keyring import KeyRing
+from hydra_node.campaigns.keys import KeyExchange
+from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.campaigns.sponsor import Sponsor, read_reference
+from hydra_node.campaigns.submit import Submitter, prepare
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets import dataset, sealing
+from hydra_node.host import Host
+from hydra_node.storage.errors import KeyMissingError
+from tests.support.validator.validators import HYDRA, TERMS, World, digits_files, eventually, quiet, running_world
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
+SCHEMA = ItemSchema(dtype="u1", shape=(8, 8), scale=16.0, classes=10)
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path)
+
+
+async def test_judges_open_everything_and_the_sponsor_what_it_paid_for(world: World) -> None:
+    world.fund("sponsor", "honest", "stranger", "validator-a", "validator-b")
+    files = digits_files(world.folder)
+    node = world.folder / "sponsor" / "node"
+    async with Host.start(node) as host, world.nobody_waits(contributors=1, validators=2):
+        bootstrap = [str(host.address)]
+        for name in ("validator-a", "validator-b"):
+            await world.validator(name, bootstrap[0]).wait_for("staked")
+        sponsor = Sponsor(host, world.client("sponsor"), quiet)
+        reference = await sponsor.add(read_reference(files["reference"], SCHEMA))
+        policy = CampaignPolicy(
+            title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",),
+            consent="I agree.", max_items=1000, sealed=True,
+        )  # fmt: skip
+        campaign = await sponsor.open_campaign(policy, 1000 * HYDRA, TERMS)
+
+        contributor = await asyncio.to_thread(world.client, "honest")
+        async with Host.start(world.folder / "honest" / "node", bootstrap=bootstrap) as own:
+            secrets = SecretStore(world.folder / "honest" / "secrets")
+            submitter = Submitter(own, contributor, secrets, campaign, quiet)
+            submission = await submitter.submit(prepare(policy, files["honest"], "CC0-1.0"))
+            assert (await submitter.outcome(submission)).accepted >= 100
+        # The contributor is gone: the judges have the keys too.
+        cid = await sponsor.dataset_of(campaign)
+
+        manifest = await asyncio.to_thread(dataset.load_manifest, host.ipfs, cid)
+        (entry,) = manifest.entries
+        payload = await asyncio.to_thread(host.ipfs.cat, entry.payload)
+        assert sealing.is_sealed(payload)
+        ring = KeyRing(SecretStore(host.directory / "keys"))
+        keys = ring.keys_to(entry.payload)
+        assert keys is not None and not keys.master and set(keys.items) == set(entry.accepted)
+        data = await asyncio.to_thread(partial(dataset.load, host.ipfs, cid, keys_to=ring.keys_to))
+        with np.load(files["honest"]) as arrays:
+            assert (data.features * 16 == arrays["X"][data.origins[:, 1]]).all()
+        with pytest.raises(KeyMissingError):
+            await asyncio.to_thread(dataset.load, host.ipfs, cid)
+
+        async with Host.start(world.folder / "stranger" / "node", bootstrap=bootstrap) as other:
+            exchange = KeyExchange(other, world.client("stranger"))
+            with pytest.raises(KeyMissingError):
+                await exchange.obtain(campaign, entry.payload, 3, sealing.unpack(payload).open)
+            ring.grant(entry.payload, world.client("stranger").address)
+            assert await exchange.unlock(manifest, 30) == 1
+            assert exchange.ring.keys_to(entry.payload) == keys
+
+        own_folder = world.folder / "honest" / "node"
+        assert await asyncio.to_thread(forget_submission, contributor, own_folder, submission) == 1
+        judges = [SecretStore(world.folder / name / "data" / "keys") for name in ("validator-a", "validator-b")]
+        await eventually(lambda: not any(judge.pending() for judge in judges), "the judges to destroy the keys")
+    assert await asyncio.to_thread(renewed, world, node, str(cid)) == {
+        "version": 2,
+        "items": 0,
+        "removed": 1,
+    }
+
+
+def renewed(world: World, folder: Path, dataset_cid: str) -> dict[str, int]:
+    """What `hydra-node dataset renew` says of the next version."""
+    options = ["--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json"), "--json"]
+    command = [sys.executable, "-m", "hydra_node", "dataset", "renew", dataset_cid, "--data-dir", str(folder), *options]
+    environment = {**os.environ, "HYDRA_HOME": str(world.folder / "home")}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+    said = json.loads(done.stdout)
+    return {name: said[name] for name in ("version", "items", "removed")}

@@ -1,0 +1,167 @@
+"""A dashboard with something to see, and Chromium with a wallet of the test's own in it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+import threading
+from collections.abc import AsyncIterator, Coroutine, Iterator
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+import pytest
+
+from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.campaigns.sponsor import Sponsor, read_reference
+from hydra_node.chain.rpc.client import Rpc, RpcError
+from hydra_node.chain.wallet.keystore import Wallet, WalletStore
+from hydra_node.devnet import network_file
+from hydra_node.host import Host
+from tests.support.paths import ROOT
+from tests.support.validator.validators import HYDRA, PASSWORD, TERMS, World, digits_files, quiet
+
+CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+FLAGS = ["--no-sandbox", "--disable-gpu", "--disable-background-networking"]
+SCREENSHOTS = ROOT / "build" / "screenshots"
+TITLE = "digits <img src=x onerror=alert(1)>"
+START_SECONDS = 60.0
+T = TypeVar("T")
+
+SCHEMA = ItemSchema(dtype="u1", shape=(8, 8), scale=16.0, classes=10)
+
+ANNOUNCE = """
+const provider = {
+  on() {},
+  async request({ method, params = [] }) {
+    const { result, error } = JSON.parse(await window.askTheTest(method, JSON.stringify(params)));
+    if (error) throw Object.assign(new Error(error.message), { code: error.code });
+    return result;
+  },
+};
+const info = { uuid: "0b1f4a52-5d0e-4d0c-9a53-6c1d4f3a2b10", name: "Test wallet", icon: "data:,", rdns: "test.wallet" };
+const detail = Object.freeze({ info, provider });
+const announce = () => dispatchEvent(new CustomEvent("eip6963:announceProvider", { detail }));
+addEventListener("eip6963:requestProvider", announce);
+announce();
+"""
+
+
+@dataclass
+class BrowserWallet:
+    """What an extension does for an owner who says yes to everything; `signed` is what was asked."""
+
+    rpc: Rpc
+    wallet: Wallet
+    signed: list[dict[str, Any]] = field(default_factory=list)
+
+    def answer(self, method: str, params: str) -> str:
+        """EIP-1193 over JSON."""
+        try:
+            return json.dumps({"result": self._do(method, json.loads(params))})
+        except RpcError as error:
+            return json.dumps({"error": {"code": -32000, "message": str(error)}})
+
+    def _do(self, method: str, params: list[Any]) -> Any:
+        if method in {"eth_requestAccounts", "eth_accounts"}:
+            return [self.wallet.address.lower()]
+        if method == "eth_sendTransaction":
+            return self._send(params[0])
+        return self.rpc.request(method, *params)
+
+    def _send(self, asked: dict[str, str]) -> str:
+        self.signed.append(asked)
+        assert asked["from"].lower() == self.wallet.address.lower()
+        nonce = int(self.rpc.request("eth_getTransactionCount", self.wallet.address, "pending"), 16)
+        signed = self.wallet.sign_transaction(
+            {
+                "to": asked["to"],
+                "data": asked["data"],
+                "gas": int(asked["gas"], 16),
+                "gasPrice": int(self.rpc.request("eth_gasPrice"), 16),
+                "value": 0,
+                "nonce": nonce,
+                "chainId": self.rpc.chain_id,
+            }
+        )
+        return str(self.rpc.request("eth_sendRawTransaction", f"0x{signed.raw.hex()}"))
+
+
+def browser_wallet(world: World, name: str) -> BrowserWallet:
+    """The wallet of a funded name, as an extension of the browser."""
+    return BrowserWallet(world.rpc, WalletStore(world.folder / name / "keystore").load(name, PASSWORD))
+
+
+class Background:
+    """An event loop beside the test: Playwright's calls block."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever)
+        self._thread.start()
+
+    def run(self, work: Coroutine[Any, Any, T], seconds: float = START_SECONDS) -> T:
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(seconds)
+
+    @contextlib.contextmanager
+    def entered(self, context: contextlib.AbstractAsyncContextManager[T]) -> Iterator[T]:
+        value = self.run(context.__aenter__())
+        try:
+            yield value
+        finally:
+            self.run(context.__aexit__(None, None, None))
+
+    def close(self) -> None:
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+
+@contextlib.asynccontextmanager
+async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
+    """An open campaign, served by its sponsor: the node, the campaign's number."""
+    files = digits_files(world.folder)
+    async with Host.start(world.folder / "sponsor" / "data") as host:
+        sponsor = Sponsor(host, world.client("sponsor"), quiet)
+        reference = await sponsor.add(read_reference(files["reference"], SCHEMA))
+        policy = CampaignPolicy(
+            title=TITLE,
+            item_schema=SCHEMA,
+            reference=str(reference),
+            licences=("CC0-1.0", "CC-BY-4.0"),
+            consent="I made these digits myself and give them away.",
+            max_items=1000,
+        )
+        yield host, await sponsor.open_campaign(policy, 1000 * HYDRA, TERMS)
+
+
+@contextlib.contextmanager
+def dashboard(world: World, bootstrap: str) -> Iterator[str]:
+    """`hydra-node dashboard` as a process; the link that it prints."""
+    command = [
+        *(sys.executable, "-m", "hydra_node", "dashboard", "--web", "127.0.0.1:0", "--json"),
+        *("--demo", str(world.folder)),
+    ]
+    network_file.write(world.folder, world.chain.rpc_url, (bootstrap,))
+    environment = {**os.environ, "HYDRA_HOME": str(world.folder / "home")}
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout is not None
+            yield json.loads(process.stdout.readline())["url"]
+        finally:
+            process.terminate()
+            try:
+                process.wait(20)
+            except subprocess.TimeoutExpired:
+                process.kill()
+
+
+def require_browser() -> str:
+    """The browser, or a skip that says what is missing."""
+    if CHROMIUM is None:
+        pytest.skip("Chromium is not installed; on Debian: sudo apt-get install -y chromium")
+    return CHROMIUM

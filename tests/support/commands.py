@@ -1,0 +1,111 @@
+"""Running the commands as a person would."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import IO, Any
+
+import numpy as np
+from sklearn.datasets import load_digits
+
+from hydra_node.datasets import items
+from hydra_node.datasets.dataset import Entry, Manifest
+from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld import dag, unixfs
+from hydra_node.storage.ipld.cid import Cid, Codec
+
+Command = Callable[..., subprocess.CompletedProcess[str]]
+Event = dict[str, Any]
+PASSWORD = "correct horse"
+TITLE = "digits of many hands"
+
+
+def run_in(
+    home: Path, *arguments: str, password: str | None = PASSWORD, columns: int = 400, timeout: float = 90
+) -> subprocess.CompletedProcess[str]:
+    """Run `hydra-node` with its state in `home`; its status and what it printed."""
+    environment = {**os.environ, "HYDRA_HOME": str(home), "COLUMNS": str(columns)}
+    environment.pop("HYDRA_PASSWORD_FILE", None)
+    if password is not None:
+        environment["HYDRA_PASSWORD"] = password
+    return subprocess.run(
+        [sys.executable, "-m", "hydra_node", *arguments],
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=timeout,
+        stdin=subprocess.DEVNULL,
+        check=False,
+    )
+
+
+def node(store: BlockStore, value: Any) -> Cid:
+    """Store a dag-cbor node as a participant would keep it."""
+    data = dag.encode(value)
+    cid = Cid.of(Codec.DAG_CBOR, data)
+    with store.batch() as batch:
+        batch.put(cid, data)
+        batch.pin(cid)
+    return cid
+
+
+def entry_of(payload: Cid, submission: int, accepted: tuple[int, ...]) -> Entry:
+    """A submission's part in a dataset."""
+    return Entry(
+        payload=payload,
+        contributor="0x" + str(submission) * 40,
+        submission=submission,
+        licence_hash=bytes(32),
+        consent_hash=bytes(32),
+        accepted=accepted,
+        scores=(9,) * len(accepted),
+    )
+
+
+@contextlib.contextmanager
+def started(home: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+    """`hydra-node` running beside the test; whatever happens, it is gone afterwards."""
+    command = [sys.executable, "-m", "hydra_node", *arguments, "--json", "--yes"]
+    environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as run:
+        try:
+            yield run
+        finally:
+            run.kill()
+
+
+def until(stream: IO[str] | None, kind: str) -> list[Event]:
+    """The events up to the first of that kind."""
+    assert stream is not None
+    seen: list[Event] = []
+    for line in stream:
+        seen.append(json.loads(line))
+        if seen[-1]["event"] == kind:
+            return seen
+    raise AssertionError(f"ended without {kind}: {seen}")
+
+
+def save(path: Path, start: int, end: int) -> str:
+    """Some of scikit-learn's digits as a contributor's file."""
+    digits = load_digits()
+    np.savez(path, X=digits.images[start:end].astype(np.uint8), y=digits.target[start:end])
+    return str(path)
+
+
+def stored_digits(participant: Path, *, scale: float) -> str:
+    """The CID of a dataset of 200 digits in the store of a participant's folder."""
+    store = BlockStore(participant / "store")
+    digits = load_digits()
+    schema = items.Schema("u1", (8, 8), scale, 10)
+    payload = items.pack(schema, items.from_arrays(schema, digits.images[:200], digits.target[:200]))
+    with store.batch() as batch:
+        stored = unixfs.import_file(io.BytesIO(payload), batch.put)
+    entries = (entry_of(stored, 1, tuple(range(200))),)
+    return str(node(store, Manifest(schema=schema, licence="CC0-1.0", rule="a rule", entries=entries).to_node()))

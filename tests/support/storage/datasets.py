@@ -1,0 +1,52 @@
+"""Content in memory, and small submissions for datasets."""
+
+from hydra_node.datasets.dataset import Entry
+from hydra_node.datasets.items import Item, Schema
+from hydra_node.storage.errors import ContentNotFoundError, TooLargeError
+from hydra_node.storage.ipld import dag, unixfs
+from hydra_node.storage.ipld.cid import Cid, Codec
+
+SCHEMA = Schema("u1", (2, 2), 16, 10)
+
+
+class Memory:
+    """Content by its CID, in memory: what `dataset` needs of an IpfsClient."""
+
+    def __init__(self):
+        self.blocks: dict[Cid, bytes] = {}
+
+    def add(self, data: bytes) -> Cid:
+        self.blocks[unixfs.cid_of(data)] = data
+        return unixfs.cid_of(data)
+
+    def cat(self, cid: Cid, max_bytes: int = 2**30) -> bytes:
+        if cid not in self.blocks:
+            raise ContentNotFoundError(str(cid))
+        if len(self.blocks[cid]) > max_bytes:
+            raise TooLargeError(str(cid))
+        return self.blocks[cid]
+
+    def put_node(self, node: dag.Node) -> Cid:
+        data = dag.encode(node)
+        cid = Cid.of(Codec.DAG_CBOR, data)
+        self.blocks[cid] = data
+        return cid
+
+    def get_node(self, cid: Cid) -> dag.Node:
+        return dag.decode(self.blocks[cid])
+
+
+def item_of(n: int) -> Item:
+    return Item(bytes([n, n, n, n]), n % 10)
+
+
+def entry_of(payload: Cid, submission: int, accepted=(0, 2)) -> Entry:
+    return Entry(
+        payload=payload,
+        contributor="0x" + "ab" * 20,
+        submission=submission,
+        licence_hash=b"l" * 32,
+        consent_hash=b"c" * 32,
+        accepted=accepted,
+        scores=tuple(range(len(accepted))),
+    )

@@ -1,0 +1,109 @@
+"""Trainers that are killed, stopped and ended at random, and come back: `stake-and-train` processes on a chain."""
+
+import asyncio
+import random
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from hydra_node.chain.wallet.keystore import Kdf, WalletStore
+from hydra_node.devnet.chains import DEV_MNEMONIC
+from hydra_node.devnet.embedded.accounts import dev_accounts
+from tests.support.training.trainers import HYDRA, STAKE, Event, TrainerProcess, World, run
+
+PASSWORD = "chaos"
+
+
+class Trainer:
+    """One participant through all of its processes."""
+
+    def __init__(self, world: World, account: int) -> None:
+        self.name = f"trainer-{account}"
+        self.processes: list[TrainerProcess] = []
+        self.stopped = False
+        self._world = world
+        self._folder = world.folder / self.name
+        self._folder.mkdir()
+        key = dev_accounts(DEV_MNEMONIC, account + 1)[account].key
+        WalletStore(self._folder / "keystore", kdf=Kdf.LIGHT).import_key("me", key, PASSWORD)
+        (self._folder / "password").write_text(PASSWORD)
+
+    @property
+    def journal(self) -> Path:
+        (found,) = (self._folder / "training").glob("job-*/journal")
+        return found
+
+    @property
+    def running(self) -> bool:
+        return bool(self.processes) and self.processes[-1].process.returncode is None
+
+    async def start(self) -> None:
+        world, folder = self._world, self._folder
+        options = {
+            "--stake": f"{STAKE // HYDRA} HYDRA",
+            "--rpc": world.rpc_url,
+            "--deployment": str(world.deployment),
+            "--keystore": str(folder / "keystore"),
+            "--password-file": str(folder / "password"),
+            "--data-dir": str(folder),
+            "--bootstrap": str(world.host.address),
+            "--cpu-limit": "0.02",
+        }
+        words = [word for pair in options.items() for word in pair]
+        command = [sys.executable, "-m", "hydra_node", "stake-and-train", "--wallet", "me", "--yes", "--json", *words]
+        self.processes.append(await run(command, folder))
+        world.trainers.append(self.processes[-1])
+
+    async def at_work(self) -> None:
+        """Waits until its newest process has taken a new step."""
+        process = self.processes[-1]
+        done = len(process.steps())
+        await process.hear(lambda _: len(process.steps()) > done, 300)
+
+    def steps(self) -> Iterator[Event]:
+        return (event for process in self.processes for event in process.steps())
+
+
+async def faults(trainers: list[Trainer], count: int, seed: int) -> None:
+    """Does `count` things to random trainers, a majority of whom stays at work; in the end all are back."""
+    chance, did = random.Random(seed), 0
+    began = time.monotonic()
+    away: dict[Trainer, asyncio.Task[None]] = {}
+    while did < count:
+        for trainer in [trainer for trainer, back in away.items() if back.done()]:
+            await away.pop(trainer)
+        gone = [trainer for trainer in trainers if trainer.stopped or not trainer.running]
+        present = [trainer for trainer in trainers if trainer not in gone and trainer not in away]
+        if len(gone) + len(away) < (len(trainers) - 1) // 2 and (not gone or chance.random() < 0.6):
+            trainer = chance.choice(present)
+            what = chance.choice((signal.SIGKILL, signal.SIGSTOP, signal.SIGTERM))
+            trainer.processes[-1].process.send_signal(what)
+            trainer.stopped = what is signal.SIGSTOP
+            if not trainer.stopped:
+                await trainer.processes[-1].process.wait()
+            action = what.name
+        elif gone:
+            trainer = chance.choice(gone)
+            action = "SIGCONT" if trainer.stopped else "start"
+            if trainer.stopped:
+                trainer.processes[-1].process.send_signal(signal.SIGCONT)
+                trainer.stopped = False
+            else:
+                await trainer.start()
+            away[trainer] = asyncio.create_task(trainer.at_work())
+        else:
+            await asyncio.wait(away.values(), return_when=asyncio.FIRST_COMPLETED)
+            continue
+        did += 1
+        at = [max((event["step"] for event in each.steps()), default=-1) for each in trainers]
+        print(f"{did:3} after {time.monotonic() - began:.0f} s, steps {at}: {trainer.name} {action}", flush=True)
+        # The others go on meanwhile.
+        await chance.choice([trainer for trainer in present if trainer.running and not trainer.stopped]).at_work()
+    for trainer in trainers:
+        if trainer.stopped:
+            trainer.processes[-1].process.send_signal(signal.SIGCONT)
+        elif not trainer.running:
+            await trainer.start()
+    await asyncio.gather(*away.values())

@@ -1,0 +1,244 @@
+"""A small job, trained honestly in this process by a few peers with real keys, as their journals would show it."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+import numpy as np
+
+from hydra_node.collective.protocol import certificate, record
+from hydra_node.collective.protocol.certificate import Certificate
+from hydra_node.collective.protocol.keys import IdentityKeys
+from hydra_node.collective.protocol.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, Record, StepRecord, View, ViewRecord
+from hydra_node.collective.tensor import vectors
+from hydra_node.p2p.identity import Identity
+from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.testing.adversaries.gradients import Adversary
+from hydra_node.training.config.spec import TrainingSpec, make
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.samples import Samples
+from hydra_node.training.engine import compute
+from hydra_node.training.engine.state import TrainState
+from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, bare
+from hydra_node.training.models import factory
+from hydra_validator.audit.certified_log import Promise
+
+SWARM = b"swarm-of-job-7"
+Vector = vectors.Vector
+Spoil = Callable[[int, str, Vector], Vector]
+
+
+def spec(**changes: object) -> TrainingSpec:
+    fields: dict[str, object] = {
+        "dataset": "bafy",
+        "shape": (6,),
+        "classes": 3,
+        "model": {"family": "mlp", "hidden": (5,)},
+        "optimizer": {"name": "sgd", "lr": 0.1},
+        "global_batch": 12,
+        "steps": 8,
+        "seed": 5,
+        "round_steps": 4,
+        "audit_rate": 1.0,
+    }
+    return make(**{**fields, **changes})
+
+
+def samples(count: int = 90) -> Samples:
+    rng = np.random.default_rng(1)
+    labels = rng.integers(0, 3, count)
+    return Samples((rng.normal(size=(count, 6)) + labels[:, None]).astype(np.float32), labels)
+
+
+class SegmentFiles(NamedTuple):
+    """The two files of a segment."""
+
+    results: bytes
+    contributions: bytes
+
+
+def files_of(entries: Iterable[JournalEntry]) -> SegmentFiles:
+    """The vectors of these entries, one after the other."""
+    entries = list(entries)
+    return SegmentFiles(b"".join(entry.result for entry in entries), b"".join(entry.contribution for entry in entries))
+
+
+class Posted(NamedTuple):
+    """What one trainer posts: a segment's document and its files."""
+
+    document: SegmentDocument
+    files: SegmentFiles
+
+
+@dataclass
+class Swarm:
+    """Trains step by step; `spoil` changes what a peer sends. `entries[peer]` is that peer's journal."""
+
+    job: TrainingSpec
+    data: Samples
+    identities: list[Identity]
+    spoil: Spoil = lambda _step, _peer, vector: vector
+    swarm: bytes = SWARM
+    unsigned: str = ""  # a peer whose contributions bear no signature of its own
+    cheats: dict[str, Adversary] = field(default_factory=dict)
+    false_sums: dict[str, int] = field(default_factory=dict)  # in which step an owner sums falsely
+    silent_voter: str = ""
+    entries: dict[str, list[JournalEntry]] = field(default_factory=dict)
+    views: list[JournalView] = field(default_factory=list)
+    head: bytes = b""
+    height: int = 0
+    view: int = 0
+
+    def __post_init__(self) -> None:
+        self.here = self.identities
+        self.state = TrainState.start(self.job)
+        self.model = compute.FlatModel(factory.build(self.job))
+        self.order = Sampler(self.job.seed, len(self.data))
+        self.entries = {peer: [] for peer in self.peers}
+        self.change_view(())
+
+    @property
+    def peers(self) -> tuple[str, ...]:
+        return tuple(str(identity.peer_id) for identity in self.identities)
+
+    def train(self, steps: int) -> None:
+        for _ in range(steps):
+            self._step()
+
+    def change_view(self, absent: tuple[str, ...]) -> None:
+        """The next view holds everybody but `absent`; those of the view before vote for it, all for the first."""
+        before = self.here
+        self.here = [identity for identity in self.identities if identity.peer_id not in absent]
+        peers = tuple(str(identity.peer_id) for identity in self.here)
+        made = ViewRecord(
+            swarm=self.swarm,
+            height=self.height,
+            view=self.view,
+            attempt=0,
+            step=self.state.step,
+            next=View(self.view + 1, peers, (1,) * len(peers)),
+            removed={},
+            previous_digest=self.head,
+        )
+        self.views.append(JournalView(self.view + 1, record.encode(made), self.certificate(made, before)))
+        self.head, self.height, self.view = record.digest(made), self.height + 1, self.view + 1
+
+    def take_over(self, founder: Identity) -> None:
+        """From now on `founder` trains alone, in a new epoch."""
+        me = str(founder.peer_id)
+        made = ViewRecord(
+            swarm=self.swarm,
+            height=self.height,
+            view=self.view,
+            attempt=TAKEOVER_ATTEMPT,
+            step=self.state.step,
+            next=View(EPOCH_VIEWS, (me,), (1,)),
+            removed={},
+            previous_digest=self.head,
+        )
+        proof = certificate.encode(certificate.of_takeover(made, me, IdentityKeys(founder)))
+        self.views.append(JournalView(EPOCH_VIEWS, record.encode(made), proof))
+        self.here, self.view = [founder], EPOCH_VIEWS
+        self.head, self.height = record.digest(made), self.height + 1
+
+    def segment(self, peer: str, first: int = 0, last: int | None = None) -> Posted:
+        last = self.job.steps - 1 if last is None else last
+        return self.posted(peer, [entry for entry in self.entries[peer] if first <= entry.step <= last], first, last)
+
+    def promise(self, peer: str, steps: range, seed: bytes) -> Promise:
+        """What the chain and the segment of these steps say, once a round with this seed has closed."""
+        entries = self.entries[peer]
+        records = {entry.step: hashlib.sha256(entry.record).digest() for entry in entries if entry.step in steps}
+        return Promise(peer, steps, seed, records)
+
+    def posted(self, peer: str, entries: list[JournalEntry], first: int = 0, last: int | None = None) -> Posted:
+        """A segment that shows these entries, whatever they are."""
+        files = files_of(entries)
+        document = SegmentDocument(
+            version=1,
+            job="7",
+            peer=peer,
+            first=first,
+            last=self.job.steps - 1 if last is None else last,
+            views=tuple(self.views),
+            entries=tuple(bare(entry) for entry in entries),
+            results=str(cid_of(files.results)),
+            contributions=str(cid_of(files.contributions)) if files.contributions else "",
+        )
+        return Posted(document, files)
+
+    def _step(self) -> None:
+        here = self.here
+        peers = tuple(str(identity.peer_id) for identity in here)
+        step, batch = self.state.step, self.job.global_batch
+        cuts = [self.state.ledger.cursor + batch * i // len(peers) for i in range(len(peers) + 1)]
+        ranges = {peer: ((cuts[i], cuts[i + 1]),) for i, peer in enumerate(peers)}
+        parts = [self.spoil(step, peer, self._gradient(peer, ranges[peer])) for peer in peers]
+        counts = tuple(cuts[i + 1] - cuts[i] for i in range(len(peers)))
+        result = vectors.weighted_mean(parts, counts, (1.0,) * len(peers))
+        for owner, (start, stop) in vectors.shards(len(result), peers).items():
+            if self.false_sums.get(owner) == step:
+                result[start:stop] *= np.float32(1.5)
+        digests = tuple(vectors.vector_digest(part) for part in parts)
+        signed = tuple(
+            self._signature(identity, step, ranges[peer], count, digest)
+            for identity, peer, count, digest in zip(here, peers, counts, digests, strict=True)
+        )
+        made = StepRecord(
+            swarm=self.swarm, height=self.height, view=self.view, attempt=0, step=step, members=peers,
+            incarnations=(1,) * len(peers), ranges=ranges, size=len(result), contributors=peers, samples=counts,
+            clip_factors=(1.0,) * len(peers), contribution_digests=digests, contribution_signatures=signed,
+            rejected={}, owners=peers, state_digest=self.state.digest(), previous_digest=self.head,
+            result_digest=vectors.vector_digest(result),
+        )  # fmt: skip
+        proof = self.certificate(made, here)
+        before = self.state.digest()
+        self.state.apply(result, self.state.ledger.after(ranges, peers, batch))
+        for cheat in self.cheats.values():
+            cheat.learn(result)
+        for peer, part in zip(peers, parts, strict=True):
+            self.entries[peer].append(
+                JournalEntry(
+                    step=step,
+                    record=record.encode(made),
+                    certificate=proof,
+                    contribution=vectors.raw(part),
+                    result=vectors.raw(result),
+                    pre_digest=before,
+                    post_digest=self.state.digest(),
+                )
+            )
+        self.head, self.height = record.digest(made), self.height + 1
+
+    def _gradient(self, peer: str, ranges: record.Ranges) -> Vector:
+        where = np.concatenate([self.order.indices(start, stop) for start, stop in ranges])
+        parameters, batch = self.state.parameters, self.data.take(where)
+        honest = partial(compute.gradient, self.model)
+        if peer in self.cheats:
+            return self.cheats[peer].gradient(self.state.step, parameters, batch, honest).vector
+        return honest(parameters, batch).vector
+
+    def _signature(self, who: Identity, step: int, ranges: record.Ranges, count: int, digest: bytes) -> bytes:
+        peer = str(who.peer_id)
+        message = record.binding_message(self.swarm, step, peer, 1, ranges, count, digest)
+        return bytes(64) if peer == self.unsigned else IdentityKeys(who).sign(message)
+
+    def certificate(self, made: Record, voters: list[Identity]) -> bytes:
+        digest = record.digest(made)
+        message = certificate.ballot(self.swarm, made.view, made.height, 0, digest)
+        votes = {str(voter.peer_id): IdentityKeys(voter).sign(message) for voter in voters}
+        if made.height:
+            votes.pop(self.silent_voter, None)
+        return certificate.encode(Certificate(digest, made.height, made.view, 0, votes))
+
+
+def identities(count: int) -> list[Identity]:
+    return [Identity.from_seed(hashlib.sha256(bytes([i])).digest()) for i in range(count)]
+
+
+def wallet_of(peer: str) -> str:
+    return "0x" + hashlib.sha256(peer.encode()).hexdigest()[:40]

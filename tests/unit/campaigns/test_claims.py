@@ -1,0 +1,35 @@
+"""Claiming goes on where one job's document is out of reach."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hydra_node.campaigns import claims
+from hydra_node.campaigns.claims import Rewards
+from hydra_node.chain.rewards.tree import Reward, RewardTree
+from hydra_node.storage.errors import ContentNotFoundError
+
+ME = "0x" + "1" * 40
+
+
+async def test_what_can_be_read_is_claimed_and_the_rest_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def reward_tree(_client: Any, _ipfs: Any, job: int, _cid: str) -> RewardTree | None:
+        if job == 1:
+            raise ContentNotFoundError("the document of a sponsor who has gone")
+        return None if job == 2 else RewardTree(job, [Reward(ME, 10 * job, bytes(32))])
+
+    async def claim_when_active(_client: Any, tree: RewardTree) -> int:
+        reward = tree.reward_of(ME)
+        assert reward is not None
+        return reward.cumulative - 30
+
+    monkeypatch.setattr(claims, "newest_documents", lambda _history: dict.fromkeys((1, 2, 3, 4), "cid"))
+    monkeypatch.setattr(claims, "reward_tree", reward_tree)
+    monkeypatch.setattr(claims, "claim_when_active", claim_when_active)
+    client: Any = SimpleNamespace(
+        history=SimpleNamespace(refresh=lambda: None), rewards=SimpleNamespace(claimed=lambda _job, _account: 30)
+    )
+    ipfs: Any = None
+    assert await claims.claim_everything(client, ipfs) == Rewards({4: 10}, (1,))
+    assert await claims.claimable(client, ipfs, ME, dict.fromkeys((1, 2, 3, 4), "cid")) == Rewards({4: 10}, (1,))

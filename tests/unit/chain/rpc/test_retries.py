@@ -1,0 +1,42 @@
+"""How a request is repeated to a chain that does not answer in time."""
+
+from typing import Any
+
+import pytest
+
+from hydra_node.chain.rpc import client as rpc_module
+from hydra_node.chain.rpc.client import Rpc, RpcUnavailableError
+from hydra_node.chain.rpc.http_endpoint import HttpEndpoint, NoResponseError
+
+
+class Clock:
+    """Time that passes only where somebody waits."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, seconds: float) -> None:
+        self.now += seconds
+
+
+def test_a_slow_chain_is_not_buried_under_copies_of_a_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It works through all of them, one after the other: the last copy must have time for those before it."""
+    clock = Clock()
+    sent: list[float] = []
+    waited: list[float] = []
+
+    def never_answers(self: HttpEndpoint, method: str, params: list[Any], timeout: float) -> None:
+        sent.append(clock.now)
+        waited.append(timeout)
+        clock.now += timeout
+        raise NoResponseError("timeout")
+
+    monkeypatch.setattr(rpc_module, "time", clock)
+    monkeypatch.setattr(HttpEndpoint, "attempt", never_answers)
+    with pytest.raises(RpcUnavailableError):
+        Rpc("http://127.0.0.1:8545").request("eth_estimateGas", {})
+    assert sent[1] < 3, "a request that was lost is soon repeated"
+    assert len(sent) <= 4 and max(waited) >= 15

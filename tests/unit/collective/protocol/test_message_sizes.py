@@ -1,0 +1,66 @@
+"""Everything that members say fits on the wire, also in the largest swarm with a large model."""
+
+import pytest
+
+from hydra_node.collective.options import Options
+from hydra_node.collective.protocol import messages as msg
+from hydra_node.collective.protocol.record import Binding, StepRecord
+from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.collective.tensor.sharding import LARGEST as GROUP
+from hydra_node.collective.tensor.vectors import MAX_CHUNKS
+from hydra_node.p2p.transport.frames import MAX_HEADER
+
+MEMBERS = tuple(f"12D3KooW{place:044}" for place in range(Options().max_members))
+RANGES = ((10**9, 10**9 + 500), (10**9 + 700, 10**9 + 800))
+FENCE = {"height": 10**6, "view": 10**4, "attempt": 100}
+DIGEST = b"d" * 32
+
+
+def binding(peer: str) -> Binding:
+    return Binding(DIGEST, 10**6, peer, 2**40, RANGES, 600, 10**8, (DIGEST,) * MAX_CHUNKS, b"s" * 64)
+
+
+def record() -> StepRecord:
+    count = len(MEMBERS)
+    return StepRecord(
+        swarm=DIGEST,
+        height=10**6,
+        view=10**4,
+        attempt=100,
+        step=10**6,
+        members=MEMBERS,
+        incarnations=(2**40,) * count,
+        ranges=dict.fromkeys(MEMBERS, RANGES),
+        size=10**8,
+        codec="fp32",
+        contributors=MEMBERS,
+        samples=(600,) * count,
+        clip_factors=(0.123,) * count,
+        contribution_digests=(DIGEST,) * count,
+        contribution_signatures=(b"s" * 64,) * count,
+        rejected={},
+        owners=MEMBERS,
+        state_digest=DIGEST,
+        previous_digest=DIGEST,
+        result_digest=DIGEST,
+    )
+
+
+LARGEST = [
+    msg.Plan(**FENCE, step=10**6, participants=MEMBERS, owners=MEMBERS, ranges=dict.fromkeys(MEMBERS, RANGES)),
+    msg.Shard(binding=binding(MEMBERS[0])),
+    msg.Report(
+        **FENCE,
+        received=tuple(msg.Received.of(binding(peer), 0.123) for peer in MEMBERS[:GROUP]),
+        state_digest=DIGEST,
+    ),
+    msg.Decide(**FENCE, record=record()),
+    msg.Promise(**FENCE, voted_attempt=99, voted=record(), ranges=dict.fromkeys(MEMBERS, RANGES)),
+    msg.Value(**FENCE, record=record()),
+    msg.Status(incarnation=2**40, genesis=DIGEST, height=10**6, view=10**4, shards=MEMBERS, parts=MEMBERS),
+]
+
+
+@pytest.mark.parametrize("message", LARGEST, ids=lambda message: type(message).__name__)
+def test_the_largest_message_fits(message: msg.Message) -> None:
+    assert len(msg.encode(message, CODECS["fp32"])[0]) <= MAX_HEADER

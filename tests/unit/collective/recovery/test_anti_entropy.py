@@ -1,0 +1,24 @@
+"""A member that others have passed asks for what it lacks: not at once, but again and again."""
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+from hydra_node.collective.consensus.slot import Slot
+from hydra_node.collective.options import Options
+from hydra_node.collective.protocol.context import Context
+from hydra_node.collective.protocol.log import Log
+from hydra_node.collective.recovery.anti_entropy import AntiEntropy
+
+
+def test_what_does_not_come_is_asked_for_at_the_same_pace() -> None:
+    asked: list[float] = []
+    now = 10.0
+    context = SimpleNamespace(incarnation=1, options=Options(), send=lambda *_: asked.append(now))
+    own = SimpleNamespace(genesis=b"", height=5, view=SimpleNamespace(number=1))
+    slot = SimpleNamespace(round=SimpleNamespace(started=6.0), lacking=dict[str, Any])
+    others = AntiEntropy(cast(Context, context))
+    while now < 30.0:
+        others.beat()
+        others.ask_entries("ahead", 6, cast(Log, own), cast(Slot, slot), now)
+        now += 0.5
+    assert asked == [14.0, 18.0, 22.0, 26.0]

@@ -1,0 +1,92 @@
+"""A streamed dataset gives the samples of a loaded one, and fetches each submission once, when it is needed."""
+
+import pickle
+
+import numpy as np
+import pytest
+import torch
+from torch.utils.data import DataLoader
+
+from hydra_node.datasets import dataset, items
+from hydra_node.datasets.dataset import Manifest
+from hydra_node.datasets.streaming import AHEAD, StreamedDataset
+from hydra_node.storage.errors import ContentNotFoundError
+from tests.support.storage.datasets import SCHEMA, Memory, entry_of, item_of
+
+PARTS = 8
+
+
+class Counting(Memory):
+    """Remembers what was read; lacks what is in `absent`."""
+
+    def __init__(self):
+        super().__init__()
+        self.read = []
+        self.absent = set()
+
+    def cat(self, cid, max_bytes=2**30):
+        if cid in self.absent:
+            raise ContentNotFoundError(str(cid))
+        self.read.append(cid)
+        return super().cat(cid, max_bytes)
+
+
+@pytest.fixture
+def content():
+    return Counting()
+
+
+@pytest.fixture
+def cid(content):
+    payloads = [content.add(items.pack(SCHEMA, [item_of(3 * part + n) for n in range(3)])) for part in range(PARTS)]
+    entries = tuple(entry_of(payload, number) for number, payload in enumerate(payloads))
+    return dataset.save(content, Manifest(schema=SCHEMA, licence="CC0-1.0", rule="r", entries=entries))
+
+
+def test_it_gives_the_samples_of_the_loaded_dataset(content, cid, tmp_path):
+    loaded = dataset.load(content, cid)
+    streamed = StreamedDataset(content, cid, tmp_path)
+    assert len(streamed) == len(loaded) == 2 * PARTS
+    order = np.random.default_rng(0).permutation(len(loaded)).tolist()
+    for index, (features, label) in zip(order, streamed.__getitems__(order), strict=True):
+        assert torch.equal(features, torch.from_numpy(loaded.features[index]))
+        assert label == loaded.labels[index]
+    assert torch.equal(streamed[-1][0], streamed[len(loaded) - 1][0])
+    with pytest.raises(IndexError):
+        streamed[len(loaded)]
+
+
+def test_only_what_is_used_and_a_little_more_is_fetched_and_only_once(content, cid, tmp_path):
+    streamed = StreamedDataset(content, cid, tmp_path)
+    streamed[0], streamed[1]
+    assert 1 <= len(content.read) <= 1 + AHEAD
+    for _ in range(2):
+        for index in range(len(streamed)):
+            streamed[index]
+    assert len(content.read) == len(set(content.read)) == PARTS
+    again = StreamedDataset(content, cid, tmp_path)
+    assert again[5][1] == streamed[5][1]
+    assert len(content.read) == PARTS
+
+
+def test_what_nobody_has_now_is_asked_for_again(content, cid, tmp_path):
+    streamed = StreamedDataset(content, cid, tmp_path)
+    first = dataset.load_manifest(content, cid).entries[0].payload
+    content.absent.add(first)
+    with pytest.raises(ContentNotFoundError):
+        streamed[0]
+    content.absent.clear()
+    assert streamed[0][1] == 0
+
+
+def test_it_goes_through_a_loader_with_workers(content, cid, tmp_path):
+    loaded = dataset.load(content, cid)
+    loader = DataLoader(StreamedDataset(content, cid, tmp_path), batch_size=5, num_workers=2)
+    features = torch.cat([batch for batch, _labels in loader])
+    assert torch.equal(features, torch.from_numpy(loaded.features))
+
+
+def test_a_copy_for_another_process_works(content, cid, tmp_path):
+    streamed = StreamedDataset(content, cid, tmp_path)
+    streamed[0]
+    assert pickle.loads(pickle.dumps(streamed))[3][1] == streamed[3][1]

@@ -1,0 +1,67 @@
+"""The model of a finished job is found although trainers have left."""
+
+from __future__ import annotations
+
+import hashlib
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from hydra_node.jobs.final_checkpoint import NoModelError, final_checkpoint
+from hydra_node.storage.errors import ContentNotFoundError
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.training.journal.journal import SegmentDocument
+
+MODEL = b"a model"
+STEPS = 10
+
+
+class Store:
+    """What those who are still there serve; `asked` is what was looked for."""
+
+    def __init__(self) -> None:
+        self.held = {str(cid_of(MODEL)): MODEL}
+        self.asked: list[str] = []
+
+    def cat(self, cid: Cid, _max_bytes: int) -> bytes:
+        self.asked.append(str(cid))
+        if str(cid) not in self.held:
+            raise ContentNotFoundError(f"nobody serves {cid}")
+        return self.held[str(cid)]
+
+
+def posted(store: Store, trainer: str, number: int, *, model: str = "", served: bool = True) -> Any:
+    first = number * STEPS
+    document = msgspec.msgpack.encode(
+        SegmentDocument(1, "job", trainer, first, first + STEPS - 1, (), (), "", "", model), order="deterministic"
+    )
+    cid = str(cid_of(document))
+    if served:
+        store.held[cid] = document
+    return SimpleNamespace(args={"trainer": trainer, "cid": cid, "digest": hashlib.sha256(document).digest()})
+
+
+def chain(events: list[Any], banned: str = "") -> Any:
+    return SimpleNamespace(
+        history=SimpleNamespace(refresh=lambda: None, find=lambda *_, **__: events),
+        training=SimpleNamespace(is_banned=lambda _job, trainer: trainer == banned),
+    )
+
+
+async def test_only_the_last_record_of_each_trainer_is_looked_for() -> None:
+    store: Any = Store()
+    model = str(cid_of(MODEL))
+    events = [posted(store, "ada", number) for number in range(3)] + [posted(store, "ada", 3, model=model)]
+    events += [posted(store, "bob", number, served=False) for number in range(4)]
+    cid, data = await final_checkpoint(chain(events), store, 2)
+    assert (str(cid), data) == (model, MODEL)
+    assert sorted(store.asked) == sorted([events[3].args["cid"], events[7].args["cid"], model])
+
+
+async def test_who_was_banned_has_no_say() -> None:
+    store: Any = Store()
+    with pytest.raises(NoModelError):
+        await final_checkpoint(chain([posted(store, "eve", 0, model="bafy")], banned="eve"), store, 2)

@@ -1,0 +1,40 @@
+"""Which job a trainer takes that is told to take any."""
+
+from types import SimpleNamespace
+from typing import Any
+
+from hydra_node.chain.enums import State
+from hydra_node.jobs.registration import open_jobs
+from hydra_node.p2p.identity import Identity
+
+ME = Identity.generate()
+STEPS = 100
+
+
+def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[int, int]) -> Any:
+    """Jobs in the order of their numbers; who has `joined` them with which key, and `reached` which step."""
+
+    def find(name: str, **args: Any) -> list[Any]:
+        if name == "TrainingOpened":
+            return [SimpleNamespace(block=job, log_index=0, args={"jobId": job}) for job in states]
+        assert args["trainer"] == "0xMe"
+        return [args] if reached.get(args["jobId"]) == args["lastStep"] else []
+
+    return SimpleNamespace(
+        address="0xMe",
+        history=SimpleNamespace(find=find),
+        escrow=SimpleNamespace(job=lambda job: SimpleNamespace(state=states[job])),
+        training=SimpleNamespace(
+            is_banned=lambda _job, _wallet: False,
+            trainer_peer=lambda job, _wallet: joined.get(job, bytes(32)),
+            terms=lambda _job: SimpleNamespace(steps=STEPS),
+        ),
+    )
+
+
+def test_a_trainer_goes_on_with_what_it_has_begun_before_it_takes_the_newest() -> None:
+    states = dict.fromkeys(range(1, 7), State.COLLECTING) | {3: State.CHALLENGE}
+    stranger = Identity.generate().public_key
+    joined = {1: ME.public_key, 2: ME.public_key, 3: ME.public_key, 4: stranger}
+    client = chain(states=states, joined=joined, reached={1: 59, 2: STEPS - 1})
+    assert open_jobs(client, ME) == [1, 6, 5, 4, 2]

@@ -1,0 +1,99 @@
+"""Encrypted segments: what was written is read, whatever the sizes, and nothing else ever is."""
+
+import io
+import socket
+from typing import cast
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from hydra_node.p2p.bulk.encryption import KEY_SIZE, SEGMENT, Decrypting, Encrypting, fill
+from hydra_node.p2p.errors import MalformedFrameError, PeerDisconnectedError
+
+KEY = bytes(range(KEY_SIZE))
+
+
+class Wire:
+    """What was sent, to be read in pieces of `most` bytes at most."""
+
+    def __init__(self, most: int = 2**30) -> None:
+        self.segments: list[bytes] = []
+        self.most = most
+        self.stream = io.BytesIO()
+
+    def sendall(self, data: memoryview) -> None:
+        self.segments.append(bytes(data))
+
+    def recv_into(self, buffer: memoryview, /) -> int:
+        return self.stream.readinto(buffer[: self.most])
+
+    def reader(self) -> Decrypting:
+        self.stream = io.BytesIO(b"".join(self.segments))
+        return Decrypting(self, KEY)
+
+
+def written(*texts: bytes) -> Wire:
+    wire = Wire()
+    writer = Encrypting(cast(socket.socket, wire), KEY)
+    for text in texts:
+        writer.sendall(text)
+    return wire
+
+
+def read(reader: Decrypting, size: int) -> bytes:
+    place = bytearray(size)
+    fill(reader, memoryview(place))
+    return bytes(place)
+
+
+@settings(deadline=None)
+@given(
+    st.lists(st.integers(0, 3 * SEGMENT), max_size=4),
+    st.lists(st.integers(1000, 2 * SEGMENT), min_size=1, max_size=4),
+    st.integers(1000, 2 * SEGMENT),
+)
+def test_it_is_read_as_it_was_written(sizes: list[int], places: list[int], most: int) -> None:
+    texts = [bytes([number + 1]) * size for number, size in enumerate(sizes)]
+    whole = b"".join(texts)
+    wire = written(*texts)
+    wire.most = most
+    reader, got = wire.reader(), b""
+    while len(got) < len(whole):
+        got += read(reader, min(places[len(got) % len(places)], len(whole) - len(got)))
+    assert got == whole
+    with pytest.raises(PeerDisconnectedError):
+        read(reader, 1)
+
+
+@pytest.mark.parametrize("place", [0, 3, 4, 50, -1])
+def test_a_changed_bit_is_noticed(place: int) -> None:
+    wire = written(b"gradient" * 100)
+    changed = bytearray(wire.segments[0])
+    changed[place] ^= 1
+    wire.segments = [bytes(changed), bytes(SEGMENT)]
+    with pytest.raises(MalformedFrameError):
+        read(wire.reader(), 800)
+
+
+@pytest.mark.parametrize("order", [(1,), (0, 0), (0, 2), (1, 0)])
+def test_segments_that_are_left_out_repeated_or_moved_are_noticed(order: tuple[int, ...]) -> None:
+    wire = written(b"aa", b"bb", b"cc")
+    wire.segments = [wire.segments[number] for number in order]
+    with pytest.raises(MalformedFrameError):
+        read(wire.reader(), 4)
+
+
+def test_the_end_within_a_segment_is_noticed() -> None:
+    wire = written(b"gradient")
+    wire.segments = [wire.segments[0][:-1]]
+    with pytest.raises(PeerDisconnectedError):
+        read(wire.reader(), 8)
+
+
+def test_nobody_reads_it_with_another_key() -> None:
+    wire = written(b"gradient")
+    wire.reader()
+    with pytest.raises(MalformedFrameError):
+        read(Decrypting(wire, bytes(KEY_SIZE)), 8)
+    assert b"gradient" not in wire.segments[0]

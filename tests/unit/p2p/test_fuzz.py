@@ -1,0 +1,139 @@
+"""Damaged, truncated, oversized and repeated frames and datagrams: each is refused by name, and nothing grows.
+
+`make fuzz-peers` sends a million; here are a few thousand of the same.
+"""
+
+import asyncio
+import os
+import random
+from collections.abc import Iterator
+
+import msgspec
+import psutil
+import pytest
+
+from hydra_node.p2p.dht import messages, rpc
+from hydra_node.p2p.dht.lookup_state import Contact
+from hydra_node.p2p.dht.messages import Answer, Find, Ping, Retry, Store, node_id_of, sign
+from hydra_node.p2p.dht.record_store import RecordStorage
+from hydra_node.p2p.dht.records import make_record
+from hydra_node.p2p.errors import FrameError
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.transport.frames import (
+    FrameReader,
+    Head,
+    Kind,
+    Limits,
+    MessageType,
+    data_prefix,
+    encode_control,
+    encode_head,
+)
+
+COUNT = int(os.environ.get("HYDRA_FUZZ", "10000")) // 2
+GROWTH = 64 * 1024 * 1024
+LIMITS = Limits(header=4096, payload=100_000, open_streams=8, open_bytes=300_000)
+
+pytestmark = pytest.mark.timeout(7200)
+
+
+def damaged(draw: random.Random, data: bytes) -> bytes:
+    """One of the ways in which a sender can be wrong, or the same bytes again."""
+    at = draw.randrange(len(data))
+    match draw.randrange(7):
+        case 0:
+            return data[:at]
+        case 1:
+            return data[:at] + bytes([data[at] ^ 1 << draw.randrange(8)]) + data[at + 1 :]
+        case 2:
+            return data[:at] + draw.randbytes(draw.randrange(1, 40)) + data[at:]
+        case 3:
+            return data[:at] + b"\xff" * draw.choice([4, 8]) + data[at + 4 :]
+        case 4:
+            return data + data
+        case 5:
+            return draw.randbytes(draw.randrange(1, 200))
+        case _:
+            return data
+
+
+def frames(draw: random.Random) -> Iterator[bytes]:
+    """Frames as a peer would send them, on few streams, so that repeated ones collide."""
+    while True:
+        stream = draw.randrange(4)
+        size = draw.choice([0, 10, 5000, 99_999, 100_001, 2**40])
+        yield encode_head(stream, Head(MessageType(draw.randrange(4)), "echo/1", 0, draw.randbytes(9), size))
+        length = draw.choice([1, 10, 5000])
+        yield data_prefix(stream, length) + bytes(length)
+        yield encode_control(draw.choice([Kind.RESET, Kind.PING, Kind.PONG]), stream)
+
+
+def test_no_frame_breaks_the_reader() -> None:
+    draw = random.Random(5)
+    before = psutil.Process().memory_info().rss
+    reader, dropped = FrameReader(LIMITS), 0
+    for _, frame in zip(range(COUNT), frames(draw), strict=False):
+        data = memoryview(damaged(draw, frame) if draw.random() < 0.5 else frame)
+        try:
+            while data:
+                room = reader.buffer()
+                count = min(len(room), len(data))
+                room[:count] = data[:count]
+                reader.received(count)
+                data = data[count:]
+        except FrameError as error:
+            # its connection is closed, and this is what the log says
+            assert error.what
+            reader, dropped = FrameReader(LIMITS), dropped + 1
+        assert reader._open_bytes <= LIMITS.open_bytes
+    assert COUNT // 20 < dropped < COUNT
+    assert psutil.Process().memory_info().rss - before < GROWTH
+
+
+class Nowhere(asyncio.DatagramTransport):
+    """Counts what is sent."""
+
+    sent = 0
+
+    def sendto(self, data: object, addr: object = None) -> None:
+        self.sent += 1
+
+    def is_closing(self) -> bool:
+        return False
+
+
+async def test_no_datagram_breaks_a_node() -> None:
+    draw = random.Random(6)
+    now = 1_700_000_000.0
+    storage = RecordStorage()
+    protocol = rpc.DhtProtocol(Identity.generate(), storage, lambda: now, wait=0.1, silence=1.0)
+    protocol.connection_made(wire := Nowhere())
+    other = Identity.generate()
+    sender, tag = node_id_of(other.peer_id), bytes(8)
+    record = make_record(other, "k", b"v" * 100, sequence=1, expires=int(now) + 60)
+    samples = [
+        messages.encode(each)
+        for each in (
+            Ping(tag, sender, prove=False),
+            Store(tag, sender, msgspec.msgpack.encode(record), nodes=True),
+            Store(tag, sender, msgspec.msgpack.encode(record), prove=False),
+            Find(tag, sender, sender, True, prove=False),
+            Retry(tag, tag),
+            Answer(tag, sender, nodes=[Contact(sender, "192.0.2.1", 1)] * 16),
+            sign(other, Answer(tag, sender)),
+            bytes(9000),
+        )
+    ]
+    before = psutil.Process().memory_info().rss
+    for number in range(COUNT):
+        data = draw.choice(samples)
+        source = (f"8.{draw.randrange(256)}.{draw.randrange(256)}.1", draw.randrange(1, 65536))
+        protocol.datagram_received(damaged(draw, data), source)
+        if number % 500 == 0:
+            await asyncio.sleep(0)
+    assert 0 < wire.sent <= 5 * COUNT
+    assert len(protocol._asked) <= rpc.MAX_ASKED + 1
+    assert protocol.table.contacts() == [], "somebody entered who never answered"
+    assert [found.value for found in storage.get(record.location, now)] in ([record.value], [])
+    assert len(storage) <= 1, "a damaged record was kept"
+    assert psutil.Process().memory_info().rss - before < GROWTH

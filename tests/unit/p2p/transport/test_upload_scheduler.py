@@ -1,0 +1,93 @@
+"""Peers take turns at being sent blocks, within the limit on all of them together."""
+
+import asyncio
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from hydra_node.p2p.errors import PeerBusyError
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.transport.upload_scheduler import BURST_SECONDS, LONGEST_WAIT, FairQueue, Uploads
+
+A, B, C = (PeerId(name) for name in "abc")
+
+
+def test_peers_take_turns_however_much_one_asks_for() -> None:
+    queue = FairQueue(None)
+    for number in range(5):
+        queue.add(A, 1000, f"a{number}")
+    queue.add(B, 1000, "b0")
+    queue.add(C, 1000, "c0")
+    assert [queue.next(0.0) for _ in range(8)] == ["a0", "b0", "c0", "a1", "a2", "a3", "a4", None]
+
+
+def test_the_limit_holds_for_all_peers_together() -> None:
+    queue = FairQueue(1000.0)
+    for number in range(4):
+        queue.add((A, B)[number % 2], 500, number)
+    served = {}
+    now = 0.0
+    while queue:
+        ticket = queue.next(now)
+        if ticket is None:
+            assert queue.delay(now) > 0
+            now += queue.delay(now)
+        else:
+            served[ticket] = now
+    assert list(served) == [0, 1, 2, 3]
+    assert served[3] == pytest.approx(1.5 - BURST_SECONDS)
+
+
+def test_who_asks_for_more_than_its_share_of_the_longest_wait_is_refused_and_others_are_not() -> None:
+    queue = FairQueue(1000.0)
+    with pytest.raises(PeerBusyError):
+        for number in range(1000):
+            queue.add(A, 500, number)
+    assert len(queue) == pytest.approx(LONGEST_WAIT * 1000 / 500, abs=1)
+    queue.add(B, 500, "newcomer")
+    assert "newcomer" in [queue.next(100.0 + turn) for turn in range(2)]
+
+
+def test_one_request_is_always_taken_however_slow_the_limit() -> None:
+    queue = FairQueue(1.0)
+    queue.add(A, 10**6, "large")
+    assert queue.next(0.0) == "large"
+
+
+@given(
+    st.lists(st.tuples(st.sampled_from([A, B, C]), st.integers(0, 100), st.booleans()), max_size=40),
+    st.sampled_from([None, 50.0]),
+)
+def test_every_request_is_served_once_unless_it_was_removed(
+    requests: list[tuple[PeerId, int, bool]], rate: float | None
+) -> None:
+    queue = FairQueue(rate)
+    wanted = []
+    for number, (peer, size, removed) in enumerate(requests):
+        try:
+            queue.add(peer, size, number)
+        except PeerBusyError:
+            continue
+        if removed:
+            queue.remove(peer, number)
+        else:
+            wanted.append(number)
+    assert len(queue) == len(wanted)
+    now, served = 0.0, []
+    while queue:
+        now += queue.delay(now)
+        served.append(queue.next(now))
+    assert sorted(map(str, served)) == sorted(map(str, wanted))
+
+
+async def test_a_cancelled_request_gives_its_turn_to_the_next() -> None:
+    uploads = Uploads(10_000.0)
+    await uploads.turn(A, 1000)
+    gone = asyncio.create_task(uploads.turn(A, 10_000))
+    next_one = asyncio.create_task(uploads.turn(B, 100))
+    await asyncio.sleep(0)
+    gone.cancel()
+    async with asyncio.timeout(10):
+        await next_one
+    assert uploads.sent == 1100

@@ -1,0 +1,79 @@
+"""Folders of any depth become content and come back; what cannot is named before anything is stored."""
+
+import io
+import os
+import sys
+
+import pytest
+
+from hydra_node.storage.disk import remove
+from hydra_node.storage.errors import MalformedNodeError, UnreadableFileError
+from hydra_node.storage.ipld import dagpb, filesystem, unixfs
+from hydra_node.storage.ipld.cid import Cid, Codec
+from tests.support.storage.known_content import CHUNK, content
+
+
+def test_a_directory_comes_out_as_it_went_in(tmp_path):
+    blocks: dict[Cid, bytes] = {}
+    source = tmp_path / "source"
+    (source / "sub" / "empty").mkdir(parents=True)
+    (source / "sub" / "é z").write_bytes(content(CHUNK + 1))
+    (source / "nothing").write_bytes(b"")
+    root = filesystem.import_tree(source, blocks.__setitem__).cid
+    assert filesystem.export_tree(root, blocks.__getitem__, tmp_path / "target") == CHUNK + 1
+    assert filesystem.import_tree(tmp_path / "target", blocks.__setitem__).cid == root
+
+
+@pytest.mark.parametrize("name", ["..", "../up", "/etc/passwd", "a/b", "", "a\0b"])
+def test_no_name_leads_out_of_the_directory(tmp_path, name):
+    blocks: dict[Cid, bytes] = {}
+    file = unixfs.import_stream(io.BytesIO(b"x"), blocks.__setitem__)
+    root = unixfs.put_directory({name: file}, blocks.__setitem__).cid
+    with pytest.raises(MalformedNodeError, match="entry"):
+        filesystem.export_tree(root, blocks.__getitem__, tmp_path / "target")
+    assert list(tmp_path.rglob("*")) == [tmp_path / "target"]
+
+
+def test_deep_folders_come_out_as_they_went_in(tmp_path):
+    blocks: dict[Cid, bytes] = {}
+    entry = unixfs.import_stream(io.BytesIO(b"deep"), blocks.__setitem__)
+    for _ in range(1200):
+        entry = unixfs.put_directory({"d": entry}, blocks.__setitem__)
+    target = tmp_path / "target"
+    try:
+        assert filesystem.export_tree(entry.cid, blocks.__getitem__, target) == 4
+        assert filesystem.import_tree(target, blocks.__setitem__) == entry
+    finally:
+        remove(target)
+    assert not target.exists()
+
+
+def test_links_out_of_a_directory_are_refused(tmp_path):
+    (tmp_path / "out").symlink_to("/etc/passwd")
+    with pytest.raises(UnreadableFileError):
+        filesystem.import_tree(tmp_path, lambda _cid, _block: None)
+
+
+def test_two_entries_of_one_name_are_refused(tmp_path):
+    blocks: dict[Cid, bytes] = {}
+    file = unixfs.import_stream(io.BytesIO(b"x"), blocks.__setitem__)
+    links = [dagpb.Link(file.cid, "a", 1)] * 2
+    node = dagpb.encode(links, unixfs._UnixFs(Type=unixfs.Kind.DIRECTORY).SerializeToString())
+    root = Cid.of(Codec.DAG_PB, node)
+    with pytest.raises(MalformedNodeError, match="two entries"):
+        filesystem.export_tree(root, (blocks | {root: node}).__getitem__, tmp_path / "target")
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="no such pipes there")
+def test_a_pipe_is_refused_and_not_waited_for(tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    for path in (tmp_path / "pipe", tmp_path):
+        with pytest.raises(UnreadableFileError, match="neither"):
+            filesystem.import_tree(path, lambda _cid, _block: None)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="names are text there")
+def test_a_name_that_is_not_utf8_is_refused(tmp_path):
+    (tmp_path / os.fsdecode(b"\xff")).touch()
+    with pytest.raises(UnreadableFileError, match="UTF-8"):
+        filesystem.import_tree(tmp_path, lambda _cid, _block: None)

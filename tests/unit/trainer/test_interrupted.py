@@ -1,0 +1,52 @@
+"""Whoever stops a trainer reads how the same training goes on."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hydra_node.jobs import registration
+from hydra_node.trainer.agent import Trainer, TrainerOptions
+
+
+@pytest.mark.parametrize("stopped_in", ["_train", "_settlement"])
+async def test_a_trainer_that_is_stopped_names_its_job(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, stopped_in: str
+) -> None:
+    """With `--job auto` a newer job could be taken instead."""
+    told: dict[str, str] = {}
+    busy = asyncio.Event()
+    job = SimpleNamespace(
+        job_id=7, spec=SimpleNamespace(steps=9, min_trainers=2), terms=SimpleNamespace(rate_per_sample=1)
+    )
+
+    async def nothing(*_: Any) -> None:
+        return None
+
+    async def found(*_: Any) -> Any:
+        return job
+
+    async def trained(*_: Any) -> tuple[int, bool]:
+        return 9, False
+
+    async def work(*_: Any) -> None:
+        busy.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(registration, "join", lambda *_: None)
+    parts = {"_prepare": nothing, "_find_job": found, "_benchmark": nothing, "_train": trained, stopped_in: work}
+    for name, part in parts.items():
+        monkeypatch.setattr(Trainer, name, part)
+    client: Any = SimpleNamespace(history=None, deployment=SimpleNamespace(address=lambda _name: "0x"))
+    host: Any = SimpleNamespace(identity=None, peer_id="peer")
+    trainer = Trainer(host, client, TrainerOptions(tmp_path), lambda kind, text, _fields: told.update({kind: text}))
+    running = asyncio.create_task(trainer.run())
+    await busy.wait()
+    running.cancel()
+    await asyncio.wait([running])
+    assert running.cancelled()
+    assert "the same command with --job 7 goes on where the swarm is" in told["interrupted"]

@@ -1,0 +1,218 @@
+"""What a trainer's machine is asked, allowed and shown: memory, hours, battery, figures, checkpoints."""
+
+import contextlib
+import datetime
+import errno
+import io
+import json
+from pathlib import Path
+from typing import Any, cast
+
+import numpy as np
+import pytest
+from rich.console import Console
+from tensorboardX.event_file_writer import EventsWriter
+from tensorboardX.proto.event_pb2 import Event
+
+from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.console.output import Output
+from hydra_node.console.training_screen import TrainingScreen
+from hydra_node.jobs.job import Job
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.trainer.availability import Hours, InvalidTimeRangeError, Limits
+from hydra_node.trainer.checkpoints import KEPT, Checkpoints
+from hydra_node.training.config.model_config import MlpSpec
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.data.samples import for_spec
+from hydra_node.training.engine import profiler
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.evaluate import read_checkpoint
+from hydra_node.training.engine.metrics import Metrics
+from hydra_node.training.engine.profiler import InsufficientMemoryError
+from hydra_node.training.engine.workload import TrainingWorkload
+
+SPEC = digits_spec("none", seed=2, round_steps=2).model_copy(
+    update={"model": MlpSpec(family="mlp", hidden=(2048,)), "held_out": 0.2}
+)
+RANDOM = np.random.default_rng(0)
+DATA = for_spec(SPEC, RANDOM.uniform(0, 1, (200, 8, 8)), RANDOM.integers(0, 10, 200))
+
+
+@pytest.mark.parametrize(
+    ("hours", "now", "plugged", "on_battery", "refused"),
+    [
+        ("", "12:00", True, False, False),
+        ("", "12:00", False, False, True),
+        ("", "12:00", False, True, False),
+        ("22:00-07:30", "23:10", True, False, False),
+        ("22:00-07:30", "07:29", True, False, False),
+        ("22:00-07:30", "07:30", True, False, True),
+        ("09:00-17:00", "08:59", True, False, True),
+        ("09:00-17:00", "09:00", True, False, False),
+    ],
+)
+def test_a_machine_works_when_its_owner_allows_it(
+    hours: str, now: str, plugged: bool, on_battery: bool, refused: bool
+) -> None:
+    limits = Limits(Hours.parse(hours) if hours else None, on_battery)
+    assert bool(limits.refusal(datetime.time.fromisoformat(now), plugged=plugged)) is refused
+
+
+@pytest.mark.parametrize("text", ["7-9", "22:00", "25:00-07:00", "a-b", "1:00-2:00-3:00"])
+def test_hours_that_are_none_are_named(text: str) -> None:
+    with pytest.raises(InvalidTimeRangeError, match="HH:MM-HH:MM"):
+        Hours.parse(text)
+
+
+def test_little_memory_takes_fewer_samples_at_once_and_gives_the_same_gradient(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Process:
+        def memory_info(self) -> Any:
+            return type("Memory", (), {"rss": 50_000_000})
+
+    monkeypatch.setattr("psutil.Process", Process)
+    free = FlatModel.of(SPEC)
+    needed = 50_000_000 + profiler.VECTORS * 4 * free.size
+    held = profiler.model_within(SPEC, DATA, "cpu", needed + 1_000_000)
+    # The hidden layer alone keeps 8 kB a sample.
+    assert 10 < held.chunk < 70
+    batch = DATA.drawn_first(SPEC, 150)
+    few, all_ = held.gradient(batch).vector, free.gradient(batch).vector
+    assert np.linalg.norm(few - all_) <= 1e-6 * np.linalg.norm(all_)
+    with pytest.raises(InsufficientMemoryError, match="memory-limit"):
+        profiler.model_within(SPEC, DATA, "cpu", needed)
+    assert profiler.measure(free, SPEC, DATA).samples_per_s > 0
+
+
+def test_what_torch_prepares_once_does_not_make_a_machine_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = 0.0
+
+    class Prepared:
+        """A model that computes 1000 samples a second, once it has taken ten seconds to prepare."""
+
+        chunk = 1024
+        _waits = 10.0
+
+        def gradient(self, batch: Any) -> None:
+            nonlocal clock
+            clock += self._waits + len(batch) / 1000
+            self._waits = 0.0
+
+    monkeypatch.setattr("time.perf_counter", lambda: clock)
+    assert profiler.measure(cast(FlatModel, Prepared()), SPEC, DATA).samples_per_s == pytest.approx(1000)
+
+
+def test_metrics_are_json_lines_and_scalars_for_tensorboard(tmp_path: Path) -> None:
+    for step in (0, 1):
+        with Metrics(tmp_path) as metrics:
+            metrics.write({"step": step, "loss": 0.5 - step / 4, "digest": "ab"})
+    lines = [json.loads(line) for line in (tmp_path / "metrics.jsonl").read_text().splitlines()]
+    assert [(line["step"], line["loss"]) for line in lines] == [(0, 0.5), (1, 0.25)]
+    found = {}
+    for file in (tmp_path / "tensorboard").iterdir():
+        data = file.read_bytes()
+        while data:
+            length = int.from_bytes(data[:8], "little")
+            event = Event.FromString(data[12 : 12 + length])
+            data = data[16 + length :]
+            found |= {(value.tag, event.step): value.simple_value for value in event.summary.value}
+    assert found == {("loss", 0): 0.5, ("loss", 1): 0.25}
+
+
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="this system has no disk that is always full")
+def test_a_full_disk_ends_the_metrics_and_nothing_else(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "metrics.jsonl").symlink_to("/dev/full")
+    with Metrics(tmp_path) as metrics:
+        for step in (0, 1):
+            metrics.write({"step": step, "loss": 0.5})
+    assert caplog.text.count("no more metrics") == 1
+
+
+def test_a_disk_that_refuses_tensorboard_s_file_first_holds_nothing_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def full(_: EventsWriter) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with Metrics(tmp_path) as metrics:
+        monkeypatch.setattr(EventsWriter, "flush", full)
+        for step in range(20):
+            metrics.write({"step": step, "loss": 0.5})
+    assert caplog.text.count("no more metrics") == 1
+
+
+def test_the_screen_shows_how_the_training_stands() -> None:
+    console = Console(force_terminal=True, width=120, record=True, file=open("/dev/null", "w"))  # noqa: PTH123, SIM115
+    with TrainingScreen(Output(False), console) as screen:
+        screen.report("joined", "joined job 2", {"job": 2, "steps": 300, "rate_wei": 10**16})
+        facts = {"step": 9, "loss": 0.25, "share": 40, "samples": 120, "peers": 3, "samples_per_s": 900.0}
+        screen.report("step", "", facts | {"credited": 400})
+    shown = console.export_text()
+    for part in ("joined job 2", "10 of 300", "0.2500", "40 of 120", "4 HYDRA"):
+        assert part in shown
+
+
+def test_the_screen_counts_no_step_beyond_the_last() -> None:
+    console = Console(force_terminal=True, width=120, record=True, file=io.StringIO())
+    with TrainingScreen(Output(False), console) as screen:
+        screen.report("joined", "", {"steps": 100, "rate_wei": 1})
+        screen.report("step", "", {"step": 99})
+        screen.report("checkpoint", "", {"step": 100, "held_out_accuracy": 0.93})
+    shown = console.export_text()
+    assert "100 of 100" in shown and "93.0%" in shown
+    assert "101 of" not in shown
+
+
+class Killed(Exception):
+    """The process ends here."""
+
+
+class Store:
+    """An IPFS client's pins, in memory."""
+
+    def __init__(self) -> None:
+        self.held: dict[str, bytes] = {}
+        self.killing = False
+
+    def add(self, content: bytes) -> Cid:
+        cid = cid_of(content)
+        self.held[str(cid)] = content
+        return cid
+
+    def unpin(self, cid: Cid) -> None:
+        del self.held[str(cid)]
+        if self.killing:
+            raise Killed
+
+
+async def test_checkpoints_are_kept_for_a_while_and_say_what_the_model_is_worth(tmp_path: Path) -> None:
+    train, held_out = DATA.split(SPEC)
+    job = Job(1, SPEC, TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, held_out)
+    told: list[dict[str, Any]] = []
+    store = Store()
+    checkpoints = Checkpoints(cast(IpfsClient, store), job, tmp_path, lambda kind, text, facts: told.append(facts))
+    with TrainingWorkload(SPEC, train, "me") as workload:
+        for step in range(KEPT + 2):
+            workload.training.step = step
+            workload.training.parameters += np.float32(0.01)
+            await checkpoints.save(workload)
+    assert sorted(checkpoints.kept()) == [2, 3, 4]
+    assert set(checkpoints.kept().values()) == set(store.held)
+    assert (read_checkpoint(SPEC, store.held[checkpoints.kept()[4]]) == workload.training.parameters).all()
+    assert 0 <= told[-1]["held_out_accuracy"] <= 1
+
+
+async def test_a_kill_while_an_old_checkpoint_is_dropped_does_not_stop_the_next(tmp_path: Path) -> None:
+    train, held_out = DATA.split(SPEC)
+    job = Job(1, SPEC, TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, held_out)
+    store = Store()
+    checkpoints = Checkpoints(cast(IpfsClient, store), job, tmp_path, lambda kind, text, facts: None)
+    with TrainingWorkload(SPEC, train, "me") as workload:
+        for step in range(KEPT + 2):
+            workload.training.step = step
+            workload.training.parameters += np.float32(0.01)
+            store.killing = step == KEPT
+            with pytest.raises(Killed) if store.killing else contextlib.nullcontext():
+                await checkpoints.save(workload)
+    assert set(checkpoints.kept().values()) == set(store.held)

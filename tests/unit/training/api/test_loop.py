@@ -1,0 +1,33 @@
+"""A person's own loop as a workload: what happens to the model when the loop is stopped at a bad moment."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import torch
+
+from hydra_node.training.api.loop import LoopWorkload, TrainingInterruptedError
+from hydra_node.training.api.replica import Replica
+
+
+async def test_a_step_that_was_interrupted_leaves_no_state_to_keep(monkeypatch: pytest.MonkeyPatch) -> None:
+    replica = Replica(torch.optim.SGD(torch.nn.Linear(2, 1).parameters(), lr=0.1))
+    workload = LoopWorkload(replica, "equal", 4)
+
+    def stopped(vector: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(replica, "load", stopped)
+    start: Any = SimpleNamespace(record=SimpleNamespace(step=0, samples=(1,)), vector=None)
+    applying = asyncio.ensure_future(workload.apply(start))
+    await asyncio.sleep(0)
+    with pytest.raises(KeyboardInterrupt):
+        workload.next_share()
+    applying.cancel()
+    copying = asyncio.ensure_future(workload.state())
+    await asyncio.sleep(0)
+    workload.end()
+    assert workload.next_share() is None
+    with pytest.raises(TrainingInterruptedError):
+        await copying

@@ -1,0 +1,58 @@
+"""Muon moves hidden layers as torch's does, and everything else as AdamW."""
+
+import numpy as np
+import pytest
+import torch
+
+from hydra_node.training.config.model_config import MlpSpec
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.config.spec import AdamWSpec, InvalidSpecError, LocalSteps, MuonSpec, make
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.muon import Muon, hidden_layers, orthogonal
+from hydra_node.training.optim import optimizers
+
+MUON = MuonSpec(name="muon", lr=1e-2, weight_decay=0.1)
+SPEC = digits_spec("x", seed=3, audit_rate=0).model_copy(
+    update={"model": MlpSpec(family="mlp", hidden=(48, 32)), "optimizer": MUON, "local": LocalSteps(steps=10)}
+)
+
+
+@pytest.mark.parametrize("shape", [(40, 20), (20, 40), (30, 30)])
+def test_what_it_makes_of_a_matrix_is_nearly_orthogonal(shape: tuple[int, int]) -> None:
+    matrix = torch.randn(shape, generator=torch.Generator().manual_seed(1))
+    values = torch.linalg.svdvals(orthogonal(matrix))
+    # as wide as the coefficients leave it; the smallest of a square matrix may be near 0
+    assert float(values.max()) < 1.3 and float(values.median()) > 0.6
+
+
+def test_it_is_what_torch_has_for_hidden_layers_and_adamw_for_the_rest() -> None:
+    model = FlatModel.of(SPEC)
+    hidden = hidden_layers(model.module)
+    assert [tuple(shape) for _, shape in hidden] == [(48, 64), (32, 48)], "the output layer is no hidden one"
+    ours, adamw = model.vector(), model.vector()
+    theirs = [torch.nn.Parameter(torch.from_numpy(ours[part].copy()).view(shape)) for part, shape in hidden]
+    torchs = torch.optim.Muon(theirs, lr=MUON.lr, weight_decay=MUON.weight_decay, adjust_lr_fn="match_rms_adamw")
+    muon = Muon(MUON, 100, model)
+    same = AdamWSpec(name="adamw", lr=MUON.lr, weight_decay=MUON.weight_decay)
+    plain = optimizers.AdamW(same, 100, model.size)
+    start, random = model.vector(), np.random.default_rng(2)
+    for step in range(5):
+        gradient = random.normal(size=model.size).astype(np.float32)
+        for parameter, (part, shape) in zip(theirs, hidden, strict=True):
+            parameter.grad = torch.from_numpy(gradient[part].copy()).view(shape)
+        torchs.step()
+        muon.update(step, ours, gradient)
+        plain.update(step, adamw, gradient)
+    others = np.ones(model.size, bool)
+    for parameter, (part, _) in zip(theirs, hidden, strict=True):
+        others[part] = False
+        came = parameter.detach().reshape(-1).numpy() - start[part]
+        # torch multiplies in bfloat16
+        assert np.linalg.norm(ours[part] - start[part] - came) < 0.03 * np.linalg.norm(came)
+    np.testing.assert_array_equal(ours[others], adamw[others])
+
+
+def test_members_could_not_agree_on_each_of_its_steps() -> None:
+    assert make(**SPEC.model_dump()).optimizer == MUON
+    with pytest.raises(InvalidSpecError, match=r"^bad training spec: muon multiplies .* use it with local steps"):
+        make(**(SPEC.model_dump() | {"local": None}))

@@ -1,0 +1,68 @@
+"""Copies that were changed on purpose belong to whoever had the original first."""
+
+from __future__ import annotations
+
+from string import ascii_lowercase
+
+import numpy as np
+from PIL import Image
+
+from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.datasets.items import Item
+from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
+from tests.support.validator.digits_campaign import digits
+
+SIDE = 64
+IMAGES = ItemSchema(modality="image", dtype="u1", shape=(SIDE, SIDE), scale=255, classes=10)
+TEXTS = ItemSchema(modality="text", dtype="u1", shape=(200,), scale=255, classes=2)
+
+
+def enlarged(image: np.ndarray) -> np.ndarray:
+    return np.asarray(Image.fromarray(image).resize((SIDE, SIDE), Image.Resampling.BILINEAR))
+
+
+def copies(scored: SubmissionScore) -> float:
+    """The share called copies, without what was refused before copies were sought."""
+    reached = [reason for reason in scored.reasons if reason not in ("out-of-distribution", "label-mismatch")]
+    return float(np.mean([reason == "near-duplicate" for reason in reached]))
+
+
+def test_an_image_cut_out_of_another_is_a_copy() -> None:
+    rng = np.random.default_rng(1)
+    pixels, labels = digits()
+    chosen = rng.permutation(len(labels))[:260]
+    images = [enlarged((pixels[place].reshape(8, 8) * 15.9).astype(np.uint8)) for place in chosen]
+    cut = []
+    for image in images[100:180]:
+        top, bottom, left, right = rng.integers(0, 4, 4)
+        # Every other one is mirrored besides.
+        cut.append(enlarged(image[1 + top : SIDE - bottom, left : SIDE - right][:, :: (-1) ** len(cut)]))
+
+    def items(found: list[np.ndarray], places: np.ndarray) -> tuple[Item, ...]:
+        return tuple(Item(image.tobytes(), int(labels[place])) for image, place in zip(found, places, strict=True))
+
+    entries = [
+        Submission(1, "0x1", items(images[100:180], chosen[100:180])),
+        Submission(2, "0x2", items(cut, chosen[100:180])),
+        Submission(3, "0x3", items(images[180:], chosen[180:])),
+    ]
+    known = items(images[:100], chosen[:100])
+    owner, thief, other = score_campaign(known, entries, IMAGES, seed=1).submissions
+    assert copies(thief) >= 0.95
+    assert thief.score == 0
+    assert copies(owner) <= 0.02 and copies(other) <= 0.02
+
+
+def test_a_text_with_more_text_behind_it_is_a_copy() -> None:
+    rng = np.random.default_rng(1)
+    words = ["".join(rng.choice(list(ascii_lowercase), 5)) for _ in range(60)]
+    texts = [" ".join(rng.choice(words, 12)) for _ in range(200)]
+    longer = [f"{text} {' '.join(rng.choice(words, 6))}" for text in texts[100:150]]
+
+    def items(written: list[str]) -> tuple[Item, ...]:
+        return tuple(Item(text.encode().ljust(200, b"\0"), 0) for text in written)
+
+    entries = [Submission(i, f"0x{i}", items(part)) for i, part in enumerate((texts[100:150], longer, texts[150:]))]
+    owner, thief, other = score_campaign(items(texts[:100]), entries, TEXTS, seed=1).submissions
+    assert copies(thief) >= 0.9
+    assert copies(owner) <= 0.02 and copies(other) <= 0.02

@@ -1,0 +1,122 @@
+"""Validators on different machines reach the same bytes."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.datasets.items import Item
+from hydra_validator.scoring import crops, encoders, neighbours, pieces, report, subspace
+from hydra_validator.scoring.rows import decode
+from hydra_validator.scoring.score import CampaignScore, Submission, matrix_digest, score_campaign
+from tests.support.paths import ROOT
+from tests.support.validator.digits_campaign import SCHEMA, cast
+
+PROGRAM = """
+from tests.unit.validator.scoring.test_determinism import root_of, scored
+print(root_of(scored()))
+"""
+MACHINES = (
+    {"OPENBLAS_NUM_THREADS": "1", "OPENBLAS_CORETYPE": "Prescott"},
+    {"OPENBLAS_NUM_THREADS": "2", "OPENBLAS_CORETYPE": "Haswell", "NPY_DISABLE_CPU_FEATURES": "AVX512F AVX512_SKX"},
+)
+
+
+def scored() -> list[CampaignScore]:
+    """A campaign for small images, and one for images that are large enough to be cut out of each other."""
+    campaign = cast(1)
+    large = ItemSchema(modality="image", dtype="u1", shape=(32, 32), scale=16, classes=10)
+
+    def enlarged(items: tuple[Item, ...]) -> tuple[Item, ...]:
+        pixels = [np.frombuffer(item.features, np.uint8).reshape(8, 8) for item in items]
+        return tuple(
+            Item(np.kron(image, np.ones((4, 4), np.uint8)).tobytes(), item.label)
+            for image, item in zip(pixels, items, strict=True)
+        )
+
+    entries = [Submission(i, f"0x{i:040x}", enlarged(campaign.submissions[i].items[:60])) for i in (0, 1, 3)]
+    return [
+        score_campaign(campaign.reference, campaign.submissions, SCHEMA, seed=5),
+        score_campaign(enlarged(campaign.reference[:100]), entries, large, seed=5),
+    ]
+
+
+def root_of(scores: list[CampaignScore]) -> str:
+    about = report.Round(chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
+    payloads = {i: report.Payload(bytes(32), "cid") for i in range(10)}
+    return " ".join(report.build(about, payloads, score)[1].root.hex() for score in scores)
+
+
+@pytest.fixture(scope="module")
+def here() -> list[CampaignScore]:
+    return scored()
+
+
+def test_threads_and_instruction_sets_change_nothing(here: list[CampaignScore]) -> None:
+    for machine in MACHINES:
+        done = subprocess.run(
+            [sys.executable, "-W", "ignore", "-c", PROGRAM],
+            env=os.environ | machine,
+            cwd=ROOT,
+            check=True,
+            capture_output=True,
+            text=True,
+        )
+        assert done.stdout.strip() == root_of(here)
+
+
+@pytest.mark.slow
+def test_the_size_of_batches_changes_nothing(here: list[CampaignScore], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(neighbours, "_CHUNK", 37)
+    monkeypatch.setattr(crops, "_AT_ONCE", 41)
+    monkeypatch.setattr(subspace, "_AT_ONCE", 29)
+    assert scored() == here
+
+
+def test_an_item_has_the_same_row_in_any_company() -> None:
+    campaign = cast(1)
+    items = campaign.submissions[0].items
+    encoder = encoders.fit(SCHEMA, decode(campaign.reference, SCHEMA).values)
+    shuffled = np.random.default_rng(1).permutation(len(items))
+    rows = encoder.encode(decode(items, SCHEMA).values)
+    others = encoder.encode(decode([items[place] for place in shuffled], SCHEMA).values)
+    assert (rows[shuffled] == others).all()
+
+
+def test_a_validator_with_another_matrix_is_outvoted(here: list[CampaignScore]) -> None:
+    """One entry that is off by two gives another root, even where no score changes."""
+    score = here[0]
+    campaign = cast(1)
+    encoder = encoders.fit(SCHEMA, decode(campaign.reference, SCHEMA).values)
+    matrix = encoder.encode(decode(campaign.submissions[0].items, SCHEMA).values)
+    first = score.submissions[0]
+    assert first.matrix == matrix_digest(matrix)
+    matrix[3, 20] += 2
+    other = replace(first, matrix=matrix_digest(matrix))
+    assert root_of([replace(score, submissions=(other, *score.submissions[1:]))]) != root_of([score])
+
+
+def test_pieces_on_all_cores_change_nothing(here: list[CampaignScore], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pieces, "PIECE", 50)
+    with pieces.using():
+        assert scored() == here
+
+
+def test_a_cluster_that_is_not_there_is_named() -> None:
+    with pytest.raises(pieces.NoClusterError, match="nowhere"), pieces.using("ray://nowhere:1"):
+        pass
+
+
+@pytest.mark.slow
+def test_a_ray_cluster_changes_nothing(here: list[CampaignScore], monkeypatch: pytest.MonkeyPatch) -> None:
+    ray = pytest.importorskip("ray", reason="ray is not installed")
+    monkeypatch.setattr(pieces, "PIECE", 500)
+    with pieces.using("local"):
+        assert scored() == here
+    ray.shutdown()

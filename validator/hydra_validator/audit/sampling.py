@@ -1,0 +1,52 @@
+"""What is audited: each post is drawn by the block after it, which did not exist yet when it was sent.
+
+So nobody who computes or posts knows the draw, nobody gains by waiting, and auditors know at once what to fetch.
+Whoever posts a step twice is drawn by both seeds. Decision 0054 compares this with one draw for a round.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.errors import HydraError
+
+# The least and the greatest relative L2 distance from the true gradient that is let pass, by the job's precision:
+# `benchmarks/numeric_profile.py` measures what honest machines differ by.
+TOLERANCES = {"fp32": (1e-5, 4e-5), "bf16": (5e-2, 1e-1)}
+
+
+class NotDrawnYetError(HydraError):
+    """The block that draws what is audited of a post does not exist yet."""
+
+
+def drawn(seeds: Iterable[bytes], step: int, peer: str, rate: float, *, of: str = "gradient") -> bool:
+    """Whether what `peer` did in `step` is audited: its hash with one of the seeds falls below `rate`.
+
+    `of` tells the draws of gradients and of sums apart; those of a step are drawn together, for no peer.
+    """
+    return any(_uniform(seed, of, step, peer) < rate for seed in seeds)
+
+
+def tolerance(seeds: Iterable[bytes], step: int, peer: str, within: tuple[float, float]) -> float:
+    """The distance that is let pass this time, between the two bounds.
+
+    Drawn, so that nobody can aim just below it, or so near to it that auditors disagree.
+    """
+    place = min(_uniform(seed, "tolerance", step, peer) for seed in seeds)
+    least, greatest = within
+    return float(least * (greatest / least) ** place)
+
+
+def block_after(rpc: Rpc, number: int) -> bytes:
+    """The hash of the block after this one. Raises NotDrawnYetError while there is none."""
+    block = rpc.request("eth_getBlockByNumber", hex(number + 1), False)
+    if block is None:
+        raise NotDrawnYetError(f"there is no block after {number} yet", remedy="wait until the chain has made one")
+    return bytes.fromhex(str(block["hash"]).removeprefix("0x"))
+
+
+def _uniform(seed: bytes, of: str, step: int, peer: str) -> float:
+    digest = hashlib.sha256(b"hydra-audit/2" + seed + f"{of}:{step}:{peer}".encode()).digest()
+    return int.from_bytes(digest[:8], "big") / 2**64
