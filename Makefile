@@ -36,7 +36,7 @@ help:
 	@echo "make install    the Python environment in $(VENV) (PIP_ARGS=... chooses another index or torch build)"
 	@echo "make contracts  compile the contracts and refresh what ships in the package"
 	@echo "make gas        measure gas and refresh the tracked table"
-	@echo "make mutants    whether the contracts' tests notice sampled mutants, docs/mutants.md (half an hour)"
+	@echo "make mutants    whether the contracts' tests notice sampled mutants, docs/reference/mutants.md (half an hour)"
 	@echo "make fuzz-contracts  the contracts' invariants, 10,000 random walks of 500 moves (hours)"
 	@echo "make fuzz-peers      a million damaged frames and datagrams"
 	@echo "make simulate-dht    an hour of a DHT of a thousand nodes, half of them replaced"
@@ -68,7 +68,7 @@ $(NODE): $(DEV) package.json package-lock.json
 	$(NPM) ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	@touch $@
 
-# brownie's wheel is compiled and hides failing asserts: it is built from source (see docs/contracts.md).
+# brownie's wheel is compiled and hides failing asserts: it is built from source (see docs/reference/contracts.md).
 $(BROWNIE): $(VENV)/bin/python
 	$(PYTHON) -m venv $(CONTRACTS_VENV)
 	BROWNIE_NOCOMPILE=1 $(CONTRACTS_VENV)/bin/python -m pip install --quiet --disable-pip-version-check $(PIP_ARGS) \
@@ -264,7 +264,7 @@ slither: $(NODE) $(SLITHER)
 
 mutants: $(NODE)
 	$(FORGE_HOME)
-	$(PY) scripts/mutants.py --write docs/mutants.md
+	$(PY) scripts/mutants.py --write docs/reference/mutants.md
 
 fuzz-contracts: $(NODE)
 	$(FORGE_HOME)

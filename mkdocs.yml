@@ -18,31 +18,31 @@ validation:
 nav:
   - Hydra: index.md
   - Begin:
-      - Five minutes with Hydra: start.md
-      - By hand: walkthrough.md
-      - Questions: faq.md
+      - Five minutes with Hydra: tutorials/quickstart.md
+      - By hand: tutorials/walkthrough.md
+      - Questions: how-to/faq.md
   - Take part:
-      - I have data: have-data.md
-      - I have a machine: have-a-machine.md
-      - I want a model: want-a-model.md
-      - I want to validate: want-to-validate.md
-      - The dashboard: dashboard.md
-      - Two machines: lan.md
-      - Other chains, other stores: other-chains.md
-      - Configuration: configuration.md
+      - I have data: how-to/contribute-data.md
+      - I have a machine: how-to/run-a-trainer.md
+      - I want a model: how-to/sponsor-a-job.md
+      - I want to validate: how-to/run-a-validator.md
+      - The dashboard: how-to/dashboard.md
+      - Two machines: how-to/lan.md
+      - Other chains, other stores: how-to/other-chains.md
+      - Configuration: reference/configuration.md
   - How it works:
-      - Architecture: architecture.md
-      - Contracts: contracts.md
-      - The chain: chain.md
-      - Storage: storage.md
-      - Peers: p2p.md
-      - All-Reduce: allreduce.md
-      - Batch shares: batching.md
-      - Training jobs: training.md
-      - Scores: scoring.md
-      - Audits: audit.md
-      - Who may lie: threat-model.md
-      - Gas: gas.md
-      - How far it goes: scale.md
-      - What was aimed at: goals.md
-      - Benchmarks: benchmarks.md
+      - Architecture: explanation/architecture.md
+      - Contracts: reference/contracts.md
+      - The chain: explanation/chain.md
+      - Storage: explanation/storage.md
+      - Peers: explanation/p2p.md
+      - All-Reduce: explanation/allreduce.md
+      - Batch shares: explanation/batching.md
+      - Training jobs: reference/training.md
+      - Scores: explanation/scoring.md
+      - Audits: explanation/audit.md
+      - Who may lie: explanation/threat-model.md
+      - Gas: reference/gas.md
+      - How far it goes: explanation/scalability.md
+      - What was aimed at: reference/targets.md
+      - Benchmarks: reference/benchmarks.md

@@ -1,4 +1,4 @@
-"""Transactions and gas of a settlement round, from the tracked table in docs/gas.md."""
+"""Transactions and gas of a settlement round, from the tracked table in docs/reference/gas.md."""
 
 import math
 import re
@@ -13,7 +13,7 @@ BLOCK = 30_000_000
 def table() -> dict[str, int]:
     """Gas by action."""
     rows = re.findall(
-        r"^\| ([^|]+) \| ([\d,]+) \|", (ROOT / "docs" / "gas.md").read_text(encoding="utf-8"), re.MULTILINE
+        r"^\| ([^|]+) \| ([\d,]+) \|", (ROOT / "docs/reference/gas.md").read_text(encoding="utf-8"), re.MULTILINE
     )
     return {action: int(used.replace(",", "")) for action, used in rows}
 

@@ -18,7 +18,7 @@ FIGURES = ("min", "median", "max")
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("reports", type=Path, nargs="+", help="what the benchmarks wrote with --json")
-    parser.add_argument("--out", type=Path, default=Path("docs"), help="the folder of benchmarks.md")
+    parser.add_argument("--out", type=Path, default=Path("docs/reference"), help="the folder of benchmarks.md")
     options = parser.parse_args()
     reports = sorted((json.loads(path.read_text(encoding="utf-8")) for path in options.reports), key=_name)
     plots = options.out / "benchmarks"

@@ -3,7 +3,7 @@
 Simulated machines in people's homes (`benchmarks.devices` names the measurements behind them) train a model of 2.5
 million parameters and agree on every step, or on every 500th. The real members of a swarm are driven in virtual time;
 what 1,000 and 10,000 would take is computed from the messages that they would send, and so it is for the driven
-ones, to compare. DHTs of real nodes are driven, too, and extrapolated. The chain's part is counted with docs/gas.md.
+ones, to compare. DHTs of real nodes are driven, too, and extrapolated. The chain's part is counted with docs/reference/gas.md.
 The first lines say how many members each bound lets in; swarms beyond them are driven as if they were lifted.
 
 Useful work is the part of all machines' time that went into samples which count.
@@ -201,7 +201,7 @@ def commits(members: int) -> bool:
 
 def audited(members: int) -> float:
     """Vectors of a step that an auditor fetches at the demo's terms: the result, and the contributions that are drawn,
-    each for its own gradient or with all others for the sums (docs/audit.md)."""
+    each for its own gradient or with all others for the sums (docs/explanation/audit.md)."""
     return 1 + members * (1 - (1 - TERMS.audit_rate) ** 2)
 
 

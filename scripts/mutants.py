@@ -1,6 +1,6 @@
 """Whether Forge's tests notice when a contract is wrong: seeded mutants, each of which some test must fail.
 
-    python scripts/mutants.py [CONTRACT ...] [--count 50] [--seed 1] [--write docs/mutants.md]
+    python scripts/mutants.py [CONTRACT ...] [--count 50] [--seed 1] [--write docs/reference/mutants.md]
 
 A mutant changes one place: a comparison, an operator, a condition, a statement or modifier left out. Those that do not
 compile are replaced by others. Survivors that behave as the original does are explained in `EQUIVALENT`, and still

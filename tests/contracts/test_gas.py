@@ -13,7 +13,7 @@ from merkle import Tree
 from test_arbiter import propose, record
 from world import ACTIVATION, CID, HYDRA, TAKEOVER_SECONDS, THAW, VALIDATOR, Submission, Verdict, wait
 
-TABLE = Path(__file__).resolve().parent.parent.parent / "docs" / "gas.md"
+TABLE = Path(__file__).resolve().parent.parent.parent / "docs/reference/gas.md"
 GANACHE = "hydra-test"
 CEILINGS = {
     "claim, first": 110_000,

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 FREE_BYTES = 2 * 10**9
 CLOCK_SECONDS = 120
 GAS = 1_000_000
-"""What some ten transactions take: docs/gas.md."""
+"""What some ten transactions take: docs/reference/gas.md."""
 
 
 class UnhealthyError(HydraError):

@@ -43,7 +43,7 @@ SettledTimeout = Annotated[float, typer.Option("--timeout", min=1, help="Seconds
 def create(
     context: typer.Context,
     spec: Annotated[
-        Path | None, typer.Option("--spec", help="The job as a JSON file; see docs/training.md. Or give --dataset.")
+        Path | None, typer.Option("--spec", help="The job as a JSON file; see docs/reference/training.md. Or give --dataset.")
     ] = None,
     dataset: Annotated[str, typer.Option("--dataset", help="CID of a dataset of digits, for the built-in job.")] = "",
     reward: Annotated[str, typer.Option("--reward", help="What the job may pay in all.")] = "2000 HYDRA",
@@ -132,7 +132,7 @@ def create(
     require_tokens(client, wei)
     output = Output(as_json)
     if wrong := pixel_scale.misfit(session.run(_samples(options, client, job_spec)).features):
-        text = f'{wrong}: describe the job in a file whose "scale" brings them there, see docs/training.md'
+        text = f'{wrong}: describe the job in a file whose "scale" brings them there, see docs/reference/training.md'
         output.event("unusual_scale", text, scale=job_spec.scale)
     if not client.stakes.operators(Role.VALIDATOR):
         text = (

@@ -43,7 +43,7 @@ CROWD = Cast(
 PEOPLE = [role.name for role in CROWD.everyone if role != SPONSOR]
 PATIENCE = 10.0
 WRONG_SECONDS = 300
-"""Nodes allow for twice that, see docs/p2p.md."""
+"""Nodes allow for twice that, see docs/explanation/p2p.md."""
 LONG = 600
 TERMS = replace(
     DEMO_TERMS,

@@ -1,4 +1,4 @@
-"""What a member needs besides its model, with real sockets: as docs/allreduce.md says."""
+"""What a member needs besides its model, with real sockets: as docs/explanation/allreduce.md says."""
 
 import asyncio
 import contextlib
@@ -67,7 +67,7 @@ async def peak(codec: Literal["fp32", "bf16", "int8"], folder: Path) -> float:
             tracemalloc.stop()
 
 
-# The usual figures are in docs/allreduce.md; what is sent twice on a busy machine takes room for a moment.
+# The usual figures are in docs/explanation/allreduce.md; what is sent twice on a busy machine takes room for a moment.
 @pytest.mark.slow
 @pytest.mark.parametrize(("codec", "most"), [("fp32", 3.6), ("bf16", 7.0), ("int8", 7.0)])
 async def test_a_member_needs_few_vectors_besides_its_model(

@@ -382,7 +382,7 @@ def test_pixels_on_another_scale_are_told_before_anything_is_paid(home: Path, hy
     created = hydra("job", "create", "--dataset", dataset, "--reward", "800 HYDRA", "--no-wait", "--yes")
     assert created.returncode == 0, created.stderr
     warning, told = created.stdout.split("\n", 1)
-    assert "pixels from 0 to 16, and learns best from 0 to 1" in warning and "docs/training.md" in warning
+    assert "pixels from 0 to 16, and learns best from 0 to 1" in warning and "docs/reference/training.md" in warning
     assert "is open" in told
     asked = hydra("campaign", "create", "--reference", reference(tmp_path), "--reward", "50 HYDRA")
     assert "pixels from 0 to 16" in asked.stdout.splitlines()[0] and "--scale" in asked.stdout

@@ -1,4 +1,4 @@
-"""The first commands of docs/start.md, run as they are, until the dashboard says where it is."""
+"""The first commands of docs/tutorials/quickstart.md, run as they are, until the dashboard says where it is."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.paths import ROOT
 
 @pytest.mark.slow
 def test_the_first_commands_lead_to_the_dashboard(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "start.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/tutorials/quickstart.md").read_text(encoding="utf-8")
     first = re.search(r"```bash\n(.*?)```", page, re.DOTALL)
     assert first is not None
     install, *lines = first[1].splitlines()

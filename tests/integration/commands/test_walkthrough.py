@@ -1,4 +1,4 @@
-"""The lines of docs/walkthrough.md, run as they are."""
+"""The lines of docs/tutorials/walkthrough.md, run as they are."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def lines_of(document: Path) -> str:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_the_walkthrough_works_as_written(tmp_path: Path) -> None:
-    script = lines_of(ROOT / "docs" / "walkthrough.md")
+    script = lines_of(ROOT / "docs/tutorials/walkthrough.md")
     home = "$PWD/build/walkthrough"
     assert home in script and "devnet down" in script
     script = "set -eu\n" + script.replace(home, str(tmp_path / "home"))

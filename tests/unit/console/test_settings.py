@@ -75,6 +75,6 @@ def test_without_a_home_it_lies_where_configuration_does(monkeypatch: pytest.Mon
 
 
 def test_the_documentation_lists_every_setting() -> None:
-    page = (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/configuration.md").read_text(encoding="utf-8")
     rows = [f"| `{name}` | `{setting.variable}` | {setting.meaning} |" for name, setting in SETTINGS.items()]
     assert "\n".join(rows) in page

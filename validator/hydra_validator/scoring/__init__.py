@@ -1,1 +1,1 @@
-"""Scoring of a campaign's submissions: pure functions from data to integers (docs/scoring.md)."""
+"""Scoring of a campaign's submissions: pure functions from data to integers (docs/explanation/scoring.md)."""

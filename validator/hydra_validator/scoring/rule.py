@@ -12,7 +12,7 @@ class Rule:
     """Every constant that decides an item's fate. Fractions are (numerator, denominator).
 
     The values were chosen on scikit-learn's digits and, for validity, on the sets that benchmarks/data_quality.py was
-    first run on; none depends on a campaign. docs/scoring.md says what each does and what it costs honest data.
+    first run on; none depends on a campaign. docs/explanation/scoring.md says what each does and what it costs honest data.
     """
 
     name: str = "hydra-score-3"

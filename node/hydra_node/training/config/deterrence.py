@@ -1,4 +1,4 @@
-"""What a job's terms must be so that cheating does not pay: the arithmetic behind docs/threat-model.md.
+"""What a job's terms must be so that cheating does not pay: the arithmetic behind docs/explanation/threat-model.md.
 
 A contribution is audited with probability q, whatever its sender did. A cheat gains g by each false one until one of
 them is drawn; then it loses the penalty P, and what is not settled yet. On average it is paid for at most (1 - q) / q

@@ -8,7 +8,7 @@ import pytest
 from hydra_node.training.config import deterrence
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "docs" / "threat-model.md"
+PAGE = ROOT / "docs/explanation/threat-model.md"
 
 
 def test_the_table_in_the_threat_model_is_what_the_formulas_give() -> None:

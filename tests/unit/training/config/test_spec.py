@@ -115,6 +115,6 @@ def test_a_spec_cannot_be_changed() -> None:
 
 
 def test_the_example_in_the_documentation_is_a_spec() -> None:
-    page = ROOT / "docs" / "training.md"
+    page = ROOT / "docs/reference/training.md"
     (example,) = re.findall(r"```json\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
     assert parse(example.encode()).steps == 300
