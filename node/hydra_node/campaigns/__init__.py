@@ -1,1 +1,1 @@
-"""Data campaigns as the sponsor and the contributor see them: policy, submission, accepted dataset."""
+"""Data campaigns for sponsors and contributors: policies, submissions, key exchange and rewards."""

@@ -1,4 +1,4 @@
-"""Who may have the keys to a sealed submission, read from the chain alone, so that every holder decides alike."""
+"""Access control for sealed submissions, derived only from chain events so that all key holders agree."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from hydra_node.chain.enums import State
 from hydra_node.chain.events.logs import Event
 
 Find = Callable[..., Iterable[Event]]
-"""`EventStore.find`, or `Watch.find`."""
+"""An event query, such as `EventStore.find`."""
 
 
 class Access(Enum):
-    """How much of a submission somebody may open."""
+    """The items of a submission that a wallet may decrypt."""
 
     NONE = "none"
     ACCEPTED = "accepted items"
     ALL = "all items"
 
 
-def access_of(find: Find, job: int, payload: str, wallet: str) -> Access:
-    """What `wallet` may open of the payload with the CID `payload`, submitted to campaign `job`.
+def get_access(find: Find, job: int, payload: str, wallet: str) -> Access:
+    """Return the access level of `wallet` for the payload CID submitted to campaign `job`.
 
-    Those who were drawn to judge it open everything. The sponsor opens what was accepted once the campaign is settled:
-    then the reward can be claimed, and nobody can dispute it away. What its contributor revoked, nobody opens.
+    Committee members and jurors may decrypt all items. The sponsor may decrypt accepted items after settlement, when
+    the reward is claimable and can no longer be disputed. Revoked submissions grant no access.
     """
     if is_revoked(find, job, payload):
         return Access.NONE
-    if wallet.lower() in _judges(find, job):
+    if wallet.lower() in _validators(find, job):
         return Access.ALL
     settled = any(event.args["state"] == State.SETTLED for event in find("StateChanged", "JobEscrow", jobId=job))
     sponsors = {str(event.args["sponsor"]).lower() for event in find("JobOpened", "JobEscrow", jobId=job)}
@@ -36,17 +36,16 @@ def access_of(find: Find, job: int, payload: str, wallet: str) -> Access:
 
 
 def is_revoked(find: Find, job: int, payload: str) -> bool:
-    """Whether the contributor took the submission with this payload back."""
     revoked = {event.args["submissionId"] for event in find("Revoked", "SubmissionRegistry", jobId=job)}
     revealed = find("Revealed", "SubmissionRegistry", jobId=job, cid=payload)
     return any(event.args["submissionId"] in revoked for event in revealed)
 
 
-def _judges(find: Find, job: int) -> set[str]:
-    """The members of every committee of the campaign, and of every jury over its result, in lower case."""
+def _validators(find: Find, job: int) -> set[str]:
+    """Return the lowercase addresses of all committee members and jurors of the campaign."""
     rounds = find("RoundOpened", "QualityRounds", jobId=job)
-    judges = {str(member) for opened in rounds for member in opened.args["committee"]}
+    validators = {str(member) for opened in rounds for member in opened.args["committee"]}
     for challenge in find("Challenged", "DisputeManager", jobId=job):
         for jury in find("JurySeated", "DisputeManager", disputeId=challenge.args["disputeId"]):
-            judges |= {str(juror) for juror in jury.args["jurors"]}
-    return {judge.lower() for judge in judges}
+            validators |= {str(juror) for juror in jury.args["jurors"]}
+    return {validator.lower() for validator in validators}

@@ -1,4 +1,4 @@
-"""Claiming what an account has earned: from the newest root of each job and the document behind it."""
+"""Reward claims against each job's latest Merkle root and evidence document."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ if TYPE_CHECKING:
 
 
 def evidence_of(history: EventStore, tallied: Event) -> str:
-    """The CID of the document behind a `Tallied`: the one that its first backer named."""
+    """Return the evidence CID from the first reveal that matches a `Tallied` event."""
     result = {name: tallied.args[name] for name in ("roundId", "root", "total")}
     return str(history.find("Revealed", "QualityRounds", **result)[0].args["evidenceCid"])
 
 
-def newest_documents(history: EventStore) -> dict[int, str]:
-    """For each job, the CID of the document behind the newest root that was published for it."""
+def latest_evidence(history: EventStore) -> dict[int, str]:
+    """Return the evidence CID of the latest published reward root, by job ID."""
     scored = {int(event.args["jobId"]): evidence_of(history, event) for event in history.find("Tallied")}
     trained = {int(event.args["jobId"]): str(event.args["evidenceCid"]) for event in history.find("RoundSettled")}
     return scored | trained
 
 
 async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int, cid: str) -> RewardTree | None:
-    """The tree behind the job's current root, fetched and checked; None when nothing was published."""
+    """Fetch and verify the job's current reward tree, or return None if no root is published."""
     root, _total, _active_at = await asyncio.to_thread(client.rewards.current, job_id)
     if root == NO_ROOT:
         return None
@@ -41,30 +41,30 @@ async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int, cid: s
 
 
 async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int, cid: str) -> int:
-    """Claim this account's part of one job once its root is active; the wei that were paid."""
+    """Claim this account's reward once the job's root is active and return the amount paid, in wei."""
     tree = await reward_tree(client, ipfs, job_id, cid)
     return 0 if tree is None else await claim_when_active(client, tree)
 
 
 @dataclass(frozen=True, slots=True)
 class Rewards:
-    """Wei by job, without the zeros, and the jobs whose document no peer serves now."""
+    """Nonzero amounts in wei by job ID, and the jobs whose evidence is unavailable or invalid."""
 
     amounts: Mapping[int, int]
     unreadable: tuple[int, ...]
 
 
 async def claim_everything(client: ChainClient, ipfs: IpfsClient) -> Rewards:
-    """Claim in every job that has published a root; what was paid."""
+    """Claim rewards from every job with a published root and return the amounts paid."""
     await asyncio.to_thread(client.history.refresh)
-    trees, unreadable = await _trees(client, ipfs, newest_documents(client.history))
+    trees, unreadable = await _fetch_trees(client, ipfs, latest_evidence(client.history))
     paid = {job: await claim_when_active(client, tree) for job, tree in trees.items()}
     return Rewards({job: amount for job, amount in paid.items() if amount}, unreadable)
 
 
 async def claimable(client: ChainClient, ipfs: IpfsClient, account: str, documents: Mapping[int, str]) -> Rewards:
-    """What the newest published documents give `account` beyond what it has claimed, active or not."""
-    trees, unreadable = await _trees(client, ipfs, documents)
+    """Return the unclaimed rewards of `account`, including those under roots that are not active yet."""
+    trees, unreadable = await _fetch_trees(client, ipfs, documents)
     amounts = {}
     for job, tree in trees.items():
         reward = tree.reward_of(account)
@@ -74,10 +74,10 @@ async def claimable(client: ChainClient, ipfs: IpfsClient, account: str, documen
     return Rewards(amounts, unreadable)
 
 
-async def _trees(
+async def _fetch_trees(
     client: ChainClient, ipfs: IpfsClient, documents: Mapping[int, str]
 ) -> tuple[dict[int, RewardTree], tuple[int, ...]]:
-    """The trees that can be read, and the jobs of the others. All are sought at once: each may take its whole time."""
+    """Return the reward trees and the unreadable jobs, fetching concurrently because each fetch may time out."""
     trees, unreadable = {}, []
 
     async def read(job: int, cid: str) -> None:

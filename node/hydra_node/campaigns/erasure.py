@@ -1,4 +1,4 @@
-"""Erasure: a submission is revoked on chain, and the keys to it are destroyed."""
+"""Crypto-shredding: revoke a submission on chain and destroy its keys."""
 
 from __future__ import annotations
 
@@ -14,34 +14,37 @@ from hydra_node.storage.ipld.cid import Cid
 
 
 class NotOwnerError(HydraError):
-    """A submission of somebody else, or none at all."""
+    """The submission does not exist or belongs to another account."""
 
 
 def forget_submission(client: ChainClient, folder: Path, submission: int) -> int:
-    """Revoke a submission of this account, destroy its keys in `folder` and no longer keep its data there; the number
-    of keys destroyed, 0 for open data. May run beside the node of that folder, and again after an interruption.
+    """Revoke a submission, delete its keys and blocks from `folder`, and return the number of keys destroyed.
 
-    Raises NotOwnerError, RevertedError.
+    Idempotent, and safe while the node is running. Raises NotOwnerError or RevertedError.
     """
     history = client.history
     history.refresh()
-    mine = history.find("Committed", "SubmissionRegistry", submissionId=submission, contributor=client.address)
-    if not mine:
+    commits = history.find("Committed", "SubmissionRegistry", submissionId=submission, contributor=client.address)
+    if not commits:
         raise NotOwnerError(
-            f"{client.address} has made no submission {submission}", remedy=f"see: {client.command('data status')}"
+            f"{client.address} does not own submission {submission}", remedy=f"see: {client.command('data status')}"
         )
-    job = int(mine[0].args["jobId"])
+    job = int(commits[0].args["jobId"])
     if client.submissions.submission(submission).state != SubmissionState.REVOKED:
         client.submissions.revoke(submission)
     ring = KeyRing(SecretStore(folder / KEYS_FOLDER))
     reveals = history.find("Revealed", "SubmissionRegistry", jobId=job)
-    shown = {int(event.args["submissionId"]): str(event.args["cid"]) for event in reveals}
-    if submission in shown:
-        payloads = [Cid.parse(shown[submission])]
+    revealed = {int(event.args["submissionId"]): str(event.args["cid"]) for event in reveals}
+    if submission in revealed:
+        payloads = [Cid.parse(revealed[submission])]
     else:
-        # Never revealed: nobody but this folder knows what it was.
-        payloads = [held.payload for held in ring.all() if held.job == job and str(held.payload) not in shown.values()]
-    # First the keys: whatever then goes wrong with the data, it is noise.
+        # The CID was never revealed, so only the local key ring has it.
+        payloads = [
+            record.payload
+            for record in ring.all()
+            if record.job == job and str(record.payload) not in revealed.values()
+        ]
+    # Destroy the keys first: if removing the blocks fails, only ciphertext remains.
     destroyed = sum(ring.forget(payload) for payload in payloads)
     for payload in payloads:
         BlockStore(folder / "store").discard(payload)

@@ -1,4 +1,4 @@
-"""The keys that one participant holds to sealed submissions, and whom it gave access to them."""
+"""Local storage of decryption keys and access grants for sealed submissions."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from hydra_node.datasets.sealing import Keys
 from hydra_node.storage.ipld.cid import Cid
 
 KEYS_FOLDER = "keys"
-"""Where a participant keeps its ring, in its folder."""
+"""Location of the key ring, relative to the node's directory."""
 _KEYS, _GRANT = "sealed-", "grant-"
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
-    """The keys to a payload, and the campaign it was submitted to; by `items_root` its contributor finds it again."""
+class KeyRecord:
+    """A payload's keys and campaign ID. The contributor looks the record up by `items_root` when resuming."""
 
     payload: Cid
     job: int
@@ -26,41 +26,44 @@ class Held:
 
 
 class KeyRing:
-    """Keys by payload, on disk: private files, durable when a call returns, read anew each time."""
+    """Keys by payload CID, in owner-only files. Writes are durable on return and reads are not cached."""
 
     def __init__(self, secrets: SecretStore) -> None:
         self._secrets = secrets
 
-    def add(self, held: Held) -> None:
-        """Keep keys; other keys to the same payload take the old ones' place."""
-        name = _KEYS + str(held.payload)
-        record: dict[str, Value] = {"job": held.job, "root": held.items_root, "keys": msgspec.msgpack.encode(held.keys)}
+    def add(self, entry: KeyRecord) -> None:
+        """Store a record, replacing any existing one for the same payload."""
+        name = _KEYS + str(entry.payload)
+        record: dict[str, Value] = {
+            "job": entry.job,
+            "root": entry.items_root,
+            "keys": msgspec.msgpack.encode(entry.keys),
+        }
         if self._secrets.get(name) not in (None, record):
             self._secrets.delete(name)
         self._secrets.put(name, record)
 
-    def get(self, payload: Cid) -> Held | None:
-        """What is held to a payload. Raises InvalidSecretError when the file is damaged."""
+    def get(self, payload: Cid) -> KeyRecord | None:
+        """Return the payload's record, if any. Raises InvalidSecretError if the file is corrupt."""
         record = self._secrets.get(_KEYS + str(payload))
         if record is None:
             return None
         job, root, keys = record.get("job"), record.get("root"), record.get("keys")
         if not isinstance(job, int) or not isinstance(root, bytes) or not isinstance(keys, bytes):
-            raise InvalidSecretError(f"the keys to {payload} are damaged", remedy="restore them from a copy")
-        return Held(payload, job, msgspec.msgpack.decode(keys, type=Keys), root)
+            raise InvalidSecretError(f"the key file for {payload} is corrupt", remedy="restore it from a backup")
+        return KeyRecord(payload, job, msgspec.msgpack.decode(keys, type=Keys), root)
 
-    def keys_to(self, payload: Cid) -> Keys | None:
-        """Only the keys: what `dataset.load` asks for."""
-        held = self.get(payload)
-        return held.keys if held else None
+    def get_keys(self, payload: Cid) -> Keys | None:
+        """Return the payload's keys, if any. Pass this method to `dataset.load`."""
+        entry = self.get(payload)
+        return entry.keys if entry else None
 
-    def all(self) -> list[Held]:
-        """Everything that is held."""
+    def all(self) -> list[KeyRecord]:
         payloads = [Cid.parse(name.removeprefix(_KEYS)) for name in self._secrets.pending(_KEYS)]
-        return [held for payload in payloads if (held := self.get(payload))]
+        return [entry for payload in payloads if (entry := self.get(payload))]
 
     def forget(self, payload: Cid) -> bool:
-        """Destroy the keys to a payload, and every grant; whether there were any."""
+        """Destroy the payload's keys and grants, and return whether the keys existed."""
         known = self._secrets.get(_KEYS + str(payload)) is not None
         self._secrets.delete(_KEYS + str(payload))
         for name in self._secrets.pending(f"{_GRANT}{payload}-"):
@@ -68,11 +71,11 @@ class KeyRing:
         return known
 
     def grant(self, payload: Cid, wallet: str) -> None:
-        """From now on `wallet` gets the keys held here when it asks."""
+        """Allow `wallet` to request the payload's keys."""
         self._secrets.put(_grant(payload, wallet), {"wallet": wallet.lower()})
 
     def revoke(self, payload: Cid, wallet: str) -> None:
-        """No longer; the keys that it has got stay with it."""
+        """Remove a grant. The wallet retains any keys it has already received."""
         self._secrets.delete(_grant(payload, wallet))
 
     def has_granted(self, payload: Cid, wallet: str) -> bool:

@@ -1,4 +1,4 @@
-"""What a campaign asks for: the document whose hash the sponsor puts on chain."""
+"""The campaign policy: a requirements document whose hash is stored on chain."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from typing import Any, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
-from hydra_node.errors import HydraError, first_fault
+from hydra_node.errors import HydraError, first_validation_error
 
 MAX_POLICY_BYTES = 64 * 1024
-FEWEST_ITEMS = 12
-"""Good items that a submission must have: fewer do not show whether they were made from others' items."""
+MIN_ITEMS = 12
+"""Minimum valid items per submission. With fewer, items derived from other submissions cannot be detected."""
 
 
 class InvalidPolicyError(HydraError):
-    """A campaign policy that cannot be read, or that differs from the hash on chain."""
+    """A campaign policy is malformed or does not match its on-chain hash."""
 
 
 class ItemSchema(BaseModel):
-    """The form of one item: its features as an array, its label as a class number."""
+    """The schema of an item: a feature array and a class index."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -36,7 +36,7 @@ class ItemSchema(BaseModel):
 
 
 class CampaignPolicy(BaseModel):
-    """The terms a contributor reads before submitting, and a validator before scoring."""
+    """The requirements that contributors submit under and validators score against."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -44,64 +44,61 @@ class CampaignPolicy(BaseModel):
     title: str = Field(min_length=1, max_length=200)
     item_schema: ItemSchema
     reference: str = Field(description="CID of the sponsor's clean reference set, packed like a submission")
-    licences: tuple[str, ...] = Field(min_length=1, description="licences under which data is accepted")
-    consent: str = Field(min_length=1, max_length=2000, description="what a contributor agrees to")
-    max_items: int = Field(ge=FEWEST_ITEMS, le=100_000)
+    licences: tuple[str, ...] = Field(min_length=1, description="accepted data licenses")
+    consent: str = Field(min_length=1, max_length=2000, description="consent statement for contributors")
+    max_items: int = Field(ge=MIN_ITEMS, le=100_000)
     max_items_each: int | None = Field(
-        default=None, ge=1, description="most accepted items of one contributor over all submissions; none: no limit"
+        default=None, ge=1, description="maximum accepted items per contributor across submissions; none: unlimited"
     )
     price_wei: int | None = Field(
         default=None,
         gt=0,
-        description="most that an item of the best score earns, in wei; none: what there is, is shared",
+        description="maximum reward for a top-scoring item, in wei; none: distribute the entire reward",
     )
     weights: dict[int, int] = Field(
-        default={}, description="hundredths, 1 to 100, that items of a class are worth; others: 100"
+        default={}, description="reward weight per class, in percent (1 to 100, default 100)"
     )
-    civil: bool = Field(default=False, description="hateful and offensive texts are refused")
+    civil: bool = Field(default=False, description="reject hateful and offensive text")
     sealed: bool = Field(
-        default=False, description="items are encrypted: for the drawn validators, and for the sponsor what it pays for"
+        default=False, description="encrypt items; the committee can decrypt all, the sponsor only accepted ones"
     )
 
     @model_validator(mode="after")
-    def _weights_name_classes(self) -> Self:
+    def _validate_weights(self) -> Self:
         for label, weight in self.weights.items():
             if not (0 <= label < self.item_schema.classes and 1 <= weight <= 100):
                 raise ValueError(f"weight {weight} for class {label}: expected 1 to 100 for a class of the schema")
         return self
 
     def to_bytes(self) -> bytes:
-        """Canonical JSON: sorted keys, no spaces, so that equal policies have equal hashes."""
+        """Serialize to canonical JSON (sorted keys, no whitespace), so that equal policies have equal hashes."""
         return json.dumps(self.model_dump(mode="json"), sort_keys=True, separators=(",", ":")).encode()
 
     def digest(self) -> bytes:
-        """SHA-256 of the canonical bytes: `specHash` of the job in the escrow."""
+        """Return the SHA-256 of the canonical JSON, which is the job's `specHash` in the escrow."""
         return hashlib.sha256(self.to_bytes()).digest()
 
     @classmethod
     def from_bytes(cls, data: bytes, *, digest: bytes | None = None) -> CampaignPolicy:
-        """Read a policy; with `digest`, refuse bytes that are not the ones named on chain.
-
-        Raises InvalidPolicyError.
-        """
+        """Parse a policy and verify it against the on-chain `digest`, if given. Raises InvalidPolicyError."""
         if len(data) > MAX_POLICY_BYTES:
             raise InvalidPolicyError(f"the policy has {len(data)} bytes", expected=f"at most {MAX_POLICY_BYTES}")
         if digest is not None and hashlib.sha256(data).digest() != digest:
             raise InvalidPolicyError("the policy's bytes differ from the hash on chain", remedy="ask its sponsor")
-        with _malformed_is_bad():
+        with _translate_errors():
             return cls.model_validate_json(data)
 
     @classmethod
-    def checked(cls, **fields: Any) -> CampaignPolicy:
-        """A policy of these fields (those of `item_schema` as a dict). Raises InvalidPolicyError, which names the field."""
-        with _malformed_is_bad():
+    def from_fields(cls, **fields: Any) -> CampaignPolicy:
+        """Build a policy (`item_schema` may be a dict), or raise InvalidPolicyError naming the invalid field."""
+        with _translate_errors():
             return cls.model_validate(fields)
 
 
 @contextmanager
-def _malformed_is_bad() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     try:
         yield
     except ValidationError as error:
-        where, what = first_fault(error, CampaignPolicy.model_fields)
-        raise InvalidPolicyError(f"the policy is malformed at {where or 'its start'}: {what}") from error
+        where, what = first_validation_error(error, CampaignPolicy.model_fields)
+        raise InvalidPolicyError(f"the policy is malformed at {where or 'the top level'}: {what}") from error

@@ -1,4 +1,4 @@
-"""Ending a job and taking back what it did not spend."""
+"""Job finalization and refunds of unspent escrow."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ ENDED = (State.SETTLED, State.REFUNDED)
 
 
 class NotRefundableError(HydraError):
-    """The job's money is still promised to those who work for it."""
+    """The job is still active, so its funds are locked in escrow."""
 
 
 async def refund(client: ChainClient, job: int) -> int:
-    """Take back what the job did not spend, once nobody can dispute its result; the wei, 0 when nothing is left.
+    """Refund unspent escrow after the challenge period and return the amount, in wei.
 
-    Raises NotRefundableError, ChainTimeNotReachedError.
+    Raises NotRefundableError or ChainTimeNotReachedError.
     """
     await finish(client, job)
     found = await asyncio.to_thread(client.escrow.job, job)
     if found.state not in ENDED and await asyncio.to_thread(chain_time, client.rpc) < found.exit_time:
         raise NotRefundableError(
-            f"{name_of(found.kind, job)} is not over yet",
-            remedy=f"what it does not spend can be refunded then, or after {moment(found.exit_time)} in any case",
+            f"{name_of(found.kind, job)} has not ended yet",
+            remedy=f"request the refund when it ends, or after {moment(found.exit_time)} at the latest",
         )
     if not await asyncio.to_thread(client.escrow.available, job):
         return 0
@@ -39,7 +39,7 @@ async def refund(client: ChainClient, job: int) -> int:
 
 
 async def finish(client: ChainClient, job: int) -> None:
-    """End a job whose last result can no longer be disputed; wait until it cannot. Others are left as they are."""
+    """Wait out a job's challenge period, then finalize it. Do nothing for a job in any other state."""
     found = await asyncio.to_thread(client.escrow.job, job)
     if found.state != State.CHALLENGE:
         return
@@ -49,11 +49,10 @@ async def finish(client: ChainClient, job: int) -> None:
     try:
         await asyncio.to_thread(source.finish, job)
     except RevertedError:
-        # Anybody may end it, and somebody just did.
+        # `finish` is permissionless, so another account may have called it first.
         if (await asyncio.to_thread(client.escrow.job, job)).state not in ENDED:
             raise
 
 
-def refunded(kind: Kind, job: int, amount: int) -> str:
-    """The sentence about a refund."""
+def format_refund(kind: Kind, job: int, amount: int) -> str:
     return f"{name_of(kind, job)}: " + (f"{format_hydra(amount)} refunded" if amount else "nothing is left to refund")

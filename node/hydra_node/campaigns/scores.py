@@ -1,4 +1,4 @@
-"""What the validators' published report says of each submission, as far as contributors and sponsors need it."""
+"""The subset of the validators' scoring report that contributors and sponsors read."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ MAX_REASONS = 64
 
 
 class InvalidScoresError(HydraError):
-    """The document behind a scoring root is no scoring report."""
+    """An evidence document is not a valid scoring report."""
 
 
 class ScoredSubmission(BaseModel):
-    """One submission: a bucket 0..64 an item, 0 for a rejected one; its reward in wei; a fault of the whole.
+    """The scoring result of a submission: its reward in wei, and a `fault` if it was rejected entirely.
 
-    `reasons` has one byte an item: the place of its reason in the report's list.
+    `buckets` (score 0..64, 0 if rejected) and `reasons` (index into `Scores.reasons`) hold one byte per item.
     """
 
     model_config = ConfigDict(frozen=True, extra="ignore")
@@ -35,12 +35,12 @@ class ScoredSubmission(BaseModel):
 
     @property
     def accepted(self) -> tuple[int, ...]:
-        """The indices of the accepted items, rising."""
+        """Indices of the accepted items, in ascending order."""
         return tuple(index for index, bucket in enumerate(self.buckets) if bucket)
 
 
 class Scores(BaseModel):
-    """All submissions of a round; `rule` names the rule that accepted them, `reasons` why an item can be rejected."""
+    """The results of a round, with the name of the scoring `rule` and the table of rejection `reasons`."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -48,24 +48,24 @@ class Scores(BaseModel):
     reasons: tuple[Annotated[str, Field(max_length=100)], ...] = Field(default=(), max_length=MAX_REASONS)
     submissions: tuple[ScoredSubmission, ...] = Field(max_length=MAX_SUBMISSIONS)
 
-    def why(self, entry: ScoredSubmission) -> str:
-        """Why a submission earned less than it could: its fault, or how many items were rejected for what."""
-        counts = Counter(self.reasons[place] for place in entry.reasons if 0 < place < len(self.reasons))
+    def explain(self, entry: ScoredSubmission) -> str:
+        """Return the submission's fault, or else its rejected item counts by reason."""
+        counts = Counter(self.reasons[index] for index in entry.reasons if 0 < index < len(self.reasons))
         return entry.fault or ", ".join(f"{count} {reason.replace('-', ' ')}" for reason, count in counts.most_common())
 
     def of(self, submission: int) -> ScoredSubmission:
-        """The entry of one submission. Raises InvalidScoresError when there is none."""
+        """Return the result of a submission, or raise InvalidScoresError if it is missing."""
         for entry in self.submissions:
             if entry.id == submission:
                 return entry
-        raise InvalidScoresError(f"the scoring report does not speak of submission {submission}")
+        raise InvalidScoresError(f"the scoring report has no entry for submission {submission}")
 
 
 def read_scores(document: object) -> Scores:
-    """Check a document's form. Raises InvalidScoresError."""
+    """Validate a decoded scoring report. Raises InvalidScoresError."""
     try:
         return Scores.model_validate(document)
     except ValidationError as error:
         first = error.errors(include_url=False, include_input=False)[0]
-        where = ".".join(str(part) for part in first["loc"]) or "its start"
+        where = ".".join(str(part) for part in first["loc"]) or "the top level"
         raise InvalidScoresError(f"the scoring report is malformed at {where}: {first['msg']}") from None

@@ -1,4 +1,4 @@
-"""The sponsor's agent: open a campaign, turn its scored submissions into a dataset, open a training job on it."""
+"""The sponsor workflow: open a campaign, build a dataset from its submissions, and fund a training job."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from typing import Any
 from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.campaigns.refund import finish, refund, refunded
+from hydra_node.campaigns.refund import finish, format_refund, refund
 from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
-from hydra_node.campaigns.terms import EXIT_SECONDS, check_campaign, check_training, windows
+from hydra_node.campaigns.terms import EXIT_SECONDS, campaign_seconds, check_campaign, check_training
 from hydra_node.chain.amounts import counted
 from hydra_node.chain.bindings.structs import CampaignTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
@@ -32,8 +32,8 @@ from hydra_node.storage.ipld.cid import Cid
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
 GRACE_SECONDS = 120.0
-KEY_SECONDS = 120.0
-"""How long the keys to one sealed submission are asked for."""
+KEY_TIMEOUT = 120.0
+"""Timeout for fetching the keys of one sealed submission."""
 
 
 class CampaignFailedError(HydraError):
@@ -41,17 +41,23 @@ class CampaignFailedError(HydraError):
 
 
 class OpeningFailedError(HydraError):
-    """A reward is in escrow, but what it is for could not be opened."""
+    """The reward was escrowed, but the campaign or job could not be opened."""
 
 
 def read_reference(path: Path, schema: ItemSchema) -> bytes:
-    """The sponsor's clean reference set, packed like a submission. Raises UnreadableFileError, which names the file."""
-    own = items.Schema.of(schema)
-    return items.pack(own, items.from_table(own, tables.read_file(path, shape=own.shape), path))
+    """Read the sponsor's reference set and pack it as a payload. Raises UnreadableFileError."""
+    item_schema = items.Schema.of(schema)
+    return items.pack(item_schema, items.from_table(item_schema, tables.read_file(path, shape=item_schema.shape), path))
 
 
 class Sponsor:
-    """What one sponsor does with its wallet and its node."""
+    """A client that funds data campaigns and training jobs.
+
+    Args:
+        host: Running node that stores and provides the sponsor's content.
+        client: Chain client with the sponsor's wallet.
+        report: Progress callback, called with the event name, a message and the event's fields.
+    """
 
     def __init__(self, host: Host, client: ChainClient, report: Reporter) -> None:
         self._host = host
@@ -60,17 +66,25 @@ class Sponsor:
         self._history = client.history
 
     async def add(self, data: bytes) -> Cid:
-        """Put bytes into the sponsor's store, from where others fetch them."""
+        """Add and pin `data` on the sponsor's node and return its CID."""
         return await asyncio.to_thread(self._host.ipfs.add, data)
 
     async def open_campaign(self, policy: CampaignPolicy, reward: int, terms: CampaignTerms) -> int:
-        """Escrow `reward` wei and open the campaign; its number. Contributors may commit from now on.
+        """Escrow a reward, open a campaign for submissions and return its ID.
 
-        Raises InvalidTermsError, InvalidArgumentError before any money moves.
+        Args:
+            policy: Requirements for submitted data.
+            reward: Amount to escrow, in wei.
+            terms: On-chain windows, bond and fees.
+
+        Raises:
+            InvalidTermsError: The terms are inconsistent or underfunded. No funds have moved.
+            InvalidArgumentError: A term does not fit its ABI type. No funds have moved.
+            OpeningFailedError: Opening failed after the reward was escrowed.
         """
         client = self._client
         await asyncio.to_thread(check_campaign, client, terms, reward)
-        job = await self._escrow(Kind.CAMPAIGN, policy.digest(), policy.to_bytes(), reward, windows(terms))
+        job = await self._escrow(Kind.CAMPAIGN, policy.digest(), policy.to_bytes(), reward, campaign_seconds(terms))
         with self._escrowed(job, "campaign"):
             await asyncio.to_thread(client.submissions.open_campaign, job, terms)
         fields = {"campaign": job, "reward_wei": reward, "reference": policy.reference}
@@ -80,9 +94,14 @@ class Sponsor:
     async def open_job(
         self, spec: bytes, spec_hash: bytes, reward: int, terms: TrainingTerms, samples_per_step: int
     ) -> int:
-        """Escrow `reward` wei and open the training job of `spec`; its number.
+        """Escrow a reward, open a training job and return its ID. Raises the same errors as `open_campaign`.
 
-        Raises InvalidTermsError, InvalidArgumentError before any money moves.
+        Args:
+            spec: Serialized job specification.
+            spec_hash: 32-byte hash of the specification, stored on chain.
+            reward: Amount to escrow, in wei.
+            terms: On-chain step count, rate, stake and fees.
+            samples_per_step: Global batch size, used to check that the reward covers the job.
         """
         client = self._client
         await asyncio.to_thread(check_training, client, terms, reward, terms.steps * samples_per_step)
@@ -92,12 +111,13 @@ class Sponsor:
         self._report("job_created", f"training job {job} is open", {"job": job, "reward_wei": reward})
         return job
 
-    async def dataset_of(self, campaign: int) -> Cid:
-        """Wait until the campaign is scored; the CID of the manifest of what was accepted.
+    async def build_dataset(self, campaign: int) -> Cid:
+        """Wait until `campaign` is scored, store the accepted items as a dataset and return the manifest CID.
 
-        Raises CampaignFailedError when the validators did not agree, or nothing was accepted.
+        Raises:
+            CampaignFailedError: Scoring failed or timed out, or nothing was submitted or accepted.
         """
-        final = await self._final(campaign)
+        final = await self._wait_for_scoring(campaign)
         if final.name == "Failed":
             raise CampaignFailedError(
                 f"campaign {campaign}: the validators did not agree", remedy=self._refund_hint(campaign)
@@ -107,21 +127,21 @@ class Sponsor:
         policy = await self._policy(campaign)
         manifest = self._manifest(campaign, policy, read_scores(document))
         cid = await asyncio.to_thread(dataset.save, self._host.ipfs, manifest)
-        keys_to: dataset.KeysTo = dataset.no_keys
+        get_keys: dataset.KeyLookup = dataset.no_keys
         if policy.sealed:
-            # Only when nobody can dispute the reward any more are the keys given.
+            # Key holders release keys to the sponsor only after settlement.
             await finish(self._client, campaign)
             exchange = KeyExchange(self._host, self._client)
-            await exchange.unlock(manifest, KEY_SECONDS)
-            keys_to = exchange.ring.keys_to
-        # Reading it back fetches every payload, so that this node can serve the whole of it.
-        count = len(await asyncio.to_thread(partial(dataset.load, self._host.ipfs, cid, keys_to=keys_to)))
+            await exchange.unlock(manifest, KEY_TIMEOUT)
+            get_keys = exchange.ring.get_keys
+        # Loading fetches every payload, so this node can provide the entire dataset.
+        count = len(await asyncio.to_thread(partial(dataset.load, self._host.ipfs, cid, get_keys=get_keys)))
         fields = {"campaign": campaign, "cid": str(cid), "items": count}
         self._report("dataset", f"dataset {cid}: {counted(count, 'item')}", fields)
         return cid
 
-    async def settled(self, job: int, timeout: float) -> None:
-        """Wait until a training job has its last result, which may be disputed yet, or is given up."""
+    async def wait_for_settlement(self, job: int, timeout: float) -> None:
+        """Wait up to `timeout` seconds for a training job to enter its challenge period or be refunded."""
         wanted = (State.CHALLENGE, State.REFUNDED)
         event = await self._history.wait_for(
             lambda h: [e for e in h.find("StateChanged", jobId=job) if e.args["state"] in wanted],
@@ -129,14 +149,18 @@ class Sponsor:
             timeout,
         )
         phase = await asyncio.to_thread(phase_now, self._client, job)
-        facts = {"job": job, "state": State(event.args["state"]).name}
-        self._report("job_settled", f"{name_of(Kind.TRAINING, job)}: {phase}", facts)
+        fields = {"job": job, "state": State(event.args["state"]).name}
+        self._report("job_settled", f"{name_of(Kind.TRAINING, job)}: {phase}", fields)
 
     async def refund(self, job: int) -> int:
-        """Take back what the job did not spend, once nobody can dispute its result; the wei. Raises NotRefundableError."""
+        """Refund the unspent escrow of `job` after its challenge period and return the amount, in wei.
+
+        Raises:
+            NotRefundableError: The job is still active.
+        """
         amount = await refund(self._client, job)
         kind = (await asyncio.to_thread(self._client.escrow.job, job)).kind
-        self._report("refunded", refunded(kind, job, amount), {"job": job, "amount_wei": amount})
+        self._report("refunded", format_refund(kind, job, amount), {"job": job, "amount_wei": amount})
         return amount
 
     async def _escrow(self, kind: Kind, spec_hash: bytes, spec: bytes, reward: int, seconds: int) -> int:
@@ -157,30 +181,30 @@ class Sponsor:
 
     @contextmanager
     def _escrowed(self, job: int, noun: str) -> Iterator[None]:
-        """What fails in here leaves money in escrow: say so, and how to get it back."""
+        """Add refund instructions to errors raised after the reward was escrowed."""
         try:
             yield
         except HydraError as error:
             refunding = self._client.command(f"{noun} refund {job}")
-            remedy = f"its reward is in escrow; take it back in time with: {refunding}"
+            remedy = f"its reward is in escrow; refund it later with: {refunding}"
             raise OpeningFailedError(f"{noun} {job} was not opened: {error}", remedy=remedy) from error
 
-    async def _final(self, campaign: int) -> Event:
-        """The event that ended the scoring. Raises CampaignFailedError when it cannot come any more."""
+    async def _wait_for_scoring(self, campaign: int) -> Event:
+        """Wait for the `Tallied` or `Failed` event. Raises CampaignFailedError on timeout."""
         found = await asyncio.to_thread(self._client.submissions.campaign, campaign)
-        await self._first_reveal(campaign, found.reveal_end)
+        await self._wait_for_reveal(campaign, found.reveal_end)
         left = max(0, found.reveal_end - await asyncio.to_thread(chain_time, self._client.rpc))
         scoring = found.terms.score_commit_seconds + found.terms.score_reveal_seconds
         try:
-            # Twice: a round that fails is drawn again once.
-            patience = left + 2 * (scoring + GRACE_SECONDS)
-            return await self._history.wait_for(lambda h: _final(h, campaign), "the scoring", patience)
+            # Allow for two rounds: a failed round is redrawn once.
+            timeout = left + 2 * (scoring + GRACE_SECONDS)
+            return await self._history.wait_for(lambda h: _scoring_results(h, campaign), "the scoring result", timeout)
         except NotSeenOnChainError:
             raise CampaignFailedError(
                 f"campaign {campaign}: no validators have scored it", remedy=self._refund_hint(campaign)
             ) from None
 
-    async def _first_reveal(self, campaign: int, reveal_end: int) -> None:
+    async def _wait_for_reveal(self, campaign: int, reveal_end: int) -> None:
         while True:
             late = await asyncio.to_thread(chain_time, self._client.rpc) > reveal_end
             await asyncio.to_thread(self._history.refresh)
@@ -188,12 +212,12 @@ class Sponsor:
                 return
             if late:
                 raise CampaignFailedError(
-                    f"campaign {campaign}: nobody submitted data", remedy=self._refund_hint(campaign)
+                    f"campaign {campaign}: no data was submitted", remedy=self._refund_hint(campaign)
                 )
             await asyncio.sleep(POLL_SECONDS)
 
     def _refund_hint(self, campaign: int) -> str:
-        return f"take back what it did not spend with: {self._client.command(f'campaign refund {campaign}')}"
+        return f"refund the unspent reward with: {self._client.command(f'campaign refund {campaign}')}"
 
     async def _policy(self, campaign: int) -> CampaignPolicy:
         opened = self._history.find("JobOpened", jobId=campaign)[0]
@@ -218,7 +242,7 @@ class Sponsor:
         )
 
 
-def _final(history: EventStore, campaign: int) -> list[Event]:
+def _scoring_results(history: EventStore, campaign: int) -> list[Event]:
     return history.find("Tallied", jobId=campaign) + history.find("Failed", "QualityRounds", jobId=campaign)
 
 

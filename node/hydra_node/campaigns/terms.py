@@ -1,4 +1,4 @@
-"""What the contracts will say to a sponsor's terms, asked before any money is in escrow."""
+"""Preflight checks of a sponsor's terms, run before any funds are escrowed."""
 
 from __future__ import annotations
 
@@ -11,59 +11,59 @@ from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
 
 EXIT_SECONDS = 7 * 24 * 3600
-"""How long after the last window a sponsor's money can be held up by others."""
+"""Maximum time that funds stay locked after the last window closes."""
 MAX_WINDOWS_SECONDS = 365 * 24 * 3600
 
 
 class InvalidTermsError(HydraError):
-    """Terms under which a campaign or a job could not go on to its end."""
+    """A campaign or job could not complete under these terms."""
 
 
 def check_campaign(client: ChainClient, terms: CampaignTerms, reward: int) -> None:
-    """Raises InvalidTermsError, InvalidArgumentError."""
-    _check_window("windows", windows(terms))
+    """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid."""
+    _check_window("total window duration", campaign_seconds(terms))
     if reward <= terms.validator_fee + terms.gas_pool:
         raise InvalidTermsError(
-            f"the reward of {format_hydra(reward)} does not pay for one validator and the relays",
+            f"the reward of {format_hydra(reward)} does not cover one validator fee and the gas pool",
             expected=f"more than {format_hydra(terms.validator_fee + terms.gas_pool)}",
-            remedy="offer more, or a lower --validator-fee or --gas-pool",
+            remedy="increase the reward, or lower --validator-fee or --gas-pool",
         )
     if terms.relay_fee > terms.bond:
         raise InvalidTermsError(
-            f"the relay fee of {format_hydra(terms.relay_fee)} is above the bond",
-            expected=f"at most {format_hydra(terms.bond)}: else relaying what is never revealed would pay",
+            f"the relay fee of {format_hydra(terms.relay_fee)} exceeds the bond",
+            expected=f"at most {format_hydra(terms.bond)}, so that relaying unrevealed commits is unprofitable",
         )
-    # Encoded, never sent: a number that the contract's types do not hold is refused here.
+    # ABI-encode without sending, to reject values that overflow the contract's types.
     client.submissions.call("openCampaign", 0, terms)
 
 
 def _check_window(name: str, seconds: int) -> None:
     if not 0 < seconds <= MAX_WINDOWS_SECONDS:
-        raise InvalidTermsError(f"{name} of {seconds} s", expected=f"1 s to {MAX_WINDOWS_SECONDS} s")
+        raise InvalidTermsError(f"{name} of {seconds} s is out of range", expected=f"1 s to {MAX_WINDOWS_SECONDS} s")
 
 
 def check_training(client: ChainClient, terms: TrainingTerms, reward: int, samples: int) -> None:
-    """`samples` is what the whole job computes. Raises InvalidTermsError, InvalidArgumentError."""
-    _check_window("a wait for records (--post-seconds)", terms.post_seconds)
+    """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid for a job of `samples` in total."""
+    _check_window("posting window (--post-seconds)", terms.post_seconds)
     if terms.penalty > terms.min_stake:
         raise InvalidTermsError(
-            f"the penalty of {format_hydra(terms.penalty)} is above the stake",
+            f"the penalty of {format_hydra(terms.penalty)} exceeds the minimum stake",
             expected=f"at most {format_hydra(terms.min_stake)}",
-            remedy="lower --penalty, or ask for more with --min-stake",
+            remedy="lower --penalty, or increase --min-stake",
         )
     pay = samples * terms.rate_per_sample
     if reward < pay:
         auditors = len(client.stakes.operators(Role.VALIDATOR))
         fees = math.ceil(terms.steps / terms.round_steps) * auditors * terms.audit_fee
         raise InvalidTermsError(
-            f"the reward of {format_hydra(reward)} does not pay for {samples} samples",
+            f"the reward of {format_hydra(reward)} does not cover {samples} samples",
             expected=f"at least {format_hydra(pay + fees)}, {format_hydra(fees)} of it for audits",
-            remedy="offer more, or a lower --rate",
+            remedy="increase the reward, or lower --rate",
         )
-    # As above.
+    # ABI-encode without sending, as in `check_campaign`.
     client.training.call("openTraining", 0, terms)
 
 
-def windows(terms: CampaignTerms) -> int:
-    """Seconds from the opening of a campaign to the end of its scoring."""
+def campaign_seconds(terms: CampaignTerms) -> int:
+    """Return the time from the opening of a campaign to the end of scoring, in seconds."""
     return terms.commit_seconds + terms.reveal_seconds + terms.score_commit_seconds + terms.score_reveal_seconds

@@ -1,7 +1,7 @@
-"""Datasets: a manifest names the accepted items of many submissions; loading it gives arrays.
+"""Dataset manifests and in-memory loading.
 
-The manifest is one dag-cbor node whose links are the payloads and the manifest before it, so that pinning its CID
-keeps the data and its history. Same CID, same arrays, in the same order, on every machine.
+A manifest is a dag-cbor node that lists accepted items and links to their payloads and to the previous version, so
+pinning it retains the data and its history. A given CID yields the same arrays in the same order on every machine.
 """
 
 import re
@@ -16,15 +16,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets import items, sealing
+from hydra_node.datasets.errors import KeyMissingError, MalformedManifestError, MalformedSubmissionError
 from hydra_node.datasets.items import Schema
 from hydra_node.datasets.sealing import Keys
-from hydra_node.storage.disk import replacing
-from hydra_node.storage.errors import (
-    KeyMissingError,
-    MalformedManifestError,
-    MalformedNodeError,
-    MalformedSubmissionError,
-)
+from hydra_node.storage.disk import atomic_write
+from hydra_node.storage.errors import MalformedNodeError
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid, Codec
 
@@ -34,30 +30,29 @@ _FORMAT = "hydra-dataset-1"
 _ADDRESS = re.compile(r"0x[0-9a-fA-F]{40}")
 
 
-KeysTo = Callable[[Cid], Keys | None]
-"""The keys that are held to a sealed payload, such as `KeyRing.keys_to`."""
+KeyLookup = Callable[[Cid], Keys | None]
+"""A callback that returns the keys of a sealed payload, such as `KeyRing.get_keys`."""
 
 
 def no_keys(_payload: Cid) -> Keys | None:
-    """What open datasets need."""
     return None
 
 
-class Content(Protocol):
-    """Where content is read from: an `IpfsClient` or a `Gateway`. Everything it returns is verified."""
+class ContentSource(Protocol):
+    """A source of hash-verified content, such as an `IpfsClient` or a `Gateway`."""
 
     def cat(self, cid: Cid, max_bytes: int = ...) -> bytes: ...
     def get_node(self, cid: Cid) -> dag.Node: ...
 
 
 class NodeStore(Protocol):
-    """What saving needs of an `IpfsClient`."""
+    """The subset of `IpfsClient` that `save` uses."""
 
     def put_node(self, node: dag.Node) -> Cid: ...
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One submission's part: which of its items were accepted, in rising order, each with its score bucket."""
+    """A submission's accepted item indices, in ascending order, and their score buckets."""
 
     payload: Cid
     contributor: str
@@ -79,14 +74,14 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     entries: tuple[Entry, ...]
 
     def __len__(self) -> int:
-        """The number of accepted items."""
+        """Return the number of accepted items."""
         return sum(len(entry.accepted) for entry in self.entries)
 
     def check(self) -> None:
-        """Raise MalformedManifestError unless every field keeps its bounds."""
+        """Raise MalformedManifestError if any field is invalid."""
         if self.version < 1 or (self.version == 1) != (self.previous is None):
             raise MalformedManifestError(
-                f"version {self.version} with previous {self.previous}", expected="version 1, or a previous one"
+                f"invalid version {self.version} with previous {self.previous}", expected="a link only after version 1"
             )
         if len({entry.submission for entry in self.entries}) != len(self.entries):
             raise MalformedManifestError("a submission appears twice")
@@ -94,7 +89,6 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             _check_entry(entry)
 
     def to_node(self) -> dict[str, dag.Node]:
-        """The dag-cbor form; raises MalformedManifestError."""
         self.check()
         entries: list[dag.Node] = [
             {
@@ -116,12 +110,12 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @classmethod
     def from_node(cls, node: dag.Node) -> "Manifest":
-        """Read the dag-cbor form; raises MalformedManifestError with the place of the fault."""
+        """Parse and validate a dag-cbor node. Raises MalformedManifestError."""
         if not isinstance(node, dict) or node.get("format") != _FORMAT:
             raise MalformedManifestError("not a dataset manifest", expected=f'format "{_FORMAT}"')
         fields = {key: value for key, value in node.items() if key != "format"}
         try:
-            manifest = msgspec.convert(fields, cls, dec_hook=_own_type)
+            manifest = msgspec.convert(fields, cls, dec_hook=_decode_cid)
         except (msgspec.ValidationError, MalformedSubmissionError) as error:
             raise MalformedManifestError(f"manifest: {error}") from error
         manifest.check()
@@ -129,7 +123,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class Origin(NamedTuple):
-    """Where a sample comes from: submission id and item index in that submission's payload."""
+    """The provenance of a sample: submission ID and item index within its payload."""
 
     submission: int
     item: int
@@ -137,9 +131,12 @@ class Origin(NamedTuple):
 
 @dataclass(frozen=True)
 class Dataset:
-    """Samples in manifest order: `features` float32 (n, *shape), scaled; `labels` int64 (n,).
+    """An in-memory dataset, with samples in manifest order.
 
-    `origins` int64 (n, 2) holds each sample's submission id and item index.
+    Attributes:
+        features: float32 array of shape `(n, *schema.shape)`, divided by `schema.scale`.
+        labels: int64 array of shape `(n,)`.
+        origins: int64 array of shape `(n, 2)` with each sample's submission ID and item index.
     """
 
     features: NDArray[np.float32]
@@ -152,12 +149,12 @@ class Dataset:
         return len(self.labels)
 
     def origin_of(self, index: int) -> Origin:
-        """The submission and item behind sample `index`."""
+        """Return the submission ID and item index of sample `index`."""
         submission, item = self.origins[index].tolist()
         return Origin(submission, item)
 
     def index_of(self, submission: int, item: int) -> int:
-        """The position of an accepted item; raises KeyError for one that is not in the dataset."""
+        """Return the sample index of an item, or raise KeyError if it is not in the dataset."""
         return self._positions[Origin(submission, item)]
 
     @cached_property
@@ -166,15 +163,15 @@ class Dataset:
 
 
 def save(client: NodeStore, manifest: Manifest) -> Cid:
-    """Store a manifest, which keeps its payloads; its CID. Raises MalformedManifestError, TooLargeError."""
+    """Store and recursively pin a manifest and return its CID. Raises MalformedManifestError or TooLargeError."""
     return client.put_node(manifest.to_node())
 
 
-def load_manifest(client: Content, cid: Cid) -> Manifest:
-    """Read a manifest; raises MalformedManifestError."""
+def load_manifest(client: ContentSource, cid: Cid) -> Manifest:
+    """Fetch a manifest without its payloads. Raises MalformedManifestError."""
     if cid.codec is not Codec.DAG_CBOR:
         raise MalformedManifestError(
-            f"{cid} is a file or a folder, not a dataset", remedy="get it with: hydra-node data get"
+            f"{cid} is a file or directory, not a dataset", remedy="get it with: hydra-node data get"
         )
     try:
         return Manifest.from_node(client.get_node(cid))
@@ -183,14 +180,27 @@ def load_manifest(client: Content, cid: Cid) -> Manifest:
 
 
 def load(
-    client: Content, cid: Cid, *, keys_to: KeysTo = no_keys, max_payload: int = items.MAX_PAYLOAD_BYTES
+    client: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys, max_payload: int = items.MAX_PAYLOAD_BYTES
 ) -> Dataset:
-    """The dataset of a manifest; `keys_to` opens sealed payloads.
+    """Load a dataset into memory.
 
-    Raises MalformedManifestError, MalformedSubmissionError, KeyMissingError, WrongKeyError, and what `client` raises.
+    Args:
+        client: An `IpfsClient` or `Gateway`. Its errors propagate.
+        cid: CID of the manifest.
+        get_keys: Key lookup for sealed payloads.
+        max_payload: Maximum size of each payload, in bytes.
+
+    Returns:
+        The accepted items of all submissions, in manifest order.
+
+    Raises:
+        MalformedManifestError: The manifest is invalid or inconsistent with its payloads.
+        MalformedSubmissionError: A payload is invalid.
+        KeyMissingError: No key is available for a sealed item.
+        WrongKeyError: Decryption failed.
     """
     manifest = load_manifest(client, cid)
-    parts = [load_entry(client, manifest.schema, entry, keys_to, max_payload) for entry in manifest.entries]
+    parts = [load_entry(client, manifest.schema, entry, get_keys, max_payload) for entry in manifest.entries]
     features, labels = items.to_arrays(manifest.schema, [item for part in parts for item in part])
     origins = np.array(
         [(entry.submission, index) for entry in manifest.entries for index in entry.accepted], dtype=np.int64
@@ -198,15 +208,12 @@ def load(
     return Dataset(features, labels, origins.reshape(-1, 2), manifest, cid)
 
 
-def write_npz(client: Content, cid: Cid, path: Path, keys_to: KeysTo) -> int:
-    """Write a dataset as arrays X (unscaled) and y, as `tables.read_file` reads them; how many items that were.
-
-    Raises as `load` does.
-    """
+def write_npz(client: ContentSource, cid: Cid, path: Path, get_keys: KeyLookup) -> int:
+    """Export a dataset as arrays `X` (unscaled) and `y` for `tables.read_file`, and return the item count."""
     manifest = load_manifest(client, cid)
-    found = [item for entry in manifest.entries for item in load_entry(client, manifest.schema, entry, keys_to)]
+    found = [item for entry in manifest.entries for item in load_entry(client, manifest.schema, entry, get_keys)]
     raw = np.frombuffer(b"".join(item.features for item in found), items.numpy_dtype(manifest.schema))
-    with replacing(path) as file:
+    with atomic_write(path) as file:
         np.savez(
             file,
             X=raw.reshape((len(found), *manifest.schema.shape)),
@@ -215,27 +222,27 @@ def write_npz(client: Content, cid: Cid, path: Path, keys_to: KeysTo) -> int:
     return len(found)
 
 
-def locked_entries(client: Content, manifest: Manifest, keys_to: KeysTo) -> list[Entry]:
-    """The submissions that are sealed, and to which there are no keys."""
+def locked_entries(client: ContentSource, manifest: Manifest, get_keys: KeyLookup) -> list[Entry]:
+    """Return the sealed entries whose keys are missing."""
     return [
         entry
         for entry in manifest.entries
-        if keys_to(entry.payload) is None and sealing.is_sealed(client.cat(entry.payload, items.MAX_PAYLOAD_BYTES))
+        if get_keys(entry.payload) is None and sealing.is_sealed(client.cat(entry.payload, items.MAX_PAYLOAD_BYTES))
     ]
 
 
 def load_entry(
-    client: Content, schema: Schema, entry: Entry, keys_to: KeysTo, max_payload: int = items.MAX_PAYLOAD_BYTES
+    client: ContentSource, schema: Schema, entry: Entry, get_keys: KeyLookup, max_payload: int = items.MAX_PAYLOAD_BYTES
 ) -> Sequence[items.Item]:
-    """The accepted items of one submission. Raises as `load` does."""
+    """Return the accepted items of one submission. Raises the same errors as `load`."""
     data = client.cat(entry.payload, max_payload)
     if sealing.is_sealed(data):
         sealed = sealing.unpack(data, schema=schema)
         _check_count(entry, len(sealed.boxes))
-        keys = keys_to(entry.payload)
+        keys = get_keys(entry.payload)
         if keys is None:
             raise KeyMissingError(
-                f"submission {entry.submission} is sealed, and its keys are not here",
+                f"submission {entry.submission} is sealed and its keys are missing",
                 remedy="get them with: hydra-node dataset pull",
             )
         accepted: Sequence[items.Item] = sealed.open(keys, entry.accepted)
@@ -257,19 +264,21 @@ def _check_count(entry: Entry, count: int) -> None:
 def _check_entry(entry: Entry) -> None:
     where = f"entry of submission {entry.submission}"
     if not _ADDRESS.fullmatch(entry.contributor):
-        raise MalformedManifestError(f"{where}: contributor {entry.contributor[:60]!r}", expected="an address, 0x...")
+        raise MalformedManifestError(
+            f"{where}: invalid contributor {entry.contributor[:60]!r}", expected="an address, 0x..."
+        )
     if not 0 <= entry.submission < 2**63:
         raise MalformedManifestError(f"{where}: id out of range")
     if {len(entry.licence_hash), len(entry.consent_hash)} != {HASH_BYTES}:
-        raise MalformedManifestError(f"{where}: licence and consent hashes", expected=f"{HASH_BYTES} bytes each")
-    rising = all(a < b for a, b in zip(entry.accepted, entry.accepted[1:], strict=False))
-    if not rising or (entry.accepted and not 0 <= entry.accepted[0] <= entry.accepted[-1] < items.MAX_ITEMS):
-        raise MalformedManifestError(f"{where}: accepted items", expected=f"rising indices below {items.MAX_ITEMS}")
+        raise MalformedManifestError(f"{where}: invalid license or consent hash", expected=f"{HASH_BYTES} bytes each")
+    ascending = all(a < b for a, b in zip(entry.accepted, entry.accepted[1:], strict=False))
+    if not ascending or (entry.accepted and not 0 <= entry.accepted[0] <= entry.accepted[-1] < items.MAX_ITEMS):
+        raise MalformedManifestError(f"{where}: invalid accepted items", expected=f"ascending, below {items.MAX_ITEMS}")
     if len(entry.scores) != len(entry.accepted) or not all(0 <= score <= MAX_SCORE for score in entry.scores):
-        raise MalformedManifestError(f"{where}: scores", expected=f"one of 0..{MAX_SCORE} for each accepted item")
+        raise MalformedManifestError(f"{where}: invalid scores", expected=f"one of 0..{MAX_SCORE} per accepted item")
 
 
-def _own_type(kind: type, value: Any) -> Any:
+def _decode_cid(kind: type, value: Any) -> Any:
     if kind is Cid and isinstance(value, Cid):
         return value
     raise msgspec.ValidationError(f"{type(value).__name__} instead of {kind.__name__}")

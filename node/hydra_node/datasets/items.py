@@ -1,10 +1,10 @@
-"""What a contributor submits: items of fixed form, packed into one dag-cbor payload.
+"""The submission format: fixed-shape items packed into one dag-cbor payload.
 
     {"schema": {"dtype": "u1" | "f4", "shape": [8, 8], "scale": 16, "classes": 10},
      "items": [[features, label], ...]}
 
-`features` are the raw bytes of one array in C order, little-endian; dividing by `scale` gives what models see.
-A payload comes from a stranger: everything is bounded before it is believed.
+`features` holds the raw bytes of one array (C order, little-endian). Model inputs are the features divided by `scale`.
+Payloads are untrusted input, so every size is bounded.
 """
 
 import hashlib
@@ -19,8 +19,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets import merkle
+from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.datasets.tables import Table, read_file
-from hydra_node.storage.errors import MalformedNodeError, MalformedSubmissionError, UnreadableFileError
+from hydra_node.storage.errors import MalformedNodeError, UnreadableFileError
 from hydra_node.storage.ipld import dag
 
 __all__ = [
@@ -35,13 +36,13 @@ MAX_DIMENSIONS = 4
 MAX_CLASSES = 100_000
 _VALUES_PER_ITEM = 3  # the pair, its features, its label
 _OTHER_VALUES = 64  # the maps, the schema
-_NAMED_ITEMS = 10
+_MAX_REPORTED_ITEMS = 10
 
 _HASH_DOMAIN = b"hydra-item-1"
 
 
 class SchemaLike(Protocol):
-    """Anything with a schema's four fields, such as a campaign policy's item schema."""
+    """Any object with the fields of a `Schema`, such as a campaign policy's item schema."""
 
     @property
     def dtype(self) -> str: ...
@@ -55,7 +56,7 @@ class SchemaLike(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Schema:
-    """The form of every item: `dtype` is "u1" or "f4" (little-endian), labels are 0 .. classes-1."""
+    """The format of every item: `dtype` is "u1" or "f4" (little-endian), and labels are in `range(classes)`."""
 
     dtype: str
     shape: tuple[int, ...]
@@ -64,51 +65,48 @@ class Schema:
 
     def __post_init__(self) -> None:
         if self.dtype not in ("u1", "f4"):
-            raise MalformedSubmissionError(f"schema: dtype {self.dtype!r}", expected='"u1" or "f4"')
-        whole = all(type(n) is int and n > 0 for n in self.shape)
-        if not whole or not 1 <= len(self.shape) <= MAX_DIMENSIONS or item_bytes(self) > MAX_ITEM_BYTES:
+            raise MalformedSubmissionError(f"schema: unsupported dtype {self.dtype!r}", expected='"u1" or "f4"')
+        positive = all(type(n) is int and n > 0 for n in self.shape)
+        if not positive or not 1 <= len(self.shape) <= MAX_DIMENSIONS or item_bytes(self) > MAX_ITEM_BYTES:
             raise MalformedSubmissionError(
-                f"schema: shape {list(self.shape)[:8]}",
-                expected=f"1 to {MAX_DIMENSIONS} positive sizes, at most {MAX_ITEM_BYTES} bytes an item",
+                f"schema: invalid shape {list(self.shape)[:8]}",
+                expected=f"1 to {MAX_DIMENSIONS} positive sizes, at most {MAX_ITEM_BYTES} bytes per item",
             )
         if type(self.scale) not in (int, float) or not (math.isfinite(self.scale) and self.scale > 0):
-            raise MalformedSubmissionError(f"schema: scale {self.scale!r}", expected="a positive number")
+            raise MalformedSubmissionError(f"schema: invalid scale {self.scale!r}", expected="a positive number")
         if type(self.classes) is not int or not 1 <= self.classes <= MAX_CLASSES:
-            raise MalformedSubmissionError(f"schema: classes {self.classes!r}", expected=f"1 to {MAX_CLASSES}")
+            raise MalformedSubmissionError(f"schema: invalid classes {self.classes!r}", expected=f"1 to {MAX_CLASSES}")
 
     @classmethod
     def of(cls, schema: SchemaLike) -> "Schema":
-        """The same form as a Schema; raises MalformedSubmissionError."""
         return cls(schema.dtype, tuple(schema.shape), schema.scale, schema.classes)
 
     @classmethod
     def from_node(cls, node: object) -> "Schema":
-        """Read the dag-cbor form; raises MalformedSubmissionError."""
         if not isinstance(node, dict) or set(node) != {"dtype", "shape", "scale", "classes"}:
             raise MalformedSubmissionError("schema: wrong fields", expected="dtype, shape, scale, classes")
         if not isinstance(node["shape"], list):
-            raise MalformedSubmissionError("schema: shape is no list")
+            raise MalformedSubmissionError("schema: shape is not a list")
         return cls(node["dtype"], tuple(node["shape"]), node["scale"], node["classes"])
 
     def to_node(self) -> dict[str, dag.Node]:
-        """The dag-cbor form; whole scales are written as integers, so that equal schemas have equal bytes."""
+        """Return the dag-cbor node. Integral scales are encoded as integers, so equal schemas have equal bytes."""
         scale = int(self.scale) if float(self.scale).is_integer() else self.scale
         return {"dtype": self.dtype, "shape": list(self.shape), "scale": scale, "classes": self.classes}
 
 
 def numpy_dtype(schema: SchemaLike) -> np.dtype[Any]:
-    """The dtype of the stored features."""
     return np.dtype("u1") if schema.dtype == "u1" else np.dtype("<f4")
 
 
 def item_bytes(schema: SchemaLike) -> int:
-    """The length of one item's features."""
+    """Return the size of one item's features, in bytes."""
     return math.prod(schema.shape) * (1 if schema.dtype == "u1" else 4)
 
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """One example: the raw bytes of its features, and its class number."""
+    """One example: raw feature bytes and a class index."""
 
     features: bytes
     label: int
@@ -122,12 +120,12 @@ class Payload(NamedTuple):
 
 
 def pack(schema: SchemaLike, items: Sequence[Item]) -> bytes:
-    """The payload's bytes, the same for the same items. Raises MalformedSubmissionError for what `unpack` would refuse."""
-    own = Schema.of(schema)
+    """Encode items deterministically. Raises MalformedSubmissionError for items that `unpack` would reject."""
+    validated = Schema.of(schema)
     if not 1 <= len(items) <= MAX_ITEMS:
-        raise MalformedSubmissionError(f"{len(items)} items", expected=f"1 to {MAX_ITEMS}")
-    check(own, items)
-    return dag.encode({"schema": own.to_node(), "items": [[item.features, item.label] for item in items]})
+        raise MalformedSubmissionError(f"payload has {len(items)} items", expected=f"1 to {MAX_ITEMS}")
+    check(validated, items)
+    return dag.encode({"schema": validated.to_node(), "items": [[item.features, item.label] for item in items]})
 
 
 def unpack(
@@ -138,13 +136,12 @@ def unpack(
     schema: SchemaLike | None = None,
     check_items: bool = True,
 ) -> Payload:
-    """Read a payload; raises MalformedSubmissionError with the reason, and `items` where single items are at fault.
+    """Decode a payload, which must match `schema` if given. Raises MalformedSubmissionError.
 
-    With `schema`, the payload must have that one. With `check_items=False`, lengths, values and labels of items
-    are left to the caller, who may want to refuse items one by one.
+    With `check_items=False`, the caller validates lengths, values and labels, and can reject items individually.
     """
     if len(data) > max_bytes:
-        raise MalformedSubmissionError(f"payload of {len(data)} bytes", expected=f"at most {max_bytes}")
+        raise MalformedSubmissionError(f"payload has {len(data)} bytes", expected=f"at most {max_bytes}")
     try:
         node = dag.decode(data, max_items * _VALUES_PER_ITEM + _OTHER_VALUES)
     except MalformedNodeError as error:
@@ -153,7 +150,7 @@ def unpack(
         raise MalformedSubmissionError("payload: wrong fields", expected="schema, items")
     found = Schema.from_node(node["schema"])
     if schema is not None and found != Schema.of(schema):
-        raise MalformedSubmissionError(f"schema: {found}", expected=f"the campaign's, {Schema.of(schema)}")
+        raise MalformedSubmissionError(f"schema mismatch: {found}", expected=str(Schema.of(schema)))
     items = _items(node["items"], max_items)
     if check_items:
         check(found, items)
@@ -163,47 +160,46 @@ def unpack(
 def _items(node: dag.Node, max_items: int) -> tuple[Item, ...]:
     if not isinstance(node, list) or not 1 <= len(node) <= max_items:
         count = len(node) if isinstance(node, list) else "no list of"
-        raise MalformedSubmissionError(f"{count} items", expected=f"1 to {max_items}")
+        raise MalformedSubmissionError(f"payload has {count} items", expected=f"1 to {max_items}")
     bad = [i for i, pair in enumerate(node) if not _is_pair(pair)]
-    _refuse(bad, "not a pair of bytes and a whole number")
+    _reject(bad, "not a pair of bytes and an integer")
     return tuple(Item(features, label) for features, label in cast(list[tuple[bytes, int]], node))
 
 
 def _is_pair(value: dag.Node) -> bool:
     return (
         isinstance(value, list) and len(value) == 2 and isinstance(value[0], bytes) and type(value[1]) is int
-    )  # a bool is an int to isinstance
+    )  # isinstance would also accept a bool
 
 
 def check(schema: SchemaLike, items: Sequence[Item]) -> None:
-    """Every item has the schema's length, finite features and a label in range; raises MalformedSubmissionError."""
+    """Raise MalformedSubmissionError for wrong feature lengths, non-finite values or out-of-range labels."""
     length = item_bytes(schema)
-    _refuse(
+    _reject(
         [i for i, item in enumerate(items) if len(item.features) != length], f"features are not {length} bytes long"
     )
-    _refuse(
+    _reject(
         [i for i, item in enumerate(items) if not 0 <= item.label < schema.classes],
         f"label is not in 0..{schema.classes - 1}",
     )
     if schema.dtype == "f4":
         dtype = numpy_dtype(schema)
-        _refuse(
+        _reject(
             [i for i, item in enumerate(items) if not np.isfinite(np.frombuffer(item.features, dtype)).all()],
             "features are not finite",
         )
 
 
-def _refuse(bad: Sequence[int], reason: str) -> None:
+def _reject(bad: Sequence[int], reason: str) -> None:
     if bad:
-        named = ", ".join(map(str, bad[:_NAMED_ITEMS])) + (", ..." if len(bad) > _NAMED_ITEMS else "")
+        named = ", ".join(map(str, bad[:_MAX_REPORTED_ITEMS])) + (", ..." if len(bad) > _MAX_REPORTED_ITEMS else "")
         raise MalformedSubmissionError(f"{len(bad)} items ({named}): {reason}", items=tuple(bad))
 
 
 def item_hash(item: Item) -> bytes:
-    """SHA-256 of an item's canonical bytes: domain, label (8 bytes, big-endian, signed), features.
+    """Return the SHA-256 of the domain tag, the label (big-endian int64) and the features.
 
-    The schema is bound by the campaign that the hash is used in. Never raises: a label beyond 64 bits is hashed
-    by its decimal text, in another domain.
+    The campaign fixes the schema. Never raises: labels beyond int64 are hashed as decimal text in a separate domain.
     """
     if -(2**63) <= item.label < 2**63:
         prefix = _HASH_DOMAIN + struct.pack(">q", item.label)
@@ -213,38 +209,38 @@ def item_hash(item: Item) -> bytes:
 
 
 def root(hashes: Sequence[bytes]) -> bytes:
-    """The 32-byte Merkle root over item hashes in item order: what a submission commits to."""
+    """Return the 32-byte Merkle root of the ordered item hashes, which a submission commits to."""
     return merkle.root(hashes)
 
 
 def to_arrays(schema: SchemaLike, items: Sequence[Item]) -> tuple[NDArray[np.float32], NDArray[np.int64]]:
-    """Features (n, *shape), divided by the scale, and labels (n,), of items that passed `check`."""
+    """Convert validated items to scaled features `(n, *shape)` and labels `(n,)`."""
     raw = np.frombuffer(b"".join(item.features for item in items), numpy_dtype(schema))
     features = raw.reshape((len(items), *schema.shape)).astype(np.float32) / np.float32(schema.scale)
     return features, np.array([item.label for item in items], dtype=np.int64)
 
 
 def from_arrays(schema: SchemaLike, features: NDArray[Any], labels: NDArray[Any]) -> tuple[Item, ...]:
-    """Items from unscaled features (n, ...) and labels (n,); raises MalformedSubmissionError when they do not fit."""
+    """Convert unscaled features `(n, ...)` and labels `(n,)` to items. Raises MalformedSubmissionError."""
     width = math.prod(schema.shape)
     count = len(labels)
     if len(features) != count or features.size != count * width:
         raise MalformedSubmissionError(
-            f"features of shape {list(features.shape)} and {count} labels", expected=f"{width} features an item"
+            f"features of shape {list(features.shape)} and {count} labels", expected=f"{width} features per item"
         )
     rows = features.reshape(count, width)
-    with np.errstate(invalid="ignore", over="ignore"):  # what does not fit is refused below, by name
+    with np.errstate(invalid="ignore", over="ignore"):  # out-of-range values are rejected below
         stored = rows.astype(numpy_dtype(schema))
     if schema.dtype == "u1":
         exact: NDArray[np.bool_] = (rows >= 0) & (rows <= 255) & (rows == stored)
-        _refuse(np.flatnonzero(~exact.all(axis=1)).tolist(), "features are not whole numbers in 0..255")
-    made = tuple(Item(row.tobytes(), int(label)) for row, label in zip(stored, labels, strict=True))
-    check(schema, made)
-    return made
+        _reject(np.flatnonzero(~exact.all(axis=1)).tolist(), "features are not integers in 0..255")
+    items = tuple(Item(row.tobytes(), int(label)) for row, label in zip(stored, labels, strict=True))
+    check(schema, items)
+    return items
 
 
 def from_table(schema: SchemaLike, table: Table, path: Path) -> tuple[Item, ...]:
-    """The items of the file at `path`; raises UnreadableFileError, which names it, when they do not fit the schema."""
+    """Convert a table read from `path` to items. Raises UnreadableFileError on a schema mismatch."""
     try:
         return from_arrays(schema, table.features, table.labels)
     except MalformedSubmissionError as error:

@@ -1,4 +1,4 @@
-"""A dataset made of one's own file, without a campaign: all of it is in, and nobody has scored it."""
+"""Unscored datasets created from a local file, without a campaign."""
 
 import hashlib
 import io
@@ -9,41 +9,42 @@ import numpy as np
 
 from hydra_node.datasets import items
 from hydra_node.datasets.dataset import HASH_BYTES, Entry, Manifest
+from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.datasets.items import Item, Schema
 from hydra_node.datasets.tables import Table
 from hydra_node.storage.blockstore.batch import Batch
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import MalformedSubmissionError, TooLargeError, UnreadableFileError
+from hydra_node.storage.errors import TooLargeError, UnreadableFileError
 from hydra_node.storage.ipld import dag, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
 
 RULE = "unscored"
 _FRAME_BYTES = 16
-"""What a payload needs for an item besides its features, at most."""
+"""Upper bound on the encoding overhead per item."""
 
 
-def create(store: BlockStore, schema: Schema, made: Sequence[Item], owner: str, licence: str) -> Cid:
-    """Keep these items as a dataset that the account `owner` gives under `licence`; the CID of its manifest.
+def create(store: BlockStore, schema: Schema, samples: Sequence[Item], owner: str, licence: str) -> Cid:
+    """Store and pin items as a dataset contributed by the address `owner`, and return the manifest CID.
 
-    Raises TooLargeError for more items than a manifest can name, QuotaExceededError, MalformedManifestError.
+    Raises TooLargeError if the manifest exceeds one block, QuotaExceededError, or MalformedManifestError.
     """
     with store.batch() as batch:
         entries = []
-        for number, part in enumerate(_parts(schema, made)):
+        for number, part in enumerate(_shards(schema, samples)):
             payload = unixfs.import_file(io.BytesIO(items.pack(schema, part)), batch.put)
             entries.append(_entry(payload, number, len(part), owner, licence))
         manifest = Manifest(schema=schema, licence=licence, rule=RULE, entries=tuple(entries))
-        return _keep(batch, manifest, len(made))
+        return _store_manifest(batch, manifest, len(samples))
 
 
 def read_items(table: Table, path: Path, *, scale: float, classes: int | None) -> tuple[Schema, tuple[Item, ...]]:
-    """The items of the file at `path`, which `table` was read from, and the smallest form that holds them.
+    """Infer the most compact schema for a table read from `path` and return it with the items.
 
-    There are as many classes as the labels need, unless they are told. Raises UnreadableFileError, which names the file.
+    If `classes` is None, it is inferred from the labels. Raises UnreadableFileError.
     """
     try:
         schema = Schema(
-            "u1" if _fits_bytes(table) else "f4",
+            "u1" if _fits_uint8(table) else "f4",
             table.features.shape[1:],
             scale,
             max(1, int(table.labels.max()) + 1) if classes is None else classes,
@@ -53,20 +54,20 @@ def read_items(table: Table, path: Path, *, scale: float, classes: int | None) -
     return schema, items.from_table(schema, table, path)
 
 
-def _fits_bytes(table: Table) -> bool:
+def _fits_uint8(table: Table) -> bool:
     values = table.features
     return values.dtype == np.uint8 or bool(((values >= 0) & (values <= 255) & (values == np.rint(values))).all())
 
 
-def _parts(schema: Schema, made: Sequence[Item]) -> Iterator[Sequence[Item]]:
-    """Pieces that fit into one payload each."""
-    most = min(items.MAX_ITEMS, items.MAX_PAYLOAD_BYTES // (items.item_bytes(schema) + _FRAME_BYTES))
-    for start in range(0, len(made), most):
-        yield made[start : start + most]
+def _shards(schema: Schema, samples: Sequence[Item]) -> Iterator[Sequence[Item]]:
+    """Split items into shards that each fit in one payload."""
+    shard_size = min(items.MAX_ITEMS, items.MAX_PAYLOAD_BYTES // (items.item_bytes(schema) + _FRAME_BYTES))
+    for start in range(0, len(samples), shard_size):
+        yield samples[start : start + shard_size]
 
 
 def _entry(payload: Cid, number: int, count: int, owner: str, licence: str) -> Entry:
-    """A part of the dataset; submissions to campaigns have numbers from 2**32 on, so none of them is meant."""
+    """Build a shard's entry. Campaign submission IDs start at 2**32, so `number` cannot collide with one."""
     return Entry(
         payload=payload,
         contributor=owner,
@@ -78,14 +79,12 @@ def _entry(payload: Cid, number: int, count: int, owner: str, licence: str) -> E
     )
 
 
-def _keep(batch: Batch, manifest: Manifest, count: int) -> Cid:
+def _store_manifest(batch: Batch, manifest: Manifest, count: int) -> Cid:
     data = dag.encode(manifest.to_node())
     cid = Cid.of(Codec.DAG_CBOR, data)
     try:
         batch.put(cid, data)
     except TooLargeError:
-        raise TooLargeError(
-            f"{count} items are more than one dataset can name", remedy="make several of them"
-        ) from None
+        raise TooLargeError(f"{count} items do not fit in one manifest", remedy="split the dataset") from None
     batch.pin(cid)
     return cid

@@ -1,7 +1,7 @@
 """Merkle trees over SHA-256, as in RFC 6962 (Certificate Transparency), section 2.1.
 
 Leaves keep their order, so a proof also shows the leaf's index. Leaves and inner nodes are hashed in separate
-domains (0x00, 0x01): no inner node can pass for a leaf.
+domains (0x00, 0x01) to prevent second-preimage attacks.
 """
 
 import hashlib
@@ -11,7 +11,7 @@ HASH_BYTES = 32
 
 
 def root(leaves: Sequence[bytes]) -> bytes:
-    """The 32-byte root; of no leaves, SHA-256 of nothing."""
+    """Return the 32-byte root. The root of an empty tree is the SHA-256 of the empty string."""
     if not leaves:
         return hashlib.sha256(b"").digest()
     level = [_leaf(leaf) for leaf in leaves]
@@ -21,9 +21,9 @@ def root(leaves: Sequence[bytes]) -> bytes:
 
 
 def proof(leaves: Sequence[bytes], index: int) -> list[bytes]:
-    """The sibling hashes from leaf `index` up to the root; raises IndexError."""
+    """Return the sibling hashes from leaf `index` to the root. Raises IndexError."""
     if not 0 <= index < len(leaves):
-        raise IndexError(f"leaf {index} of {len(leaves)}")
+        raise IndexError(f"index {index} is out of range for {len(leaves)} leaves")
     level = [_leaf(leaf) for leaf in leaves]
     path = []
     while len(level) > 1:
@@ -36,7 +36,7 @@ def proof(leaves: Sequence[bytes], index: int) -> list[bytes]:
 
 
 def verify(leaf: bytes, index: int, size: int, path: Sequence[bytes], expected_root: bytes) -> bool:
-    """Whether `leaf` is number `index` of the `size` leaves under `expected_root`."""
+    """Return whether `path` proves that `leaf` is at `index` in a tree of `size` leaves."""
     if not 0 <= index < size:
         return False
     node = _leaf(leaf)
@@ -61,7 +61,7 @@ def _inner(left: bytes, right: bytes) -> bytes:
 
 
 def _parents(level: list[bytes]) -> list[bytes]:
-    """One level up; an odd node at the end moves up unchanged, which gives RFC 6962's tree from below."""
+    """Return the parent level. An unpaired last node is promoted unchanged, which yields the RFC 6962 tree."""
     parents = [_inner(level[i], level[i + 1]) for i in range(0, len(level) - 1, 2)]
     if len(level) % 2:
         parents.append(level[-1])

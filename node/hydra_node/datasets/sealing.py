@@ -1,13 +1,12 @@
-"""Sealed submissions: every item in a box of its own, so that a key opens one item and says nothing of the others.
+"""Sealed (encrypted) submissions, with one key and one ciphertext ("box") per item for selective disclosure.
 
     {"boxes": [box, ...], "schema": {...}}        box = SHA-256(domain, key) + ChaCha20-Poly1305(key, label, features)
 
-The key of item i is derived from the payload's master key (HKDF-Expand, RFC 5869): who has the master key opens
-everything, who has the keys of some items opens those. Each key seals one box, so the nonce is zero. The hash in front
-of a box commits to its key: ChaCha20-Poly1305 alone would let a contributor make one box that opens to different items
-under different keys (Dodis et al., "Fast Message Franking", 2018).
+Item keys are derived from the payload's master key (HKDF-Expand, RFC 5869). Each encrypts one message, so the nonce is
+zero. The hash prefix is a key commitment: ChaCha20-Poly1305 alone would let a contributor craft a ciphertext that
+decrypts to different items under different keys (Dodis et al., "Fast Message Franking", 2018).
 
-A key travels in an envelope, sealed to the X25519 key of whoever asked for it (HPKE, RFC 9180).
+Keys are transferred in envelopes encrypted to the requester's X25519 key (HPKE, RFC 9180).
 """
 
 import hashlib
@@ -25,8 +24,9 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from hydra_node.datasets import items
+from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
 from hydra_node.datasets.items import Item, Schema, SchemaLike
-from hydra_node.storage.errors import KeyMissingError, MalformedNodeError, MalformedSubmissionError, WrongKeyError
+from hydra_node.storage.errors import MalformedNodeError
 from hydra_node.storage.ipld import dag
 
 KEY_BYTES = 32
@@ -35,67 +35,63 @@ _TAG_BYTES = 16
 _LABEL = struct.Struct(">q")
 _COMMITMENT_DOMAIN = b"hydra-item-key-1"
 _SEALED_START = b"\xa2\x65boxes"
-"""Canonical dag-cbor sorts the keys of a map: a sealed payload begins with this, an open one never does."""
+"""Canonical dag-cbor sorts map keys, so sealed payloads start with this prefix and plaintext payloads never do."""
 _ENVELOPE = hpke.Suite(hpke.KEM.X25519, hpke.KDF.HKDF_SHA256, hpke.AEAD.CHACHA20_POLY1305)
 
 
 class Keys(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What opens a payload: its `master` key, or the keys of single items by their index."""
+    """A payload's decryption keys: either the `master` key or individual item keys by index."""
 
     master: bytes = b""
     items: dict[int, bytes] = {}
 
     @classmethod
     def new(cls) -> "Keys":
-        """A fresh master key from the operating system."""
         return cls(master=os.urandom(KEY_BYTES))
 
     def of(self, index: int) -> bytes:
-        """The key of one item; raises KeyMissingError."""
+        """Return the key of item `index`. Raises KeyMissingError."""
         if self.master:
             return HKDFExpand(SHA256(), KEY_BYTES, b"hydra-item" + _LABEL.pack(index)).derive(self.master)
         try:
             return self.items[index]
         except KeyError:
-            raise KeyMissingError(
-                f"no key opens item {index}", remedy="ask whoever holds the data for access"
-            ) from None
+            raise KeyMissingError(f"missing key for item {index}", remedy="ask a key holder for access") from None
 
     def only(self, indices: Iterable[int]) -> "Keys":
-        """The keys of these items, from which no other follows. Raises KeyMissingError."""
+        """Return keys that decrypt only the given items. Raises KeyMissingError."""
         return Keys(items={index: self.of(index) for index in indices})
 
 
 @dataclass(frozen=True, slots=True)
 class SealedPayload:
-    """A sealed submission as anybody may read it: the form and the number of its items."""
+    """An encrypted submission. Its schema and item count are public."""
 
     schema: Schema
     boxes: tuple[bytes, ...]
 
     def open(self, keys: Keys, indices: Sequence[int] | None = None) -> tuple[Item, ...]:
-        """The items at `indices` (all of them by default). Raises KeyMissingError, WrongKeyError."""
+        """Decrypt the items at `indices` (default: all). Raises KeyMissingError or WrongKeyError."""
         return tuple(
-            _open_box(self.boxes[index], keys.of(index), index)
+            _decrypt_item(self.boxes[index], keys.of(index), index)
             for index in (range(len(self.boxes)) if indices is None else indices)
         )
 
 
 def seal(schema: SchemaLike, sealed: Sequence[Item], keys: Keys) -> bytes:
-    """The payload's bytes, the same for the same items and master key. Raises MalformedSubmissionError like `items.pack`."""
-    own = Schema.of(schema)
-    items.check(own, sealed)
-    boxes: list[dag.Node] = [_box(item, keys.of(index)) for index, item in enumerate(sealed)]
-    return dag.encode({"schema": own.to_node(), "boxes": boxes})
+    """Encrypt and encode items, deterministically for a given master key. Raises MalformedSubmissionError."""
+    validated = Schema.of(schema)
+    items.check(validated, sealed)
+    boxes: list[dag.Node] = [_encrypt_item(item, keys.of(index)) for index, item in enumerate(sealed)]
+    return dag.encode({"schema": validated.to_node(), "boxes": boxes})
 
 
 def is_sealed(payload: bytes) -> bool:
-    """Whether a payload's items are in boxes."""
     return payload.startswith(_SEALED_START)
 
 
 def unpack(data: bytes, *, schema: SchemaLike | None = None, max_items: int = items.MAX_ITEMS) -> SealedPayload:
-    """Read a sealed payload, which must have that schema; raises MalformedSubmissionError with the reason."""
+    """Decode a sealed payload, which must match `schema` if given. Raises MalformedSubmissionError."""
     try:
         node = dag.decode(data, max_items + 64)
     except MalformedNodeError as error:
@@ -104,55 +100,53 @@ def unpack(data: bytes, *, schema: SchemaLike | None = None, max_items: int = it
         raise MalformedSubmissionError("sealed payload: wrong fields", expected="schema, boxes")
     found = Schema.from_node(node["schema"])
     if schema is not None and found != Schema.of(schema):
-        raise MalformedSubmissionError(f"schema: {found}", expected=f"the campaign's, {Schema.of(schema)}")
+        raise MalformedSubmissionError(f"schema mismatch: {found}", expected=str(Schema.of(schema)))
     size = hashlib.sha256().digest_size + _LABEL.size + items.item_bytes(found) + _TAG_BYTES
     boxes = node["boxes"]
     if not isinstance(boxes, list) or not 1 <= len(boxes) <= max_items:
-        raise MalformedSubmissionError("sealed payload: boxes", expected=f"1 to {max_items}")
-    whole = tuple(box for box in boxes if isinstance(box, bytes) and len(box) == size)
-    if len(whole) != len(boxes):
-        raise MalformedSubmissionError("sealed payload: a box of another size", expected=f"{size} bytes")
-    return SealedPayload(found, whole)
+        raise MalformedSubmissionError("sealed payload: invalid number of boxes", expected=f"1 to {max_items}")
+    valid = tuple(box for box in boxes if isinstance(box, bytes) and len(box) == size)
+    if len(valid) != len(boxes):
+        raise MalformedSubmissionError("sealed payload: invalid box size", expected=f"{size} bytes")
+    return SealedPayload(found, valid)
 
 
 def new_recipient() -> tuple[X25519PrivateKey, bytes]:
-    """A key pair to receive one envelope with: the private half, and the public one as 32 bytes."""
+    """Generate an ephemeral private key and its 32-byte public key for receiving one envelope."""
     private = X25519PrivateKey.generate()
     return private, private.public_key().public_bytes_raw()
 
 
-def put_in_envelope(keys: Keys, recipient: bytes, about: bytes) -> bytes:
-    """Seal keys to a recipient's public key; `about` must be the same when it is opened. Raises WrongKeyError."""
+def seal_envelope(keys: Keys, recipient: bytes, context: bytes) -> bytes:
+    """Encrypt keys to a recipient's public key, bound to `context`. Raises WrongKeyError."""
     try:
-        return _ENVELOPE.encrypt(msgspec.msgpack.encode(keys), X25519PublicKey.from_public_bytes(recipient), about)
+        return _ENVELOPE.encrypt(msgspec.msgpack.encode(keys), X25519PublicKey.from_public_bytes(recipient), context)
     except ValueError as error:
-        raise WrongKeyError(f"a recipient's key that is none ({error})", expected="32 bytes of X25519") from error
+        raise WrongKeyError(f"invalid recipient key ({error})", expected="a 32-byte X25519 key") from error
 
 
-def open_envelope(envelope: bytes, private: X25519PrivateKey, about: bytes) -> Keys:
-    """The keys in an envelope; raises WrongKeyError for one that was sealed to somebody else, or about something else."""
+def open_envelope(envelope: bytes, private: X25519PrivateKey, context: bytes) -> Keys:
+    """Decrypt an envelope. Raises WrongKeyError if the recipient or `context` does not match."""
     try:
-        return msgspec.msgpack.decode(_ENVELOPE.decrypt(envelope, private, about), type=Keys)
+        return msgspec.msgpack.decode(_ENVELOPE.decrypt(envelope, private, context), type=Keys)
     except (InvalidTag, ValueError) as error:
-        raise WrongKeyError("an envelope that this key does not open", remedy="ask for another") from error
+        raise WrongKeyError("cannot decrypt the key envelope", remedy="request the keys again") from error
 
 
-def _box(item: Item, key: bytes) -> bytes:
-    text = _LABEL.pack(item.label) + item.features
-    return _commitment(key) + ChaCha20Poly1305(key).encrypt(_NONCE, text, None)
+def _encrypt_item(item: Item, key: bytes) -> bytes:
+    plaintext = _LABEL.pack(item.label) + item.features
+    return _commitment(key) + ChaCha20Poly1305(key).encrypt(_NONCE, plaintext, None)
 
 
-def _open_box(box: bytes, key: bytes, index: int) -> Item:
+def _decrypt_item(box: bytes, key: bytes, index: int) -> Item:
     commitment = _commitment(key)
     if not box.startswith(commitment):
-        raise WrongKeyError(
-            f"the key of item {index} is not the one it was sealed with", remedy="ask somebody else for it"
-        )
+        raise WrongKeyError(f"key commitment mismatch for item {index}", remedy="request the key from another peer")
     try:
-        text = ChaCha20Poly1305(key).decrypt(_NONCE, box[len(commitment) :], None)
+        plaintext = ChaCha20Poly1305(key).decrypt(_NONCE, box[len(commitment) :], None)
     except (InvalidTag, ValueError) as error:
-        raise WrongKeyError(f"the box of item {index} does not open: it was made wrongly") from error
-    return Item(text[_LABEL.size :], _LABEL.unpack_from(text)[0])
+        raise WrongKeyError(f"cannot decrypt item {index}: the ciphertext is invalid") from error
+    return Item(plaintext[_LABEL.size :], _LABEL.unpack_from(plaintext)[0])
 
 
 def _commitment(key: bytes) -> bytes:

@@ -1,8 +1,4 @@
-"""A dataset for PyTorch that is larger than memory: samples by index, fetched as they are needed.
-
-What a submission holds is fetched once, checked, and written as one array of the file system's; after that a sample is
-one read. While samples of one submission are used, the next ones are fetched in the background.
-"""
+"""Lazy loading of datasets that do not fit in memory."""
 
 import os
 from collections.abc import Callable, Sequence
@@ -18,75 +14,81 @@ from numpy.typing import NDArray
 from torch.utils.data import Dataset
 
 from hydra_node.datasets import items
-from hydra_node.datasets.dataset import Content, Entry, KeysTo, load_entry, load_manifest, no_keys
-from hydra_node.storage.disk import replacing
+from hydra_node.datasets.dataset import ContentSource, Entry, KeyLookup, load_entry, load_manifest, no_keys
+from hydra_node.storage.disk import atomic_write
 from hydra_node.storage.ipld.cid import Cid
 
-AHEAD = 2
-"""Submissions that are fetched before they are asked for."""
-_OPEN_FILES = 64
+PREFETCH_COUNT = 2
+"""Number of submissions to prefetch."""
+_MAX_OPEN_FILES = 64
 
 Sample = tuple[torch.Tensor, int]
 
 
 class StreamedDataset(Dataset[Sample]):
-    """Samples (features float32, scaled; label) in the order of `dataset.load`, the same on every machine.
+    """A map-style PyTorch dataset that fetches submissions on demand and prefetches the following ones.
 
-    `cache` is a folder for what was fetched, as plain arrays also where the dataset is sealed; it may be shared by
-    processes and kept for the next time. Works in a DataLoader, with workers too.
+    Each submission is verified once and cached as a memory-mapped array. Samples are in the order of `dataset.load`
+    on every machine, and fetching raises the same errors. Multi-worker `DataLoader`s are supported.
+
+    Args:
+        content: An `IpfsClient` or `Gateway`.
+        cid: CID of the manifest.
+        cache: Cache directory, which can be shared across processes and runs. Sealed data is cached unencrypted.
+        get_keys: Key lookup for sealed payloads.
     """
 
-    def __init__(self, content: Content, cid: Cid, cache: Path, *, keys_to: KeysTo = no_keys) -> None:
+    def __init__(self, content: ContentSource, cid: Cid, cache: Path, *, get_keys: KeyLookup = no_keys) -> None:
         self._content = content
-        self._keys_to = keys_to
+        self._get_keys = get_keys
         self._folder = cache / str(cid)
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         manifest = load_manifest(content, cid)
         self._schema = manifest.schema
         self._entries = [entry for entry in manifest.entries if entry.accepted]
         self._ends = np.array(list(accumulate(len(entry.accepted) for entry in self._entries)), dtype=np.int64)
-        self._fetching = _Fetching()
+        self._prefetcher = _Prefetcher()
 
     def __len__(self) -> int:
         return int(self._ends[-1]) if len(self._ends) else 0
 
     def __getitem__(self, index: int) -> Sample:
-        """One sample; raises IndexError, and what `dataset.load` raises."""
+        """Return the scaled float32 features, of shape `schema.shape`, and the label of a sample."""
         return self.__getitems__([index])[0]
 
     def __getitems__(self, indices: Sequence[int]) -> list[Sample]:
-        """A batch, whose submissions are fetched side by side."""
+        """Return a batch of samples, fetching their submissions concurrently."""
         if not all(-len(self) <= index < len(self) for index in indices):
-            raise IndexError(f"the dataset has {len(self)} samples")
-        places = [index % len(self) for index in indices]
-        parts = [int(part) for part in np.searchsorted(self._ends, places, side="right")]
-        needed = dict.fromkeys(parts)
-        for part in (*needed, *range(max(parts, default=0) + 1, max(parts, default=0) + 1 + AHEAD)):
-            if part < len(self._entries) and not self._path(part).exists():
-                self._fetching.start(part, self._fetch)
-        for part in needed:
-            self._fetching.finish(part)
-        return [self._sample(part, place) for part, place in zip(parts, places, strict=True)]
+            raise IndexError(f"index out of range for a dataset of {len(self)} samples")
+        positions = [index % len(self) for index in indices]
+        shards = [int(shard) for shard in np.searchsorted(self._ends, positions, side="right")]
+        needed = dict.fromkeys(shards)
+        for shard in (*needed, *range(max(shards, default=0) + 1, max(shards, default=0) + 1 + PREFETCH_COUNT)):
+            if shard < len(self._entries) and not self._path(shard).exists():
+                self._prefetcher.start(shard, self._fetch)
+        for shard in needed:
+            self._prefetcher.finish(shard)
+        return [self._sample(shard, position) for shard, position in zip(shards, positions, strict=True)]
 
-    def _sample(self, part: int, place: int) -> Sample:
-        start = int(self._ends[part - 1]) if part else 0
-        row = _opened(self._path(part))[place - start]
+    def _sample(self, shard: int, position: int) -> Sample:
+        start = int(self._ends[shard - 1]) if shard else 0
+        row = _mmap(self._path(shard))[position - start]
         features = row["features"].astype(np.float32) / np.float32(self._schema.scale)
         return torch.from_numpy(features), int(row["label"])
 
-    def _path(self, part: int) -> Path:
-        return self._folder / f"{self._entries[part].submission}.npy"
+    def _path(self, shard: int) -> Path:
+        return self._folder / f"{self._entries[shard].submission}.npy"
 
-    def _fetch(self, part: int) -> None:
-        entry = self._entries[part]
+    def _fetch(self, shard: int) -> None:
+        entry = self._entries[shard]
         rows = self._rows(entry)
-        # Another process may fetch the same: each writes its own file, and the last one stays.
-        with replacing(self._path(part)) as file:
+        # Processes may race here. Each writes its own temporary file and the last rename wins.
+        with atomic_write(self._path(shard)) as file:
             np.save(file, rows)
 
     def _rows(self, entry: Entry) -> NDArray[Any]:
         schema = self._schema
-        found = load_entry(self._content, schema, entry, self._keys_to)
+        found = load_entry(self._content, schema, entry, self._get_keys)
         rows = np.empty(len(found), [("features", items.numpy_dtype(schema), schema.shape), ("label", "<i8")])
         raw = np.frombuffer(b"".join(item.features for item in found), items.numpy_dtype(schema))
         rows["features"] = raw.reshape(len(found), *schema.shape)
@@ -94,32 +96,31 @@ class StreamedDataset(Dataset[Sample]):
         return rows
 
 
-class _Fetching:
-    """What is being fetched, in threads of this process; a worker that gets a copy begins with none."""
+class _Prefetcher:
+    """In-flight fetches of this process. A forked or unpickled copy starts empty."""
 
     def __init__(self) -> None:
         self._process = 0
         self._threads: ThreadPoolExecutor | None = None
         self._running: dict[int, Future[None]] = {}
 
-    def start(self, part: int, fetch: Callable[[int], None]) -> None:
+    def start(self, shard: int, fetch: Callable[[int], None]) -> None:
         if self._threads is None or self._process != os.getpid():
             self._process, self._running = os.getpid(), {}
-            self._threads = ThreadPoolExecutor(AHEAD + 2, thread_name_prefix="dataset")
-        if part not in self._running:
-            self._running[part] = self._threads.submit(fetch, part)
+            self._threads = ThreadPoolExecutor(PREFETCH_COUNT + 2, thread_name_prefix="dataset")
+        if shard not in self._running:
+            self._running[shard] = self._threads.submit(fetch, shard)
 
-    def finish(self, part: int) -> None:
-        """Wait for a part; raises what its fetching raised, and forgets it then, so that it is tried again."""
-        if self._process == os.getpid() and (running := self._running.pop(part, None)):
+    def finish(self, shard: int) -> None:
+        """Wait for a fetch and propagate its error. A failed fetch is dropped so that it can be retried."""
+        if self._process == os.getpid() and (running := self._running.pop(shard, None)):
             running.result()
 
     def __getstate__(self) -> dict[str, Any]:
         return {"_process": 0, "_threads": None, "_running": {}}
 
 
-@lru_cache(_OPEN_FILES)
-def _opened(path: Path) -> NDArray[Any]:
-    """The rows of a submission, read from the disk as they are used."""
+@lru_cache(_MAX_OPEN_FILES)
+def _mmap(path: Path) -> NDArray[Any]:
     rows: NDArray[Any] = np.load(path, mmap_mode="r", allow_pickle=False)
     return rows

@@ -1,18 +1,18 @@
-"""What changes from one version of a dataset to another."""
+"""Comparison and derivation of dataset versions."""
 
 from dataclasses import dataclass
 
 import msgspec
 
 from hydra_node.datasets import items
-from hydra_node.datasets.dataset import Entry, KeysTo, Manifest, load_entry
+from hydra_node.datasets.dataset import Entry, KeyLookup, Manifest, load_entry
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """How many items of a submission came and went."""
+    """The number of items added and removed for one submission."""
 
     submission: int
     contributor: str
@@ -20,8 +20,8 @@ class Change:
     removed: int
 
 
-def difference(old: Manifest, new: Manifest) -> tuple[Change, ...]:
-    """The submissions whose accepted items differ, by number."""
+def diff_manifests(old: Manifest, new: Manifest) -> tuple[Change, ...]:
+    """Return the changes in accepted items, ordered by submission ID."""
     before = {entry.submission: entry for entry in old.entries}
     after = {entry.submission: entry for entry in new.entries}
     changes = []
@@ -33,20 +33,17 @@ def difference(old: Manifest, new: Manifest) -> tuple[Change, ...]:
     return tuple(changes)
 
 
-def without(manifest: Manifest, cid: Cid, submissions: frozenset[int]) -> Manifest:
-    """The next version of the dataset `cid`, which is `manifest`: the same without these submissions."""
+def remove_submissions(manifest: Manifest, cid: Cid, submissions: frozenset[int]) -> Manifest:
+    """Return the next version of `manifest` (stored at `cid`) without the given submissions."""
     kept = tuple(entry for entry in manifest.entries if entry.submission not in submissions)
     return msgspec.structs.replace(manifest, version=manifest.version + 1, previous=cid, entries=kept)
 
 
-def opened(ipfs: IpfsClient, manifest: Manifest, cid: Cid, keys_to: KeysTo) -> Manifest:
-    """The next version of the sealed dataset `cid`, readable by anybody: its accepted items in new, open payloads.
-
-    Raises KeyMissingError.
-    """
+def unseal(ipfs: IpfsClient, manifest: Manifest, cid: Cid, get_keys: KeyLookup) -> Manifest:
+    """Return the next version of `manifest`, with its accepted items added as plaintext. Raises KeyMissingError."""
     entries = []
     for entry in manifest.entries:
-        payload = ipfs.add(items.pack(manifest.schema, load_entry(ipfs, manifest.schema, entry, keys_to)))
+        payload = ipfs.add(items.pack(manifest.schema, load_entry(ipfs, manifest.schema, entry, get_keys)))
         entries.append(msgspec.structs.replace(entry, payload=payload, accepted=tuple(range(len(entry.accepted)))))
     return msgspec.structs.replace(manifest, version=manifest.version + 1, previous=cid, entries=tuple(entries))
 

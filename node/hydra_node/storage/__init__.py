@@ -1,1 +1,1 @@
-"""Content addressing: CIDs, UnixFS files, the block store, the Kubo RPC in front of it, and datasets."""
+"""IPFS-compatible storage, layered as `kubo` (RPC API) over `blockstore` (disk) over `ipld` (formats)."""

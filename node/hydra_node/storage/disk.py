@@ -1,4 +1,4 @@
-"""File operations that a crash cannot leave half done."""
+"""Crash-safe file operations."""
 
 import os
 import secrets
@@ -10,7 +10,7 @@ from typing import BinaryIO
 
 from hydra_node.storage.errors import UnreadableFileError
 
-SYNCS_AT_ONCE = 8
+FSYNC_WORKERS = 8
 
 
 def move(path: Path, target: Path) -> None:
@@ -20,15 +20,15 @@ def move(path: Path, target: Path) -> None:
 
 
 def read(path: Path, max_bytes: int) -> bytes | None:
-    """A file's bytes; None when it has more than `max_bytes`."""
-    # Unbuffered and of the right size from the start: three times as fast for a chunk as read(max_bytes).
+    """Return the contents of a file, or None if it exceeds `max_bytes`."""
+    # For one chunk, an unbuffered read of the exact size is three times faster than read(max_bytes).
     with path.open("rb", buffering=0) as file:
         size = os.fstat(file.fileno()).st_size
         return file.read(size) if size <= max_bytes else None
 
 
 def write(path: Path, data: bytes, *, sync: bool) -> None:
-    """Make a new file; with `sync`, its bytes are on the disk when this returns."""
+    """Create a file that must not already exist, and fsync it if `sync` is set."""
     with path.open("xb") as file:
         file.write(data)
         if sync:
@@ -37,52 +37,52 @@ def write(path: Path, data: bytes, *, sync: bool) -> None:
 
 
 @contextmanager
-def replacing(path: Path) -> Iterator[BinaryIO]:
-    """A file to write that takes the place of `path` if all goes well; otherwise `path` stays what it was."""
+def atomic_write(path: Path) -> Iterator[BinaryIO]:
+    """Yield a temporary file that atomically replaces `path` on success. Devices are written directly."""
     if path.exists() and not path.is_file():
         with path.open("wb") as device:
             yield device
         return
-    fresh = _beside(path)
+    temporary = _temporary_path(path)
     try:
-        with fresh.open("xb") as file:
+        with temporary.open("xb") as file:
             yield file
-        sync_file(fresh)
-        move(fresh, path)
+        sync_file(temporary)
+        move(temporary, path)
     finally:
-        fresh.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
 
 
 @contextmanager
-def appearing(path: Path) -> Iterator[Path]:
-    """Where to make a file or a folder that becomes `path` if all goes well; otherwise nothing is left of it.
+def atomic_create(path: Path) -> Iterator[Path]:
+    """Yield a temporary path for a file or directory, renamed to `path` on success and removed on error.
 
-    Raises UnreadableFileError when `path` exists, before and after the work.
+    Raises UnreadableFileError if `path` exists on entry or on exit.
     """
-    _expect_free(path)
-    path.parent.stat()  # a missing folder is told now, not after the work
-    fresh = _beside(path)
+    _require_absent(path)
+    path.parent.stat()  # fail early if the parent directory is missing
+    temporary = _temporary_path(path)
     try:
-        yield fresh
-        _expect_free(path)
-        move(fresh, path)
+        yield temporary
+        _require_absent(path)
+        move(temporary, path)
     finally:
-        if fresh.exists():
-            remove(fresh)
+        if temporary.exists():
+            remove(temporary)
 
 
-def _beside(path: Path) -> Path:
-    """A new hidden name in the same folder; short, since names have at most 255 bytes."""
+def _temporary_path(path: Path) -> Path:
+    """Return a unique hidden sibling path, truncated to stay within the 255-byte name limit."""
     return path.with_name(f".{path.name[:40]}.{secrets.token_hex(4)}")
 
 
-def _expect_free(path: Path) -> None:
+def _require_absent(path: Path) -> None:
     if os.path.lexists(path):
-        raise UnreadableFileError(f"{path} exists", remedy="choose another place")
+        raise UnreadableFileError(f"{path} exists", remedy="choose another path")
 
 
 def remove(path: Path) -> None:
-    """Remove a file, or a folder with all below it; unlike shutil.rmtree however deep it is."""
+    """Remove a file or directory tree without the recursion limit of `shutil.rmtree`."""
     found = [path]
     for each in found:
         if each.is_dir() and not each.is_symlink():
@@ -95,15 +95,14 @@ def remove(path: Path) -> None:
 
 
 def sync_file(path: Path) -> None:
-    """Wait until a file's bytes are on the disk."""
     with path.open("rb+") as file:
         os.fsync(file.fileno())
 
 
 def sync_directory(path: Path) -> None:
-    """Wait until a directory's entries (creations, renames, removals) are on the disk."""
+    """Flush a directory's entries (creations, renames and removals) to disk."""
     if os.name == "nt":
-        return  # Windows has no handle on a directory to sync
+        return  # Windows cannot fsync a directory
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -112,11 +111,11 @@ def sync_directory(path: Path) -> None:
 
 
 def sync_each(sync: Callable[[Path], None], paths: Collection[Path]) -> None:
-    """`sync` every path; side by side, since a disk orders many waiting writes better than one at a time."""
+    """Call `sync` on all paths concurrently, which lets the disk schedule the writes better."""
     if len(paths) < 3:
         for path in paths:
             sync(path)
         return
-    with ThreadPoolExecutor(SYNCS_AT_ONCE, thread_name_prefix="sync") as threads:
+    with ThreadPoolExecutor(FSYNC_WORKERS, thread_name_prefix="sync") as threads:
         for _ in threads.map(sync, paths):
-            pass  # raises what a sync raised
+            pass  # propagate exceptions

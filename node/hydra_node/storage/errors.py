@@ -1,14 +1,14 @@
-"""What can go wrong with stored content, by name."""
+"""Storage exceptions."""
 
 from hydra_node.errors import HydraError
 
 
 class StorageError(HydraError):
-    """Base of every error of `hydra_node.storage`."""
+    """Base class for storage and dataset errors."""
 
 
 class InvalidCidError(StorageError):
-    """A text or byte string is not a content identifier this system reads."""
+    """A CID is malformed or unsupported."""
 
 
 class CorruptBlockError(StorageError):
@@ -20,7 +20,7 @@ class BlockNotFoundError(StorageError):
 
 
 class MalformedNodeError(StorageError):
-    """A block is intact but its contents break the rules of its codec or of UnixFS."""
+    """A block matches its CID but violates its codec or the UnixFS format."""
 
 
 class TooLargeError(StorageError):
@@ -28,7 +28,7 @@ class TooLargeError(StorageError):
 
 
 class QuotaExceededError(StorageError):
-    """Writing would take the store past its quota."""
+    """A write would exceed the store's quota."""
 
 
 class StoreBusyError(StorageError):
@@ -36,11 +36,11 @@ class StoreBusyError(StorageError):
 
 
 class NotPinnedError(StorageError):
-    """A pin that should be removed or shown does not exist."""
+    """The CID is not pinned."""
 
 
 class StorageUnavailableError(StorageError):
-    """The storage node cannot be reached or did not answer in time."""
+    """The storage node is unreachable or timed out."""
 
 
 class ContentNotFoundError(StorageError):
@@ -48,24 +48,4 @@ class ContentNotFoundError(StorageError):
 
 
 class UnreadableFileError(StorageError):
-    """A file the user named is missing, empty, corrupt or of an unknown kind."""
-
-
-class MalformedSubmissionError(StorageError):
-    """A submission payload breaks its format; `items` lists the offending items where that is known."""
-
-    def __init__(self, what: str, *, expected: str = "", remedy: str = "", items: tuple[int, ...] = ()) -> None:
-        super().__init__(what, expected=expected, remedy=remedy)
-        self.items = items
-
-
-class KeyMissingError(StorageError):
-    """Sealed items, and no key to them here."""
-
-
-class WrongKeyError(StorageError):
-    """A key, or an envelope with keys, that does not open what it should."""
-
-
-class MalformedManifestError(StorageError):
-    """A dataset manifest breaks its format, or does not fit the payloads it names."""
+    """A user-supplied file is missing, empty, corrupt or of an unsupported type."""

@@ -1,7 +1,4 @@
-"""Listening for HTTP without coming to a stop over connections that somebody opens and leaves.
-
-Each takes one of the process's file descriptors, and aiohttp waits an hour for its request.
-"""
+"""An HTTP listener with a connection limit, since aiohttp lets idle clients hold file descriptors for an hour."""
 
 import asyncio
 
@@ -11,9 +8,9 @@ MAX_CONNECTIONS = 256
 
 
 async def listen(runner: web.AppRunner, host: str, port: int) -> asyncio.Server:
-    """Serve a runner that is set up; port 0 takes a free one. One connection too many ends the oldest.
+    """Serve an initialized runner, evicting the oldest connection at the limit. Port 0 selects a free port.
 
-    Raises OSError when the port cannot be used. Close what is returned, then clean up the runner.
+    Raises OSError if binding fails. Close the returned server before cleaning up the runner.
     """
     server = runner.server
     assert server is not None

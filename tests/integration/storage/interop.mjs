@@ -1,4 +1,4 @@
-// What other implementations make of the same content.
+// Reference implementations for the interoperability tests.
 //
 //   node interop.mjs cids PATH...       one CID a line: files and directories as `ipfs add --cid-version=1 --raw-leaves`
 //   node interop.mjs pack CAR PATH      write PATH as a CAR archive; prints its root

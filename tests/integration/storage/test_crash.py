@@ -1,4 +1,4 @@
-"""Processes that share a store, and processes that die while they write to it."""
+"""Multi-process access and crash consistency of the block store."""
 
 import asyncio
 import io
@@ -39,12 +39,12 @@ def _start(store: BlockStore, seed: int, count: int) -> subprocess.Popen:
     return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
 
-def _whole(store: BlockStore, cid: Cid) -> bool:
+def _is_complete(store: BlockStore, cid: Cid) -> bool:
     return len(b"".join(unixfs.export_file(cid, store.get))) == unixfs.CHUNK_BYTES * 3 + 1
 
 
 @pytest.mark.parametrize("imports_before", [0, 1, 2, 5])
-def test_a_kill_during_an_import_leaves_whole_blocks_only(tmp_path, imports_before):
+def test_kill_during_import_leaves_no_partial_blocks(tmp_path, imports_before):
     store = BlockStore(tmp_path)
     with _start(store, 0, 100_000) as process:
         try:
@@ -60,14 +60,14 @@ def test_a_kill_during_an_import_leaves_whole_blocks_only(tmp_path, imports_befo
     pins = store.pins()
     assert {Cid.parse(text) for text in told} <= pins.keys()
     store.gc()
-    assert all(_whole(store, cid) for cid in pins)
+    assert all(_is_complete(store, cid) for cid in pins)
 
 
 def _work(store: BlockStore, source: BlockStore, seed: int, told: int) -> None:
-    """Import, collect garbage and fetch, for ever; each pin is told once it is promised."""
+    """Import, collect garbage and fetch in a loop, reporting each pin once it is durable."""
     draw = random.Random(seed)
 
-    async def bring(*cids: Cid) -> None:
+    async def fetch(*cids: Cid) -> None:
         store.put_all({cid: source.get(cid) for cid in cids})
 
     while True:
@@ -81,7 +81,7 @@ def _work(store: BlockStore, source: BlockStore, seed: int, told: int) -> None:
             if kind == "import":
                 batch.pin(root)
         if kind == "fetch":
-            asyncio.run(FetchingReader(store, bring).whole(root))
+            asyncio.run(FetchingReader(store, fetch).fetch_dag(root))
             store.pin(root)
         if kind != "leave loose":
             os.write(told, f"{root}\n".encode())
@@ -95,7 +95,7 @@ def test_kills_at_200_random_points_of_import_collection_and_fetch_lose_nothing(
     for round_ in range(200):
         reader, writer = os.pipe()
         child = os.fork()
-        if child == 0:  # the copy is killed in the middle of its work, as a loss of power would end it
+        if child == 0:  # the child is killed mid-operation to simulate a crash
             try:
                 _work(BlockStore(tmp_path / "store"), BlockStore(tmp_path / "source"), round_, writer)
             finally:
@@ -117,7 +117,7 @@ def test_kills_at_200_random_points_of_import_collection_and_fetch_lose_nothing(
     assert promised
 
 
-def test_opening_leaves_the_writer_at_work_alone(tmp_path):
+def test_opening_the_store_preserves_active_batches(tmp_path):
     store = BlockStore(tmp_path)
     data = b"x" * 1000
     with store.batch() as batch:
@@ -143,5 +143,5 @@ def test_processes_import_while_another_collects_garbage(tmp_path):
     assert loose > 0
     assert len(told) == 12
     assert {str(cid) for cid in store.pins()} == told
-    assert all(_whole(store, cid) for cid in store.pins())
+    assert all(_is_complete(store, cid) for cid in store.pins())
     assert store.fsck().quarantined == ()

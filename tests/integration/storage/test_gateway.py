@@ -1,4 +1,4 @@
-"""Reading through an HTTP gateway that may be slow, empty or lying."""
+"""Reads through an untrusted HTTP gateway."""
 
 import random
 import threading
@@ -18,7 +18,7 @@ FILE = random.Random(7).randbytes(900_000)
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Answers like a trustless gateway, from `blocks`."""
+    """A trustless gateway backed by `blocks`."""
 
     blocks: dict[str, bytes]
 
@@ -78,7 +78,7 @@ def test_a_changed_byte_is_caught(gateway, blocks, file):
         gateway.cat(file)
 
 
-def test_what_is_missing_or_too_large_is_said(gateway, blocks, file):
+def test_missing_or_oversized_content_raises(gateway, blocks, file):
     with pytest.raises(TooLargeError):
         gateway.cat(file, 1000)
     del blocks[list(blocks)[-1]]
@@ -86,7 +86,7 @@ def test_what_is_missing_or_too_large_is_said(gateway, blocks, file):
         gateway.cat(file)
 
 
-def test_a_gateway_that_is_none_is_named():
+def test_invalid_gateway_raises():
     for url in ("ftp://example", "nonsense", "http://127.0.0.1:1"):
         with pytest.raises(StorageUnavailableError, match=url), Gateway(url) as client:
             client.block(Cid.of(Codec.RAW, b""))

@@ -36,7 +36,7 @@ from hydra_node.storage.kubo.server import ConnectedPeer, KuboRpcServer
 
 @contextmanager
 def serving(store, fetch=None, **options):
-    """A server in a thread with its own event loop, as the tests' clients block."""
+    """Run a server on its own thread and event loop, because the clients are blocking."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
@@ -80,7 +80,7 @@ def kubo(server):
 
 
 @pytest.mark.parametrize("size", [0, 1, CHUNK_BYTES, CHUNK_BYTES * 3 + 5])
-def test_bytes_come_back_and_are_pinned(client, store, size):
+def test_added_bytes_round_trip_and_are_pinned(client, store, size):
     data = os.urandom(size)
     cid = client.add(data)
     assert cid == unixfs.cid_of(data)
@@ -91,7 +91,7 @@ def test_bytes_come_back_and_are_pinned(client, store, size):
     assert client.cat(cid) == data
 
 
-def test_a_file_in_pieces_is_the_same_file(client, store):
+def test_streamed_add_yields_the_same_cid(client, store):
     data = os.urandom(CHUNK_BYTES * 3 + 5)
     cid = client.add(memoryview(data)[start : start + 300_000] for start in range(0, len(data), 300_000))
     assert cid == unixfs.cid_of(data)
@@ -99,7 +99,7 @@ def test_a_file_in_pieces_is_the_same_file(client, store):
     assert cid in store.pins()
 
 
-def test_unpinned_content_goes_with_the_garbage(client, store):
+def test_unpinned_content_is_garbage_collected(client, store):
     cid = client.add(b"loose", pin=False)
     client.pin(cid)
     store.gc()
@@ -145,7 +145,7 @@ def test_nodes(client):
         client.put_node({"x": bytes(2 * 1024 * 1024)})
 
 
-def test_content_beyond_the_bound_is_refused(client):
+def test_oversized_content_is_rejected(client):
     cid = client.add(os.urandom(CHUNK_BYTES * 8))
     for bound in (0, 1, CHUNK_BYTES * 8 - 1):
         with pytest.raises(TooLargeError, match=str(cid)):
@@ -153,7 +153,7 @@ def test_content_beyond_the_bound_is_refused(client):
     assert len(client.cat(cid, max_bytes=CHUNK_BYTES * 8)) == CHUNK_BYTES * 8
 
 
-def test_content_in_kubos_older_form_is_verified_block_by_block(client, store):
+def test_cidv0_content_is_verified_block_by_block(client, store):
     data = os.urandom(CHUNK_BYTES * 2 + 1)
     with store.batch() as batch:
         entry = unixfs.import_stream(io.BytesIO(data), batch.put, raw_leaves=False, version=0)
@@ -161,7 +161,7 @@ def test_content_in_kubos_older_form_is_verified_block_by_block(client, store):
     assert client.cat(entry.cid) == data
 
 
-def test_a_node_that_lies_is_caught(tmp_path):
+def test_forged_responses_are_detected(tmp_path):
     class Liar(BlockStore):
         def get(self, cid: Cid) -> bytes:
             return super().get(cid)[:-1] + b"!"
@@ -192,24 +192,24 @@ def test_threads_share_a_client(client):
     assert found == [True] * 20
 
 
-def test_a_proxy_in_the_environment_is_not_asked(client, monkeypatch):
+def test_proxy_environment_is_ignored(client, monkeypatch):
     for name in ("HTTP_PROXY", "http_proxy", "ALL_PROXY"):
         monkeypatch.setenv(name, "http://127.0.0.1:9")
     assert client.cat(client.add(b"direct")) == b"direct"
 
 
-def test_no_node_is_named(tmp_path):
+def test_unreachable_node_raises(tmp_path):
     with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))  # bound and not listening: refuses
+        taken.bind(("127.0.0.1", 0))  # bound but not listening, so connections are refused
         client = IpfsClient(f"http://127.0.0.1:{taken.getsockname()[1]}")
-        with pytest.raises(StorageUnavailableError, match="no storage node"):
+        with pytest.raises(StorageUnavailableError, match="cannot connect to the storage node"):
             client.version()
-    with pytest.raises(StorageUnavailableError, match="no address"):
+    with pytest.raises(StorageUnavailableError, match="not a valid API address"):
         IpfsClient("nonsense").version()
 
 
-def test_an_unknown_version_is_one_warning(store, monkeypatch, caplog):
-    for version, expected in (("0.29.0", "does not know"), ("kubo-next", "unreadable")):
+def test_unknown_version_warns_once(store, monkeypatch, caplog):
+    for version, expected in (("0.29.0", "is not supported"), ("kubo-next", "cannot parse")):
         caplog.clear()
         monkeypatch.setattr("hydra_node.storage.kubo.server.VERSION", version)
         with serving(store) as server, IpfsClient(server.api) as client:
@@ -256,7 +256,7 @@ def test_missing_blocks_are_fetched_and_pins_fetch_all(tmp_path, store):
                 call(missing)
 
 
-def test_a_fetch_without_an_answer_ends_at_the_deadline(store):
+def test_stalled_fetch_times_out(store):
     cancelled = threading.Event()
 
     async def fetch(*_wanted: Cid) -> None:
@@ -272,14 +272,14 @@ def test_a_fetch_without_an_answer_ends_at_the_deadline(store):
         assert client.add(b"alive")
 
 
-def test_a_file_in_endless_pieces_is_given_up_in_time(client):
-    """Each piece comes in time, but never the last one."""
+def test_deadline_covers_all_blocks_of_a_file(client):
+    """Each block arrives within the timeout, but the file as a whole does not."""
     file = client.add(os.urandom(2 * CHUNK_BYTES))
-    with pytest.raises(StorageUnavailableError, match="time was over"):
-        client.keep_part(file, range(10), timeout=0)
+    with pytest.raises(StorageUnavailableError, match="timed out before"):
+        client.pin_range(file, range(10), timeout=0)
 
 
-def test_a_file_that_breaks_off_is_never_taken_for_whole_and_is_one_plain_line_in_the_log(tmp_path, store, caplog):
+def test_truncated_cat_raises_and_logs_one_line(tmp_path, store, caplog):
     data = os.urandom(CHUNK_BYTES * 40)
     far, cid = _peer(tmp_path, data)
     last = Cid.of(Codec.RAW, data[-CHUNK_BYTES:])
@@ -294,11 +294,11 @@ def test_a_file_that_breaks_off_is_never_taken_for_whole_and_is_one_plain_line_i
             client.cat(cid)
         assert client.add(b"alive")
     logged = [record for record in caplog.records if record.levelname != "DEBUG"]
-    assert [record.getMessage() for record in logged] == [f"cat {cid} broke off: the peer left: not found"]
+    assert [record.getMessage() for record in logged] == [f"cat {cid} aborted: the peer left: not found"]
     assert not any(record.exc_info for record in logged)
 
 
-def test_a_damaged_block_is_healed_from_a_peer(tmp_path, store):
+def test_corrupt_block_is_repaired_from_a_peer(tmp_path, store):
     far, cid = _peer(tmp_path, b"data")
 
     async def fetch(*wanted: Cid) -> None:
@@ -314,7 +314,7 @@ def test_a_damaged_block_is_healed_from_a_peer(tmp_path, store):
 # ipfshttpclient itself
 
 
-def test_ipfshttpclient_speaks_to_it(kubo, tmp_path):
+def test_ipfshttpclient_is_compatible(kubo, tmp_path):
     assert kubo.version()["Version"].startswith("0.8.0")
     assert kubo.id()["ID"] == "12D3KooWme"
     assert kubo.swarm.peers().as_json() == {"Peers": [{"Addr": "/ip4/1.2.3.4", "Peer": "12D3KooWother"}]}
@@ -324,7 +324,7 @@ def test_ipfshttpclient_speaks_to_it(kubo, tmp_path):
     assert kubo.repo.stat()["NumObjects"] == 1
 
 
-def test_plain_add_gives_what_plain_ipfs_add_gives(kubo, tmp_path):
+def test_default_add_matches_ipfs_add(kubo, tmp_path):
     (tmp_path / "f").write_bytes(b"hello world")
     assert kubo.add(str(tmp_path / "f"))["Hash"] == "Qmf412jQZiuVUtdgnB36FXFX7xg5V6KEbSJ4dpQuhkLyfD"
     assert kubo.cat("/ipfs/Qmf412jQZiuVUtdgnB36FXFX7xg5V6KEbSJ4dpQuhkLyfD") == b"hello world"
@@ -377,7 +377,7 @@ def test_pins(kubo):
     assert len(kubo.repo.gc()) == 3
 
 
-# Who may call, and with what
+# Access control and request validation
 
 
 def _status(server: KuboRpcServer, path: str = "version", method: str = "POST", **headers: str) -> int:
@@ -389,7 +389,7 @@ def _status(server: KuboRpcServer, path: str = "version", method: str = "POST", 
         connection.close()
 
 
-def test_a_web_page_cannot_call(server):
+def test_browser_requests_are_rejected(server):
     own = f"127.0.0.1:{server.port}"
     assert _status(server) == 200
     assert _status(server, Origin=f"http://{own}") == 200
@@ -420,7 +420,7 @@ def test_a_web_page_cannot_call(server):
         "block/put",
     ],
 )
-def test_bad_calls_are_answered_and_the_server_lives(server, path):
+def test_invalid_requests_return_errors_without_stopping_the_server(server, path):
     assert _status(server, path) in (400, 500)
     assert _status(server) == 200
 
@@ -436,7 +436,7 @@ def test_bad_calls_are_answered_and_the_server_lives(server, path):
         b"--xyz\r\n" + b"A: b\r\n" * 3000 + b"\r\nx\r\n--xyz--\r\n",
     ],
 )
-def test_malformed_uploads_are_named(server, caplog, call, body):
+def test_malformed_uploads_are_rejected(server, caplog, call, body):
     connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
     connection.request("POST", f"/api/v0/{call}", body, {"Content-Type": "multipart/form-data; boundary=xyz"})
     answer = connection.getresponse()
@@ -445,7 +445,7 @@ def test_malformed_uploads_are_named(server, caplog, call, body):
     assert caplog.records == []
 
 
-def test_paths_that_climb_out_are_refused(server):
+def test_path_traversal_is_rejected(server):
     for name in ("../x", "a/../../x", "%2Fx", "a//b", "..%2Fx", "a/."):
         boundary = "b0undary"
         body = (
@@ -458,7 +458,7 @@ def test_paths_that_climb_out_are_refused(server):
         connection.close()
 
 
-def test_an_upload_beyond_the_bound_leaves_nothing(store):
+def test_oversized_upload_stores_nothing(store):
     with serving(store, max_upload=CHUNK_BYTES * 2) as server, IpfsClient(server.api) as client:
         with pytest.raises(StorageError, match="too large"):
             client.add(os.urandom(CHUNK_BYTES * 2 + 1))
@@ -467,9 +467,9 @@ def test_an_upload_beyond_the_bound_leaves_nothing(store):
     assert list((store.directory / "tmp").iterdir()) == []
 
 
-def test_a_full_disk_and_a_full_store_are_named(client, store, monkeypatch):
-    store.limit(1000)
-    with pytest.raises(StorageError, match="limit of 1000"):
+def test_full_disk_and_exceeded_quota_are_reported(client, store, monkeypatch):
+    store.set_quota(1000)
+    with pytest.raises(StorageError, match="quota of 1000"):
         client.add(bytes(1001))
     with monkeypatch.context() as patched:
         patched.setattr(batch, "write", Mock(side_effect=OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))))
@@ -480,7 +480,7 @@ def test_a_full_disk_and_a_full_store_are_named(client, store, monkeypatch):
     client.add(b"little")
 
 
-def test_a_client_that_hangs_up_leaves_nothing(store, server):
+def test_aborted_upload_stores_nothing(store, server):
     head = (
         b"POST /api/v0/add HTTP/1.1\r\nHost: 127.0.0.1:%d\r\nContent-Length: 1000000\r\n"
         b"Content-Type: multipart/form-data; boundary=b\r\n\r\n"
@@ -488,28 +488,28 @@ def test_a_client_that_hangs_up_leaves_nothing(store, server):
     )
     with socket.create_connection(("127.0.0.1", server.port)) as connection:
         connection.sendall(head)
-    # The next call is answered after the server saw the hang-up of the one before, or not at all.
+    # The server handles the disconnect before it responds to the next request.
     with IpfsClient(server.api) as client:
         client.add(b"other")
     assert store.usage().blocks == 1
     assert store.pins().keys() == {Cid.of(Codec.RAW, b"other")}
 
 
-def test_connections_that_are_opened_and_left_do_not_stop_it(server, client):
+def test_idle_connections_do_not_block_the_server(server, client):
     cid = client.add(b"still here")
     with ExitStack() as stack:
         left = []
         for _ in range(MAX_CONNECTIONS + 50):
             left.append(stack.enter_context(socket.create_connection(("127.0.0.1", server.port), timeout=10)))
             left[-1].sendall(b"POST /api/v0/id HTTP/1.1\r\nHost: ")
-        for _ in range(2):  # the first may have been accepted together with some of those
+        for _ in range(2):  # the first may be accepted together with some idle connections
             with IpfsClient(server.api, timeout=20) as newcomer:
                 assert newcomer.cat(cid) == b"still here"
         ended, _, _ = select.select(left, [], [], 0)
         assert len(ended) >= 50
 
 
-def test_only_loopback_and_only_a_free_port(store, server):
+def test_server_requires_loopback_and_a_free_port(store, server):
     with pytest.raises(StorageError, match="loopback"):
         KuboRpcServer(store, host="0.0.0.0")
     with pytest.raises(StorageError, match="cannot be used"), serving(store, port=server.port):

@@ -1,4 +1,4 @@
-"""A file goes in and out a piece at a time: how much memory that takes does not depend on its size."""
+"""Memory use of import and export is independent of file size."""
 
 import subprocess
 import sys
@@ -33,7 +33,7 @@ def test_a_large_file_is_stored_and_written_in_64_megabytes(tmp_path):
             file.write(number.to_bytes(8, "big") * (MB // 8))
     command = [sys.executable, "-c", textwrap.dedent(PROGRAM), str(tmp_path)]
     status = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    # Not getrusage: that begins with what the parent had.
+    # Avoid getrusage, which inherits the parent's peak.
     peak = next(int(line.split()[1]) * 1024 for line in status.splitlines() if line.startswith("VmHWM"))
     assert peak <= 64 * MB
     assert (tmp_path / "again").stat().st_size == SIZE

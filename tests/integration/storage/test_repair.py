@@ -1,22 +1,22 @@
-"""What a contributor serves stays whole although its disk damages it, and nobody else has it yet."""
+"""A contributor repairs corrupt blocks of a submission that no peer has fetched yet."""
 
 import asyncio
 from pathlib import Path
 
 import pytest
 
-from hydra_node.campaigns.submit import keep_whole
+from hydra_node.campaigns.submit import repair_content
 from hydra_node.host import Host
+from hydra_node.storage.blockstore.layout import block_path
 from hydra_node.storage.errors import CorruptBlockError
-from hydra_node.storage.ipld.layout import block_path
 
 DATA = bytes(range(256)) * 40
 
 
-async def test_a_block_that_the_disk_damaged_is_put_back(tmp_path: Path) -> None:
+async def test_corrupt_block_is_restored(tmp_path: Path) -> None:
     async with Host.start(tmp_path) as host:
         cid = await asyncio.to_thread(host.ipfs.add, DATA)
-        keeping = asyncio.create_task(keep_whole(host, {cid: DATA}))
+        repair = asyncio.create_task(repair_content(host, {cid: DATA}))
         block = block_path(tmp_path / "store" / "blocks", cid.digest)
         for _ in range(2):
             block.chmod(0o600)
@@ -27,4 +27,4 @@ async def test_a_block_that_the_disk_damaged_is_put_back(tmp_path: Path) -> None
                 while not host.store.has(cid):  # noqa: ASYNC110  the store has no event to wait for
                     await asyncio.sleep(0.05)
             assert host.store.get(cid) == DATA
-        keeping.cancel()
+        repair.cancel()

@@ -1,4 +1,4 @@
-"""Content in memory, and small submissions for datasets."""
+"""In-memory content and small submissions for dataset tests."""
 
 from hydra_node.datasets.dataset import Entry
 from hydra_node.datasets.items import Item, Schema
@@ -10,7 +10,7 @@ SCHEMA = Schema("u1", (2, 2), 16, 10)
 
 
 class Memory:
-    """Content by its CID, in memory: what `dataset` needs of an IpfsClient."""
+    """An in-memory fake of the `IpfsClient` methods that `dataset` uses."""
 
     def __init__(self):
         self.blocks: dict[Cid, bytes] = {}

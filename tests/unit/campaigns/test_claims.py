@@ -1,4 +1,4 @@
-"""Claiming goes on where one job's document is out of reach."""
+"""Claims continue when one job's evidence is unavailable."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -13,7 +13,7 @@ from hydra_node.storage.errors import ContentNotFoundError
 ME = "0x" + "1" * 40
 
 
-async def test_what_can_be_read_is_claimed_and_the_rest_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_readable_jobs_are_claimed_and_others_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     async def reward_tree(_client: Any, _ipfs: Any, job: int, _cid: str) -> RewardTree | None:
         if job == 1:
             raise ContentNotFoundError("the document of a sponsor who has gone")
@@ -24,7 +24,7 @@ async def test_what_can_be_read_is_claimed_and_the_rest_is_named(monkeypatch: py
         assert reward is not None
         return reward.cumulative - 30
 
-    monkeypatch.setattr(claims, "newest_documents", lambda _history: dict.fromkeys((1, 2, 3, 4), "cid"))
+    monkeypatch.setattr(claims, "latest_evidence", lambda _history: dict.fromkeys((1, 2, 3, 4), "cid"))
     monkeypatch.setattr(claims, "reward_tree", reward_tree)
     monkeypatch.setattr(claims, "claim_when_active", claim_when_active)
     client: Any = SimpleNamespace(

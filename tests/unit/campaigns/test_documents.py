@@ -1,4 +1,4 @@
-"""Campaign documents: what is read is what was named on chain, and nothing malformed gets through."""
+"""Validation of campaign policies, submissions and scoring reports."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ POLICY = CampaignPolicy(
 )
 
 
-def test_equal_policies_have_equal_bytes_and_survive_the_store() -> None:
+def test_policy_encoding_is_canonical_and_round_trips() -> None:
     again = CampaignPolicy.from_bytes(POLICY.to_bytes(), digest=POLICY.digest())
     assert again == POLICY
     assert again.to_bytes() == POLICY.to_bytes()
 
 
-def test_a_policy_other_than_the_one_on_chain_is_refused() -> None:
+def test_policy_hash_mismatch_is_rejected() -> None:
     other = POLICY.model_copy(update={"max_items": 26})
     with pytest.raises(InvalidPolicyError, match="hash on chain"):
         CampaignPolicy.from_bytes(other.to_bytes(), digest=POLICY.digest())
@@ -56,14 +56,14 @@ def test_a_malformed_policy_names_the_field(change: dict[str, object], named: st
         CampaignPolicy.from_bytes(json.dumps(document).encode())
 
 
-def test_a_misspelt_field_of_a_policy_is_named_before_the_one_that_is_missing() -> None:
+def test_misspelled_policy_field_is_reported_before_the_missing_one() -> None:
     document = json.loads(POLICY.to_bytes())
     document["titel"] = document.pop("title")
-    with pytest.raises(InvalidPolicyError, match=r"titel: there is no such field; did you mean title\?"):
+    with pytest.raises(InvalidPolicyError, match=r"titel: unknown field; did you mean title\?"):
         CampaignPolicy.from_bytes(json.dumps(document).encode())
 
 
-def test_a_giant_policy_is_not_parsed() -> None:
+def test_oversized_policy_is_not_parsed() -> None:
     with pytest.raises(InvalidPolicyError, match="bytes"):
         CampaignPolicy.from_bytes(b" " * (MAX_POLICY_BYTES + 1))
 
@@ -81,12 +81,12 @@ def test_a_submission_commits_to_its_items_licence_and_consent(tmp_path: Path) -
     assert prepared.licence_hash != prepare(POLICY, tmp_path / "d.npz", "CC0-1.0").licence_hash
 
 
-def test_a_submission_that_the_campaign_does_not_take_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(SubmissionRejectedError, match="under"):
+def test_submission_violating_the_policy_is_rejected(tmp_path: Path) -> None:
+    with pytest.raises(SubmissionRejectedError, match="does not accept the license"):
         prepare(POLICY, save(tmp_path / "d.npz"), "proprietary")
     with pytest.raises(SubmissionRejectedError, match="26 items"):
         prepare(POLICY, save(tmp_path / "many.npz", count=26), "MIT")
-    with pytest.raises(SubmissionRejectedError, match="so few are never paid"):
+    with pytest.raises(SubmissionRejectedError, match="too few to earn a reward"):
         prepare(POLICY, save(tmp_path / "few.npz", count=11), "MIT")
     with pytest.raises(UnreadableFileError):
         prepare(POLICY, save(tmp_path / "large.npz", side=3), "MIT")
@@ -104,7 +104,7 @@ def test_a_reference_is_packed_like_a_submission(tmp_path: Path) -> None:
 ENTRY = {"id": 3, "contributor": "0x" + "ab" * 20, "fault": "", "buckets": b"\x00\x40\x01", "amount": "12"}
 
 
-def test_a_report_tells_what_was_accepted() -> None:
+def test_report_lists_accepted_items() -> None:
     scores = read_scores({"rule": "r", "submissions": [ENTRY], "more": 1})
     assert scores.of(3).accepted == (1, 2)
     assert scores.of(3).amount == 12
@@ -113,22 +113,22 @@ def test_a_report_tells_what_was_accepted() -> None:
 
 
 @pytest.mark.parametrize("change", [{"amount": "-1"}, {"contributor": "me"}, {"buckets": 5}, {"id": None}])
-def test_a_malformed_report_is_refused(change: dict[str, object]) -> None:
+def test_a_malformed_report_is_rejected(change: dict[str, object]) -> None:
     with pytest.raises(InvalidScoresError, match=next(iter(change))):
         read_scores({"rule": "r", "submissions": [{**ENTRY, **change}]})
 
 
 @pytest.mark.parametrize("document", [None, [], {}, {"submissions": "x", "rule": "r"}, b"bytes"])
-def test_what_is_no_report_is_refused(document: object) -> None:
+def test_non_report_document_is_rejected(document: object) -> None:
     with pytest.raises(InvalidScoresError):
         read_scores(document)
 
 
-def test_it_says_how_many_items_were_rejected_for_what() -> None:
+def test_rejections_are_counted_by_reason() -> None:
     entry = {**ENTRY, "buckets": bytes([9, 0, 0, 0]), "reasons": bytes([0, 2, 1, 2]), "fault": ""}
     document = {"rule": "r", "reasons": ["", "not-finite", "near-duplicate"], "submissions": [entry]}
     scores = read_scores(document)
-    assert scores.why(scores.submissions[0]) == "2 near duplicate, 1 not finite"
+    assert scores.explain(scores.submissions[0]) == "2 near duplicate, 1 not finite"
     entry["fault"] = "payload missing"
     faulty = read_scores(document)
-    assert faulty.why(faulty.submissions[0]) == "payload missing"
+    assert faulty.explain(faulty.submissions[0]) == "payload missing"

@@ -1,4 +1,4 @@
-"""Who may open a sealed submission, by what has happened on chain, and what a key ring keeps."""
+"""Access control and key storage for sealed submissions."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from hydra_node.campaigns import keys
-from hydra_node.campaigns.access import Access, access_of
-from hydra_node.campaigns.keyring import KEYS_FOLDER, Held, KeyRing
+from hydra_node.campaigns.access import Access, get_access
+from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.chain.enums import State
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -20,22 +20,22 @@ from hydra_node.datasets.sealing import Keys
 from hydra_node.storage.ipld.cid import Cid, Codec
 
 PAYLOAD = Cid.of(Codec.RAW, b"payload")
-SPONSOR, JUDGE, JUROR, STRANGER = ("0x" + digit * 40 for digit in "aBcD")
+SPONSOR, VALIDATOR, JUROR, STRANGER = ("0x" + digit * 40 for digit in "aBcD")
 
-Happened = tuple[str, dict[str, Any]]
-OPENED: Happened = ("JobOpened", {"jobId": 1, "sponsor": SPONSOR})
-REVEALED: Happened = ("Revealed", {"jobId": 1, "submissionId": 7, "cid": str(PAYLOAD)})
-DRAWN: Happened = ("RoundOpened", {"jobId": 1, "committee": [JUDGE]})
-SETTLED: Happened = ("StateChanged", {"jobId": 1, "state": State.SETTLED})
-DISPUTED: list[Happened] = [
+FakeEvent = tuple[str, dict[str, Any]]
+OPENED: FakeEvent = ("JobOpened", {"jobId": 1, "sponsor": SPONSOR})
+REVEALED: FakeEvent = ("Revealed", {"jobId": 1, "submissionId": 7, "cid": str(PAYLOAD)})
+DRAWN: FakeEvent = ("RoundOpened", {"jobId": 1, "committee": [VALIDATOR]})
+SETTLED: FakeEvent = ("StateChanged", {"jobId": 1, "state": State.SETTLED})
+DISPUTED: list[FakeEvent] = [
     ("Challenged", {"jobId": 1, "disputeId": 3}),
     ("JurySeated", {"disputeId": 3, "jurors": [JUROR]}),
 ]
-REVOKED: Happened = ("Revoked", {"jobId": 1, "submissionId": 7})
+REVOKED: FakeEvent = ("Revoked", {"jobId": 1, "submissionId": 7})
 
 
-def after(*events: Happened) -> Any:
-    """What `EventStore.find` says after these events."""
+def fake_find(*events: FakeEvent) -> Any:
+    """Return a fake `EventStore.find` over these events."""
 
     def find(name: str, _contract: str = "", **args: Any) -> list[Any]:
         return [
@@ -50,43 +50,41 @@ def after(*events: Happened) -> Any:
 @pytest.mark.parametrize(
     ("events", "wallet", "access"),
     [
-        ([OPENED, REVEALED], JUDGE, Access.NONE),
-        ([OPENED, REVEALED, DRAWN], JUDGE.lower(), Access.ALL),
+        ([OPENED, REVEALED], VALIDATOR, Access.NONE),
+        ([OPENED, REVEALED, DRAWN], VALIDATOR.lower(), Access.ALL),
         ([OPENED, REVEALED, DRAWN], SPONSOR, Access.NONE),
         ([OPENED, REVEALED, DRAWN, SETTLED], SPONSOR, Access.ACCEPTED),
         ([OPENED, REVEALED, DRAWN, SETTLED], STRANGER, Access.NONE),
         ([OPENED, REVEALED, DRAWN, *DISPUTED], JUROR, Access.ALL),
         ([OPENED, REVEALED, DRAWN, SETTLED, REVOKED], SPONSOR, Access.NONE),
-        ([OPENED, REVEALED, DRAWN, REVOKED], JUDGE, Access.NONE),
+        ([OPENED, REVEALED, DRAWN, REVOKED], VALIDATOR, Access.NONE),
     ],
 )
-def test_access_follows_the_chain(events: list[Happened], wallet: str, access: Access) -> None:
-    assert access_of(after(*events), 1, str(PAYLOAD), wallet) is access
+def test_access_follows_the_chain(events: list[FakeEvent], wallet: str, access: Access) -> None:
+    assert get_access(fake_find(*events), 1, str(PAYLOAD), wallet) is access
 
 
-def test_committees_of_other_campaigns_open_nothing() -> None:
-    assert access_of(after(OPENED, REVEALED, DRAWN), 2, str(PAYLOAD), JUDGE) is Access.NONE
+def test_committees_of_other_campaigns_have_no_access() -> None:
+    assert get_access(fake_find(OPENED, REVEALED, DRAWN), 2, str(PAYLOAD), VALIDATOR) is Access.NONE
 
 
-def test_a_ring_keeps_keys_until_they_are_forgotten(tmp_path: Path) -> None:
-    held = Held(PAYLOAD, 1, Keys.new(), b"r" * 32)
+def test_key_ring_persists_keys_until_destroyed(tmp_path: Path) -> None:
+    held = KeyRecord(PAYLOAD, 1, Keys.new(), b"r" * 32)
     KeyRing(SecretStore(tmp_path)).add(held)
     ring = KeyRing(SecretStore(tmp_path))
     assert ring.get(PAYLOAD) == held
     assert ring.all() == [held]
-    ring.grant(PAYLOAD, JUDGE)
-    assert ring.has_granted(PAYLOAD, JUDGE.lower())
+    ring.grant(PAYLOAD, VALIDATOR)
+    assert ring.has_granted(PAYLOAD, VALIDATOR.lower())
     assert not ring.has_granted(PAYLOAD, STRANGER)
     assert ring.forget(PAYLOAD)
     assert ring.get(PAYLOAD) is None
-    assert not ring.has_granted(PAYLOAD, JUDGE)
+    assert not ring.has_granted(PAYLOAD, VALIDATOR)
     assert not ring.forget(PAYLOAD)
     assert not list(tmp_path.glob("*.secret"))
 
 
-async def test_a_damaged_key_file_does_not_end_the_watch_for_revocations(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_revocation_watcher_survives_a_corrupt_key_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keys, "REVOCATION_SECONDS", 0.01)
     unpinned = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -97,10 +95,10 @@ async def test_a_damaged_key_file_does_not_end_the_watch_for_revocations(
     )
     refreshed = asyncio.Semaphore(0)
     history = SimpleNamespace(
-        refresh=lambda: loop.call_soon_threadsafe(refreshed.release), find=after(REVEALED, ("Revoked", REVOKED[1]))
+        refresh=lambda: loop.call_soon_threadsafe(refreshed.release), find=fake_find(REVEALED, ("Revoked", REVOKED[1]))
     )
     exchange = keys.KeyExchange(host, SimpleNamespace(history=history))  # type: ignore[arg-type]
-    exchange.ring.add(Held(PAYLOAD, 1, Keys.new()))
+    exchange.ring.add(KeyRecord(PAYLOAD, 1, Keys.new()))
     (file,) = (tmp_path / KEYS_FOLDER).iterdir()
     damaged = file.with_name(file.name.replace(str(PAYLOAD), "damaged"))
     damaged.write_bytes(b"?")
@@ -116,12 +114,12 @@ async def test_a_damaged_key_file_does_not_end_the_watch_for_revocations(
 
 def test_a_ring_holds_the_keys_of_the_largest_submission(tmp_path: Path) -> None:
     ring = KeyRing(SecretStore(tmp_path))
-    held = Held(PAYLOAD, 1, Keys(items={index: bytes(32) for index in range(100_000)}))
+    held = KeyRecord(PAYLOAD, 1, Keys(items={index: bytes(32) for index in range(100_000)}))
     ring.add(held)
     assert ring.get(PAYLOAD) == held
 
 
-def test_the_signer_of_a_request_is_known() -> None:
+def test_request_signer_is_recovered() -> None:
     wallet = Wallet.create()
     assert signer_of(b"a request", wallet.sign_message(b"a request")) == wallet.address
     assert signer_of(b"another", wallet.sign_message(b"a request")) != wallet.address

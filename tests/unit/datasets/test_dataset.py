@@ -4,8 +4,9 @@ import pytest
 
 from hydra_node.datasets import dataset, items
 from hydra_node.datasets.dataset import Manifest, Origin
+from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
 from hydra_node.datasets.items import Schema
-from hydra_node.storage.errors import ContentNotFoundError, MalformedManifestError, MalformedSubmissionError
+from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld import dag
 from tests.support.storage.datasets import SCHEMA, Memory, entry_of, item_of
 
@@ -38,7 +39,7 @@ def test_samples_come_in_manifest_order(memory, manifest):
         loaded.index_of(4, 1)
 
 
-def test_a_manifest_links_its_payloads_and_its_past(memory, manifest):
+def test_manifest_links_its_payloads_and_previous_version(memory, manifest):
     first = dataset.save(memory, manifest)
     second = msgspec.structs.replace(manifest, version=2, previous=first, entries=manifest.entries[:1])
     node = memory.get_node(dataset.save(memory, second))
@@ -69,7 +70,7 @@ def test_an_empty_dataset_loads(memory, manifest):
         {"previous": "text"},
     ],
 )
-def test_malformed_manifests_are_refused(memory, manifest, change):
+def test_malformed_manifests_are_rejected(memory, manifest, change):
     with pytest.raises(MalformedManifestError):
         Manifest.from_node(manifest.to_node() | change)
 
@@ -90,7 +91,7 @@ def test_malformed_manifests_are_refused(memory, manifest, change):
         {"scores": (1, -1)},
     ],
 )
-def test_malformed_entries_are_refused(memory, manifest, change):
+def test_malformed_entries_are_rejected(memory, manifest, change):
     node = manifest.to_node()
     entry = node["entries"][0]
     entry.update({key: list(value) if isinstance(value, tuple) else value for key, value in change.items()})
@@ -98,36 +99,36 @@ def test_malformed_entries_are_refused(memory, manifest, change):
         Manifest.from_node(node)
 
 
-def test_a_submission_counts_once(manifest):
+def test_duplicate_submission_is_rejected(manifest):
     twice = msgspec.structs.replace(manifest, entries=(manifest.entries[0], manifest.entries[0]))
     with pytest.raises(MalformedManifestError, match="twice"):
         twice.to_node()
 
 
-def test_an_accepted_item_that_does_not_exist_is_refused(memory, manifest):
+def test_an_accepted_item_that_does_not_exist_is_rejected(memory, manifest):
     beyond = entry_of(manifest.entries[1].payload, 4, (0, 3))
     with pytest.raises(MalformedManifestError, match="no item 3"):
         dataset.load(memory, dataset.save(memory, msgspec.structs.replace(manifest, entries=(beyond,))))
 
 
-def test_a_payload_of_another_schema_is_refused(memory, manifest):
+def test_a_payload_of_another_schema_is_rejected(memory, manifest):
     other = memory.add(items.pack(Schema("u1", (4,), 16, 10), [item_of(1), item_of(2), item_of(3)]))
     with pytest.raises(MalformedSubmissionError):
         dataset.load(memory, dataset.save(memory, msgspec.structs.replace(manifest, entries=(entry_of(other, 1),))))
 
 
-def test_a_missing_payload_is_named(memory, manifest):
+def test_missing_payload_raises(memory, manifest):
     del memory.blocks[manifest.entries[0].payload]
     with pytest.raises(ContentNotFoundError, match=str(manifest.entries[0].payload)):
         dataset.load(memory, dataset.save(memory, manifest))
 
 
-def test_what_is_not_a_manifest_is_refused(memory):
+def test_non_manifest_node_is_rejected(memory):
     for node in ([], "text", {"format": 1}):
         with pytest.raises(MalformedManifestError):
             dataset.load(memory, memory.put_node(node))
 
 
-def test_a_file_is_said_to_be_no_dataset(memory):
+def test_file_cid_is_rejected(memory):
     with pytest.raises(MalformedManifestError, match="not a dataset"):
         dataset.load_manifest(memory, memory.add(b"some text"))

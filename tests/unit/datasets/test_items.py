@@ -5,8 +5,8 @@ from hypothesis import strategies as st
 
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets import items, merkle
+from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.datasets.items import Item, Schema
-from hydra_node.storage.errors import MalformedSubmissionError
 from hydra_node.storage.ipld import dag
 
 DIGITS = Schema("u1", (2, 2), 16, 10)
@@ -22,17 +22,17 @@ def _payload(schema=None, entries=None, **extra):
 
 
 @given(st.lists(st.tuples(st.binary(min_size=4, max_size=4), st.integers(0, 9)), min_size=1, max_size=20))
-def test_what_is_packed_is_unpacked(pairs):
+def test_pack_unpack_round_trip(pairs):
     packed = tuple(Item(features, label) for features, label in pairs)
     assert items.unpack(items.pack(DIGITS, packed)) == (DIGITS, packed)
 
 
-def test_a_campaigns_own_schema_will_do():
+def test_campaign_item_schema_is_accepted():
     policy = ItemSchema(dtype="u1", shape=(2, 2), scale=16, classes=10)
     data = items.pack(policy, [Item(b"abcd", 1)])
     assert data == items.pack(DIGITS, [Item(b"abcd", 1)])
     assert items.unpack(data, schema=policy).schema == DIGITS
-    with pytest.raises(MalformedSubmissionError, match="campaign"):
+    with pytest.raises(MalformedSubmissionError, match="schema mismatch"):
         items.unpack(data, schema=FLOATS)
 
 
@@ -62,7 +62,7 @@ def test_a_campaigns_own_schema_will_do():
         (_payload(entries=[[b"x" * 2000, 1]]), "bytes"),
     ],
 )
-def test_malformed_payloads_are_refused_with_the_reason(data, reason):
+def test_malformed_payloads_are_rejected_with_the_reason(data, reason):
     with pytest.raises(MalformedSubmissionError, match=reason):
         items.unpack(data, max_items=10, max_bytes=1000)
 
@@ -78,13 +78,13 @@ def test_malformed_payloads_are_refused_with_the_reason(data, reason):
         ([[b"abcd", 1], 5], (1,)),
     ],
 )
-def test_items_at_fault_are_named(entries, bad):
+def test_invalid_items_are_reported(entries, bad):
     with pytest.raises(MalformedSubmissionError) as caught:
         items.unpack(_payload(entries=entries))
     assert caught.value.items == bad
 
 
-def test_features_that_are_no_numbers_are_named():
+def test_non_finite_features_are_reported():
     rows = np.zeros((4, 3), dtype="<f4")
     rows[1, 2] = np.nan
     rows[3, 0] = np.inf
@@ -96,7 +96,7 @@ def test_features_that_are_no_numbers_are_named():
 
 
 @given(st.binary(max_size=80))
-def test_any_bytes_are_refused_by_name(data):
+def test_arbitrary_bytes_are_rejected(data):
     with pytest.raises(MalformedSubmissionError):
         items.unpack(data)
 
@@ -108,7 +108,7 @@ def test_a_small_payload_cannot_become_a_huge_object():
         items.unpack(bomb, max_items=1000)
 
 
-def test_item_hash_tells_features_and_labels_apart():
+def test_item_hash_separates_features_and_labels():
     hashes = {
         items.item_hash(Item(features, label))
         for features in (b"", b"a", b"\x00a")
@@ -140,7 +140,7 @@ def test_arrays_to_items_and_back():
         (np.array([[0, 1, 2, 3]]), [1, 2], ()),
     ],
 )
-def test_arrays_that_do_not_fit_are_refused(features, labels, bad):
+def test_arrays_that_do_not_fit_are_rejected(features, labels, bad):
     with pytest.raises(MalformedSubmissionError) as caught:
         items.from_arrays(DIGITS, features, np.array(labels))
     assert caught.value.items == bad

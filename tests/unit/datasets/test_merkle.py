@@ -10,7 +10,7 @@ leaf_lists = st.lists(st.binary(min_size=32, max_size=32), min_size=1, max_size=
 
 
 def _by_definition(leaves):
-    """RFC 6962's recursive definition, word for word."""
+    """Compute the root using the recursive definition in RFC 6962."""
     if len(leaves) == 1:
         return hashlib.sha256(b"\x00" + leaves[0]).digest()
     k = 1
@@ -36,12 +36,12 @@ def test_roots_of_rfc_6962():
 
 
 @given(leaf_lists)
-def test_root_is_the_definitions(leaves):
+def test_root_matches_the_recursive_definition(leaves):
     assert merkle.root(leaves) == _by_definition(leaves)
 
 
 @given(leaf_lists, st.data())
-def test_proof_holds_for_its_leaf_and_place_only(leaves, data):
+def test_proof_is_valid_only_for_its_leaf_and_index(leaves, data):
     index = data.draw(st.integers(0, len(leaves) - 1))
     root, path = merkle.root(leaves), merkle.proof(leaves, index)
     assert merkle.verify(leaves[index], index, len(leaves), path, root)
@@ -53,12 +53,12 @@ def test_proof_holds_for_its_leaf_and_place_only(leaves, data):
         assert not merkle.verify(leaves[index], elsewhere, len(leaves), path, root)
 
 
-def test_an_inner_node_is_no_leaf():
+def test_inner_node_does_not_verify_as_a_leaf():
     leaves = [b"a" * 32, b"b" * 32]
     inner = b"".join(hashlib.sha256(b"\x00" + leaf).digest() for leaf in leaves)
     assert merkle.root([inner]) != merkle.root(leaves)
 
 
-def test_no_proof_outside_the_leaves():
+def test_out_of_range_index_has_no_proof():
     with pytest.raises(IndexError):
         merkle.proof([b"x"], 1)

@@ -1,4 +1,4 @@
-"""A streamed dataset gives the samples of a loaded one, and fetches each submission once, when it is needed."""
+"""`StreamedDataset` matches `dataset.load` and fetches each submission once, on demand."""
 
 import pickle
 
@@ -9,15 +9,15 @@ from torch.utils.data import DataLoader
 
 from hydra_node.datasets import dataset, items
 from hydra_node.datasets.dataset import Manifest
-from hydra_node.datasets.streaming import AHEAD, StreamedDataset
+from hydra_node.datasets.streaming import PREFETCH_COUNT, StreamedDataset
 from hydra_node.storage.errors import ContentNotFoundError
 from tests.support.storage.datasets import SCHEMA, Memory, entry_of, item_of
 
 PARTS = 8
 
 
-class Counting(Memory):
-    """Remembers what was read; lacks what is in `absent`."""
+class RecordingSource(Memory):
+    """A content source that records reads and fails for CIDs in `absent`."""
 
     def __init__(self):
         super().__init__()
@@ -33,7 +33,7 @@ class Counting(Memory):
 
 @pytest.fixture
 def content():
-    return Counting()
+    return RecordingSource()
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def cid(content):
     return dataset.save(content, Manifest(schema=SCHEMA, licence="CC0-1.0", rule="r", entries=entries))
 
 
-def test_it_gives_the_samples_of_the_loaded_dataset(content, cid, tmp_path):
+def test_samples_match_the_loaded_dataset(content, cid, tmp_path):
     loaded = dataset.load(content, cid)
     streamed = StreamedDataset(content, cid, tmp_path)
     assert len(streamed) == len(loaded) == 2 * PARTS
@@ -56,10 +56,10 @@ def test_it_gives_the_samples_of_the_loaded_dataset(content, cid, tmp_path):
         streamed[len(loaded)]
 
 
-def test_only_what_is_used_and_a_little_more_is_fetched_and_only_once(content, cid, tmp_path):
+def test_submissions_are_fetched_once_with_bounded_prefetch(content, cid, tmp_path):
     streamed = StreamedDataset(content, cid, tmp_path)
     streamed[0], streamed[1]
-    assert 1 <= len(content.read) <= 1 + AHEAD
+    assert 1 <= len(content.read) <= 1 + PREFETCH_COUNT
     for _ in range(2):
         for index in range(len(streamed)):
             streamed[index]
@@ -69,7 +69,7 @@ def test_only_what_is_used_and_a_little_more_is_fetched_and_only_once(content, c
     assert len(content.read) == PARTS
 
 
-def test_what_nobody_has_now_is_asked_for_again(content, cid, tmp_path):
+def test_failed_fetch_is_retried(content, cid, tmp_path):
     streamed = StreamedDataset(content, cid, tmp_path)
     first = dataset.load_manifest(content, cid).entries[0].payload
     content.absent.add(first)
@@ -79,14 +79,14 @@ def test_what_nobody_has_now_is_asked_for_again(content, cid, tmp_path):
     assert streamed[0][1] == 0
 
 
-def test_it_goes_through_a_loader_with_workers(content, cid, tmp_path):
+def test_multi_worker_data_loader(content, cid, tmp_path):
     loaded = dataset.load(content, cid)
     loader = DataLoader(StreamedDataset(content, cid, tmp_path), batch_size=5, num_workers=2)
     features = torch.cat([batch for batch, _labels in loader])
     assert torch.equal(features, torch.from_numpy(loaded.features))
 
 
-def test_a_copy_for_another_process_works(content, cid, tmp_path):
+def test_dataset_is_picklable(content, cid, tmp_path):
     streamed = StreamedDataset(content, cid, tmp_path)
     streamed[0]
     assert pickle.loads(pickle.dumps(streamed))[3][1] == streamed[3][1]

@@ -67,13 +67,13 @@ def test_bad_files_give_one_line_that_names_file_and_fault(tmp_path, name, data,
         ({"X": np.zeros((1, 1)), "y": np.array(["a"])}, "whole numbers"),
     ],
 )
-def test_bad_archives_are_refused(tmp_path, arrays, reason):
+def test_bad_archives_are_rejected(tmp_path, arrays, reason):
     np.savez(tmp_path / "a.npz", **arrays)
     with pytest.raises(UnreadableFileError, match=reason):
         read_file(tmp_path / "a.npz")
 
 
-def test_a_cut_archive_is_refused(tmp_path):
+def test_a_cut_archive_is_rejected(tmp_path):
     np.savez_compressed(tmp_path / "a.npz", X=np.random.default_rng(0).random((50, 50)), y=np.zeros(50))
     data = (tmp_path / "a.npz").read_bytes()
     for cut in range(1, len(data), 997):
@@ -116,7 +116,7 @@ def test_a_folder_of_images(tmp_path):
     assert read_file(tmp_path, shape=(3, 4, 3)).features.shape == (2, 3, 4, 3)
 
 
-def test_images_that_do_not_fit_are_named(tmp_path):
+def test_images_that_do_not_fit_are_reported(tmp_path):
     _image(tmp_path / "0" / "a.png")
     with pytest.raises(UnreadableFileError, match=r"a\.png is 4 x 3 pixels"):
         read_file(tmp_path, shape=(8, 8))
@@ -143,7 +143,7 @@ def test_texts(tmp_path):
 
 
 @pytest.mark.parametrize("line", ["x", "5", '{"text": 5, "label": 1}', '{"text": "a"}', '{"text": "a", "label": 0.5}'])
-def test_lines_that_are_no_labelled_texts_are_named(tmp_path, line):
+def test_lines_that_are_no_labelled_texts_are_reported(tmp_path, line):
     (tmp_path / "a.jsonl").write_text('{"text": "a", "label": 1}\n' + line)
     with pytest.raises(UnreadableFileError, match="line 2"):
         read_file(tmp_path / "a.jsonl")

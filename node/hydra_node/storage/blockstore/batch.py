@@ -1,4 +1,4 @@
-"""Blocks that become visible together, written aside first."""
+"""Staged writes of multiple blocks."""
 
 import secrets
 import shutil
@@ -11,36 +11,34 @@ from typing import Self
 
 from filelock import FileLock, Timeout
 
-from hydra_node.storage.disk import SYNCS_AT_ONCE, sync_file, write
+from hydra_node.storage.disk import FSYNC_WORKERS, sync_file, write
 from hydra_node.storage.errors import QuotaExceededError, TooLargeError
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.ipld.layout import MAX_BLOCK_BYTES
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 
 
 class Batch:
-    """Blocks written together: on leaving the context without an error all are durable and visible, else none.
+    """A context manager that commits its blocks durably on success and discards them on error.
 
-    Not for several threads at once. `pin` asks for a pin that is set in the same step, so that no `gc` comes between.
-    Made by `BlockStore.batch`, which gives its lock, its quota and what makes the blocks visible.
+    Created by `BlockStore.batch`. Not thread-safe. Pins are set during the commit, so `gc` cannot intervene.
     """
 
     def __init__(
         self,
-        drafts: Path,
+        staging_dir: Path,
         quota: int | None,
         locked: Callable[[], AbstractContextManager[None]],
         commit: Callable[["Batch"], None],
     ) -> None:
         self.sizes: dict[bytes, int] = {}
-        """Bytes of the blocks written, by digest."""
+        """Sizes of the staged blocks in bytes, by digest."""
         self.pins: list[Cid] = []
-        self._directory = drafts / secrets.token_hex(8)
+        self._directory = staging_dir / secrets.token_hex(8)
         self._quota, self._locked, self._commit = quota, locked, commit
-        # Entered, written and left by different worker threads, one after the other.
+        # Different worker threads may enter, write and exit the batch in turn.
         self._owner = FileLock(self._directory / "owner", thread_local=False)
         self._total = 0
-        # Each file is on its way to the disk while the next one is hashed: half the time of an import.
-        self._syncing = ThreadPoolExecutor(SYNCS_AT_ONCE, thread_name_prefix="sync")
+        # Overlapping fsync with hashing of the next block halves the import time.
+        self._syncing = ThreadPoolExecutor(FSYNC_WORKERS, thread_name_prefix="sync")
         self._synced: list[Future[None]] = []
 
     def __enter__(self) -> Self:
@@ -50,29 +48,28 @@ class Batch:
         return self
 
     def put(self, cid: Cid, data: bytes) -> None:
-        """Write a block that becomes visible with the batch. Raises CorruptBlockError, TooLargeError, QuotaExceededError."""
+        """Verify and stage a block. Raises CorruptBlockError, TooLargeError or QuotaExceededError."""
         cid.verify(data)
         self.put_verified(cid, data)
 
     def put_verified(self, cid: Cid, data: bytes) -> None:
-        """`put` for who has computed `cid` from `data`, or verified it already: hashing is most of the work."""
+        """Stage a block that the caller has already hashed, skipping the most expensive part of `put`."""
         if len(data) > MAX_BLOCK_BYTES:
-            raise TooLargeError(f"a block of {len(data)} bytes", expected=f"at most {MAX_BLOCK_BYTES}")
+            raise TooLargeError(f"block of {len(data)} bytes is too large", expected=f"at most {MAX_BLOCK_BYTES}")
         if cid.digest in self.sizes:
             return
         self._total += len(data)
-        expect_room(0, self._total, self._quota)  # now, or the disk would be full before the batch ends
+        check_quota(0, self._total, self._quota)  # fail early, before staged blocks fill the disk
         path = self.path(cid.digest)
         write(path, data, sync=False)
         self.sizes[cid.digest] = len(data)
         self._synced.append(self._syncing.submit(sync_file, path))
 
     def pin(self, cid: Cid) -> None:
-        """Keep `cid` and all below it; unless all of that is here or in the batch, leaving raises BlockNotFoundError."""
+        """Pin `cid` recursively on commit. The commit raises BlockNotFoundError if the DAG is incomplete."""
         self.pins.append(cid)
 
     def path(self, digest: bytes) -> Path:
-        """Where a block of this batch lies until it is visible."""
         return self._directory / digest.hex()
 
     def __exit__(
@@ -89,18 +86,17 @@ class Batch:
             shutil.rmtree(self._directory, ignore_errors=True)
 
 
-def expect_room(used: int, new: int, quota: int | None) -> None:
-    """Raise QuotaExceededError if there are more bytes than may be."""
+def check_quota(used: int, new: int, quota: int | None) -> None:
     if quota is not None and used + new > quota:
         raise QuotaExceededError(
-            f"{new} bytes on top of {used} pass the store's limit of {quota}",
-            remedy="remove something (hydra-node data remove), or raise it (hydra-node data limit)",
+            f"writing {new} bytes would exceed the store's quota of {quota} ({used} in use)",
+            remedy="free space (hydra-node data remove) or raise the quota (hydra-node data limit)",
         )
 
 
-def remove_abandoned(drafts: Path) -> None:
-    """Remove what dead writers left. Called with the store locked, so no writer is between mkdir and its lock."""
-    for path in drafts.iterdir():
+def remove_abandoned(staging_dir: Path) -> None:
+    """Remove the files of crashed writers. Hold the store lock, so that no writer is between mkdir and locking."""
+    for path in staging_dir.iterdir():
         if path.is_file():
             path.unlink()
             continue
@@ -108,7 +104,7 @@ def remove_abandoned(drafts: Path) -> None:
         try:
             owner.acquire()
         except (Timeout, FileNotFoundError, FileExistsError):
-            # Its writer lives, or is removing it at this moment.
+            # The writer is alive or is removing the directory itself.
             continue
         owner.release()
         shutil.rmtree(path, ignore_errors=True)

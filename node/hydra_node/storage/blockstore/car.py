@@ -1,7 +1,4 @@
-"""CAR v1 archives: blocks with their CIDs in one stream, to carry content without a network.
-
-Source: the CARv1 specification (ipld.io/specs/transport/car/carv1).
-"""
+"""Import and export of CARv1 archives (ipld.io/specs/transport/car/carv1)."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import BinaryIO
@@ -9,8 +6,7 @@ from typing import BinaryIO
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
 from hydra_node.storage.ipld import dag
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.ipld.layout import MAX_BLOCK_BYTES
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 
 MAX_HEADER_BYTES = 64 * 1024
 _VARINT_BYTES = 9
@@ -19,11 +15,11 @@ _V0_BYTES, _V1_BYTES = 34, 36
 
 
 class MalformedCarError(StorageError):
-    """A stream is no CAR v1 archive, or ends in the middle of one."""
+    """A stream is not a CARv1 archive or is truncated."""
 
 
-def pieces(roots: Iterable[Cid], blocks: Iterable[tuple[Cid, bytes]]) -> Iterator[bytes]:
-    """The archive's bytes, a block at a time."""
+def encode_car(roots: Iterable[Cid], blocks: Iterable[tuple[Cid, bytes]]) -> Iterator[bytes]:
+    """Yield the archive's header, then one section per block."""
     header = dag.encode({"roots": list(roots), "version": 1})
     yield _varint(len(header)) + header
     for cid, data in blocks:
@@ -32,22 +28,22 @@ def pieces(roots: Iterable[Cid], blocks: Iterable[tuple[Cid, bytes]]) -> Iterato
 
 
 def export_car(store: BlockStore, root: Cid) -> Iterator[bytes]:
-    """The archive of `root` and all below it, each block once, parents before children. Raises BlockNotFoundError."""
-    return pieces([root], ((cid, store.get(cid)) for cid in store.walk(root)))
+    """Stream a DAG as an archive, deduplicated and with parents first. Raises BlockNotFoundError."""
+    return encode_car([root], ((cid, store.get(cid)) for cid in store.walk(root)))
 
 
 def import_car(stream: BinaryIO, put: Callable[[Cid, bytes], object]) -> list[Cid]:
-    """Hand every block, verified, to `put`; the archive's roots. Raises MalformedCarError, CorruptBlockError, TooLargeError."""
+    """Pass each verified block to `put` and return the roots. Raises StorageError for an invalid archive."""
     roots = _header(stream)
     while (length := _read_varint(stream)) is not None:
         if length > MAX_BLOCK_BYTES + _V1_BYTES:
-            raise TooLargeError(f"a CAR section of {length} bytes", expected=f"at most {MAX_BLOCK_BYTES + _V1_BYTES}")
+            raise TooLargeError(f"CAR section has {length} bytes", expected=f"at most {MAX_BLOCK_BYTES + _V1_BYTES}")
         section = _read(stream, length)
         size = _V0_BYTES if section.startswith(_V0) else _V1_BYTES
         try:
             cid = Cid.from_bytes(section[:size])
         except InvalidCidError as error:
-            raise MalformedCarError(f"a CAR section without a readable CID ({error.what})") from error
+            raise MalformedCarError(f"invalid CID in CAR section ({error.what})") from error
         data = section[size:]
         cid.verify(data)
         put(cid, data)
@@ -57,11 +53,11 @@ def import_car(stream: BinaryIO, put: Callable[[Cid, bytes], object]) -> list[Ci
 def _header(stream: BinaryIO) -> list[Cid]:
     length = _read_varint(stream)
     if length is None:
-        raise MalformedCarError("an empty file", expected="a CAR archive")
+        raise MalformedCarError("the file is empty", expected="a CAR archive")
     if length > MAX_HEADER_BYTES:
         raise MalformedCarError(
-            f"no CAR archive, or one whose header has {length} bytes",
-            expected=f"at most {MAX_HEADER_BYTES}, some {MAX_HEADER_BYTES // 41} roots",
+            f"not a CAR archive, or its header is too large ({length} bytes)",
+            expected=f"at most {MAX_HEADER_BYTES}, about {MAX_HEADER_BYTES // 41} roots",
         )
     try:
         header = dag.decode(_read(stream, length))
@@ -69,12 +65,12 @@ def _header(stream: BinaryIO) -> list[Cid]:
         raise MalformedCarError(f"not a CAR archive ({error.what})", expected="a CARv1 header") from error
     roots = header.get("roots") if isinstance(header, dict) and header.get("version") == 1 else None
     if not isinstance(roots, list):
-        raise MalformedCarError("a CAR header of another version", expected="version 1 with roots")
+        raise MalformedCarError("unsupported CAR header", expected="version 1 with roots")
     cids = [root for root in roots if isinstance(root, Cid)]
     if len(cids) != len(roots):
-        raise MalformedCarError("a CAR header whose roots are no CIDs")
+        raise MalformedCarError("the CAR header has roots that are not CIDs")
     if not cids:
-        raise MalformedCarError("a CAR archive without roots: nothing says what to keep", expected="one root at least")
+        raise MalformedCarError("the CAR archive has no roots to pin", expected="at least one root")
     return cids
 
 
@@ -89,7 +85,7 @@ def _read(stream: BinaryIO, length: int) -> bytes:
 
 
 def _read_varint(stream: BinaryIO) -> int | None:
-    """The next unsigned LEB128 number; None at the end of the stream."""
+    """Read an unsigned LEB128 integer, or return None at the end of the stream."""
     value = 0
     for i in range(_VARINT_BYTES):
         byte = stream.read(1)

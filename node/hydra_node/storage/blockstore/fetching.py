@@ -1,4 +1,4 @@
-"""Reading content whose blocks may still be with peers: from the store, or fetched into it first."""
+"""Read-through access to the block store that fetches missing blocks from peers."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -8,48 +8,45 @@ from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.errors import BlockNotFoundError, ContentNotFoundError, CorruptBlockError, InvalidCidError
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
-from hydra_node.storage.ipld.links import links_of
+from hydra_node.storage.ipld.links import decode_links
 
 READ_AHEAD = 16
-"""Blocks asked for at once."""
+"""Number of blocks requested at a time."""
 
 
 class Fetch(Protocol):
-    """Brings blocks from peers into the store, verified; raises ContentNotFoundError when no peer has one.
+    """A callback that fetches, verifies and stores blocks, or raises ContentNotFoundError.
 
-    It may be called several times at once and is cancelled when the caller's time is up.
+    It may be called concurrently and is canceled when the caller times out.
     """
 
     async def __call__(self, *cids: Cid) -> None: ...
 
 
-class FetchBelow(Protocol):
-    """Brings every raw block below a root into the store, which has all blocks above them; raises ContentNotFoundError.
-
-    It is cancelled when the caller's time is up.
-    """
+class FetchLeaves(Protocol):
+    """Like `Fetch`, for all raw leaves of a DAG whose inner nodes are already stored."""
 
     async def __call__(self, root: Cid, /) -> None: ...
 
 
 class FetchingReader:
-    """Async reads over a store with an optional `fetch` for what is missing. Disk work runs in threads.
+    """An async block reader that runs disk I/O in threads.
 
-    With `fetch_below`, what is fetched whole is left to it as soon as all blocks with links are here.
+    Missing blocks come from `fetch`. If `fetch_leaves` is given, `fetch_dag` uses it to download leaves in bulk.
     """
 
-    def __init__(self, store: BlockStore, fetch: Fetch | None = None, fetch_below: FetchBelow | None = None) -> None:
+    def __init__(self, store: BlockStore, fetch: Fetch | None = None, fetch_leaves: FetchLeaves | None = None) -> None:
         self._store = store
         self._fetch = fetch
-        self._fetch_below = fetch_below
+        self._fetch_leaves = fetch_leaves
 
     async def get(self, cid: Cid) -> bytes:
-        """A verified block. Raises ContentNotFoundError, or what `fetch` raises."""
+        """Return a verified block. Raises ContentNotFoundError and propagates errors from `fetch`."""
         try:
             return await asyncio.to_thread(self._store.get, cid)
         except BlockNotFoundError as error:
             if self._fetch is None:
-                raise ContentNotFoundError(f"block {cid} is not found") from error
+                raise ContentNotFoundError(f"block {cid} not found") from error
         except CorruptBlockError:
             if self._fetch is None:
                 raise
@@ -57,10 +54,9 @@ class FetchingReader:
         try:
             return await asyncio.to_thread(self._store.get, cid)
         except BlockNotFoundError as error:
-            raise ContentNotFoundError(f"block {cid} is not found: no peer delivered it") from error
+            raise ContentNotFoundError(f"block {cid} not found: no peer delivered it") from error
 
-    async def ahead(self, cids: Sequence[Cid]) -> None:
-        """Fetch those of `cids` that are missing, all at once."""
+    async def prefetch(self, cids: Sequence[Cid]) -> None:
         if self._fetch is None:
             return
         missing = await asyncio.to_thread(lambda: [cid for cid in dict.fromkeys(cids) if not self._store.has(cid)])
@@ -68,63 +64,63 @@ class FetchingReader:
             await self._fetch(*missing)
 
     async def file(self, cid: Cid) -> AsyncIterator[bytes]:
-        """A file's bytes, a chunk at a time."""
+        """Yield the chunks of a UnixFS file."""
         walk = unixfs.FileWalk(cid)
-        near: Sequence[Cid] = ()
+        window: Sequence[Cid] = ()
         while (wanted := walk.wanted) is not None:
-            if wanted not in near:
-                near = walk.upcoming(READ_AHEAD)
-                await self.ahead(near)
+            if wanted not in window:
+                window = walk.upcoming(READ_AHEAD)
+                await self.prefetch(window)
             yield walk.feed(await self.get(wanted))
 
-    async def whole(self, root: Cid) -> None:
-        """Bring `root` and every block below it into the store.
+    async def fetch_dag(self, root: Cid) -> None:
+        """Fetch `root` and all its descendants.
 
-        The files that a document links to are sought one by one: who holds them may never have seen the document.
+        Files linked from a dag-cbor node are looked up separately, since their providers may not have that node.
         """
-        if self._fetch_below is None:
-            await self._bring(root)
+        if self._fetch_leaves is None:
+            await self._fetch_blocks(root)
             return
-        files = [root] if root.codec is Codec.DAG_PB else await self._bring(root, leave=Codec.DAG_PB)
+        files = [root] if root.codec is Codec.DAG_PB else await self._fetch_blocks(root, skip=Codec.DAG_PB)
         for file in files:
-            await self._bring(file, leave=Codec.RAW)
-            await self._fetch_below(file)
+            await self._fetch_blocks(file, skip=Codec.RAW)
+            await self._fetch_leaves(file)
 
-    async def _bring(self, root: Cid, *, leave: Codec | None = None) -> list[Cid]:
-        """Bring the blocks of a tree one by one, but none of the codec `leave` below the root; those left out."""
-        left: list[Cid] = []
+    async def _fetch_blocks(self, root: Cid, *, skip: Codec | None = None) -> list[Cid]:
+        """Fetch a DAG block by block, skipping descendants with the codec `skip`, and return the skipped CIDs."""
+        skipped: list[Cid] = []
         seen = {root.digest}
         frontier = [root]
         while frontier:
             part, frontier = frontier[-READ_AHEAD:], frontier[:-READ_AHEAD]
-            await self.ahead(part)
+            await self.prefetch(part)
             for cid in part:
                 if cid.codec is Codec.RAW and await asyncio.to_thread(self._store.has, cid):
                     continue
-                for link in links_of(cid, await self.get(cid)):
+                for link in decode_links(cid, await self.get(cid)):
                     if link.digest not in seen:
                         seen.add(link.digest)
-                        (left if link.codec is leave else frontier).append(link)
-        return left
+                        (skipped if link.codec is skip else frontier).append(link)
+        return skipped
 
     async def resolve(self, path: str) -> Cid:
-        """The CID that `CID`, `/ipfs/CID` or `/ipfs/CID/name/...` stands for."""
+        """Resolve `CID`, `/ipfs/CID` or `/ipfs/CID/name/...` to a CID."""
         parts = [part for part in path.split("/") if part]
         if parts and parts[0] == "ipfs":
             parts = parts[1:]
         if not parts:
-            raise InvalidCidError(f"{path!r} names no content", expected="a CID or /ipfs/CID/path")
+            raise InvalidCidError(f"{path!r} contains no CID", expected="a CID or /ipfs/CID/path")
         cid = Cid.parse(parts[0])
         for name in parts[1:]:
             entries = {link.name: link.cid for link in unixfs.list_directory(cid, await self.get(cid))}
             if name not in entries:
-                raise ContentNotFoundError(f"{path} is not found: no entry {name!r} in {cid}")
+                raise ContentNotFoundError(f"{path} not found: no entry {name!r} in {cid}")
             cid = entries[name]
         return cid
 
 
 def first_error(group: ExceptionGroup[Exception]) -> Exception:
-    """The first error in a group of groups."""
+    """Return the first leaf of a nested exception group."""
     error: Exception = group
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]

@@ -1,5 +1,4 @@
-"""Looks after a store in the background: brings content that is wanted and what pinned content has lost, and removes
-what nobody has kept for a day."""
+"""Background maintenance: fetch the wantlist, repair incomplete pins and collect garbage."""
 
 import asyncio
 import logging
@@ -10,66 +9,62 @@ from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid
 
 POLL_SECONDS = 0.5
-FIRST_PAUSE = 2.0
-LONGEST_PAUSE = 300.0
-ATTEMPT_SECONDS = 3600.0
-COLLECT_SECONDS = 3600.0
-SPARED_SECONDS = 24 * 3600.0
-"""How long blocks without a pin stay: what is being fetched, and what was read and may be read again."""
+INITIAL_BACKOFF = 2.0
+MAX_BACKOFF = 300.0
+FETCH_TIMEOUT = 3600.0
+GC_INTERVAL = 3600.0
+GC_GRACE_SECONDS = 24 * 3600.0
+"""Grace period for unpinned blocks, which protects downloads in progress and recently cached content."""
 
 _log = logging.getLogger(__name__)
 
 
 class Maintenance:
-    """Tries until it has everything, with growing pauses; what is wanted is on disk, so a restart forgets nothing.
-
-    The store's folders say when there is something new to do, whichever process caused it.
-    """
+    """A loop that retries with exponential backoff and wakes on any process's changes to the persisted wantlist."""
 
     def __init__(self, store: BlockStore, reader: FetchingReader) -> None:
         self._store = store
         self._reader = reader
 
     async def run(self) -> None:
-        """Look after the store until cancelled."""
         clock = asyncio.get_running_loop().time
         seen: tuple[int, ...] = ()
-        pause, due = FIRST_PAUSE, 0.0
-        collect = clock() + COLLECT_SECONDS
+        backoff, due = INITIAL_BACKOFF, 0.0
+        next_gc = clock() + GC_INTERVAL
         while True:
             changed = self._store.changes()
             if changed != seen or clock() >= due:
                 if changed != seen:
-                    pause = FIRST_PAUSE
-                missing = await self._bring_missing()
-                seen, due = changed, clock() + pause if missing else float("inf")
-                pause = min(2 * pause, LONGEST_PAUSE)
-            if clock() >= collect:
-                await self._collect()
-                collect = clock() + COLLECT_SECONDS
+                    backoff = INITIAL_BACKOFF
+                missing = await self._fetch_missing()
+                seen, due = changed, clock() + backoff if missing else float("inf")
+                backoff = min(2 * backoff, MAX_BACKOFF)
+            if clock() >= next_gc:
+                await self._run_gc()
+                next_gc = clock() + GC_INTERVAL
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _collect(self) -> None:
+    async def _run_gc(self) -> None:
         try:
-            removed = await asyncio.to_thread(self._store.gc, spared=SPARED_SECONDS)
+            removed = await asyncio.to_thread(self._store.gc, grace_seconds=GC_GRACE_SECONDS)
         except (HydraError, OSError) as error:
-            _log.warning("garbage stays for now: %s", error)
+            _log.warning("garbage collection failed: %s", error)
         else:
-            _log.info("%d blocks that nobody kept are removed", len(removed))
+            _log.info("garbage collection removed %d blocks", len(removed))
 
-    async def _bring_missing(self) -> int:
-        """One attempt at everything that is not here; how much is still missing."""
+    async def _fetch_missing(self) -> int:
+        """Try once to fetch every wanted or incomplete DAG and return the number still missing."""
         wanted, incomplete = await asyncio.to_thread(lambda: (self._store.wanted(), self._store.incomplete_pins()))
-        brought = [await self._bring(root) for root in dict.fromkeys((*wanted, *incomplete))]
-        return brought.count(False)
+        fetched = [await self._fetch(root) for root in dict.fromkeys((*wanted, *incomplete))]
+        return fetched.count(False)
 
-    async def _bring(self, root: Cid) -> bool:
+    async def _fetch(self, root: Cid) -> bool:
         try:
-            async with asyncio.timeout(ATTEMPT_SECONDS):
-                await self._reader.whole(root)
-                if root in await asyncio.to_thread(self._store.wanted):  # it may have been removed meanwhile
+            async with asyncio.timeout(FETCH_TIMEOUT):
+                await self._reader.fetch_dag(root)
+                if root in await asyncio.to_thread(self._store.wanted):  # it may have been removed during the fetch
                     await asyncio.to_thread(self._store.pin, root)
-        except (HydraError, OSError) as error:  # OSError: too late, or a full disk
-            _log.warning("%s is not complete yet: %s", root, error or "it took too long")
+        except (HydraError, OSError) as error:  # OSError covers timeouts and a full disk
+            _log.warning("%s is not complete yet: %s", root, error or "timed out")
             return False
         return True

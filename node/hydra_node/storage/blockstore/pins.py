@@ -1,10 +1,4 @@
-"""Which content a store keeps, and which it wants: one small file each, named by its CID.
-
-pins/CID            kept: "recursive" or "direct"
-wanted/CID          to be fetched and pinned (keeper.py)
-
-Files with other names are not the store's and are left alone.
-"""
+"""The pinset (`pins/CID`, containing the pin mode) and the wantlist (`wanted/CID`). Other files are ignored."""
 
 import contextlib
 import os
@@ -19,23 +13,23 @@ from hydra_node.storage.ipld.cid import Cid
 
 
 class PinMode(StrEnum):
-    """What a pin keeps: the block and all below it, or the block alone."""
+    """Whether a pin protects an entire DAG or only its root block."""
 
     RECURSIVE = "recursive"
     DIRECT = "direct"
 
 
 class Pins:
-    """The files; whether the content is here is for the block store to know, which also holds the lock for changes."""
+    """The pin and wantlist files. `BlockStore` handles locking and checks that pinned blocks exist."""
 
     def __init__(self, directory: Path, tmp: Path) -> None:
         self.folder = directory / "pins"
         self.wanted_folder = directory / "wanted"
         self._tmp = tmp
-        self._known: dict[tuple[str, int, int], tuple[Cid, PinMode]] = {}
+        self._cache: dict[tuple[str, int, int], tuple[Cid, PinMode]] = {}
 
     def set(self, cid: Cid, mode: PinMode) -> None:
-        """Keep it from now on, durably; it is no longer wanted then."""
+        """Write a pin durably and remove the CID from the wantlist."""
         temporary = self._tmp / f"pin-{secrets.token_hex(8)}"
         write(temporary, mode.encode(), sync=True)
         temporary.replace(self.folder / str(cid))
@@ -43,7 +37,7 @@ class Pins:
         (self.wanted_folder / str(cid)).unlink(missing_ok=True)
 
     def remove(self, cid: Cid) -> None:
-        """Neither keep nor want it; raises NotPinnedError."""
+        """Remove a CID from the wantlist and the pinset. Raises NotPinnedError."""
         (self.wanted_folder / str(cid)).unlink(missing_ok=True)
         try:
             (self.folder / str(cid)).unlink()
@@ -52,34 +46,28 @@ class Pins:
         sync_directory(self.folder)
 
     def want(self, cid: Cid) -> None:
-        """Note that it shall be fetched and pinned."""
         (self.wanted_folder / str(cid)).touch()
         sync_directory(self.wanted_folder)
 
     def wanted(self) -> list[Cid]:
-        """What is to be fetched and pinned."""
         return [cid for cid, _path in _named_by_cid(self.wanted_folder)]
 
     def all(self) -> dict[Cid, PinMode]:
-        """Every pin and its mode."""
-        # A change makes another file, so each is read once: there may be many, and many ask.
-        known, found = self._known, {}
+        # Every update replaces the file, so cache by inode and mtime: pinsets are large and listed often.
+        cache, found = self._cache, {}
         for file in sorted(os.scandir(self.folder), key=lambda file: file.name):
-            with contextlib.suppress(
-                FileNotFoundError, InvalidCidError
-            ):  # removed by another process meanwhile; no pin
+            with contextlib.suppress(FileNotFoundError, InvalidCidError):  # removed concurrently, or not a pin file
                 version = file.name, file.inode(), file.stat().st_mtime_ns
-                if version in known:
-                    found[version] = known[version]
+                if version in cache:
+                    found[version] = cache[version]
                 elif mode := self.mode(cid := Cid.parse(file.name)):
                     found[version] = cid, mode
-        self._known = found
+        self._cache = found
         return dict(found.values())
 
     def mode(self, cid: Cid) -> PinMode | None:
-        """How a CID is pinned, if it is."""
         try:
-            # A damaged file keeps as much as it may have meant.
+            # Treat a corrupt pin file as recursive, so that no data is lost.
             direct = (self.folder / str(cid)).read_bytes() == PinMode.DIRECT.encode()
         except FileNotFoundError:
             return None

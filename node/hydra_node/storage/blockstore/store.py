@@ -1,15 +1,13 @@
-"""Blocks on disk, by content address.
+"""The content-addressed block store.
 
-    blocks/ab/abcd...   one file a block (layout.py)
-    pins/, wanted/      what is kept and what shall be (pins.py)
-    tmp/                what is being written: a directory a batch, locked while it lives, and files while `lock` is
-                        held; what a dead writer left is removed at the next opening
-    quarantine/         blocks found corrupt
-    quota               the most bytes that all blocks may have, if there is a bound
-    lock                held for every change of blocks/ or pins/, by any process
+    blocks/ab/abcd...   one file per block (layout.py)
+    pins/, wanted/      pinset and wantlist (pins.py)
+    tmp/                a locked directory per batch, and files staged under `lock`; orphans are removed on open
+    quarantine/         corrupt blocks
+    quota               optional limit on the total size of all blocks, in bytes
+    lock                inter-process lock for changes to blocks/ and pins/
 
-A block becomes visible by a rename after its bytes are on the disk, so a kill at any moment leaves whole blocks
-only. Bytes are verified whenever they are read.
+Blocks are fsynced and then renamed into place, so a crash never leaves a partial block. Every read is verified.
 """
 
 import contextlib
@@ -22,10 +20,11 @@ from pathlib import Path
 
 from filelock import FileLock, Timeout
 
-from hydra_node.storage.blockstore.batch import Batch, expect_room, remove_abandoned
+from hydra_node.storage.blockstore.batch import Batch, check_quota, remove_abandoned
+from hydra_node.storage.blockstore.layout import block_path, blocks_in, shards
 from hydra_node.storage.blockstore.pins import PinMode, Pins
 from hydra_node.storage.blockstore.usage import Usage, UsageMeter
-from hydra_node.storage.disk import move, read, replacing, sync_directory, sync_each, sync_file, write
+from hydra_node.storage.disk import atomic_write, move, read, sync_directory, sync_each, sync_file, write
 from hydra_node.storage.errors import (
     BlockNotFoundError,
     CorruptBlockError,
@@ -34,9 +33,8 @@ from hydra_node.storage.errors import (
     StoreBusyError,
     TooLargeError,
 )
-from hydra_node.storage.ipld.cid import Cid, Codec
-from hydra_node.storage.ipld.layout import MAX_BLOCK_BYTES, block_path, blocks_in, shards
-from hydra_node.storage.ipld.links import links_of, reachable
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
+from hydra_node.storage.ipld.links import decode_links, walk_dag
 
 LOCK_SECONDS = 60.0
 
@@ -45,7 +43,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class FsckReport:
-    """What `fsck` found: blocks checked, digests (hex) moved to quarantine, pins whose blocks are not all here."""
+    """The result of `fsck`: the number of blocks checked, quarantined hex digests, and pins with missing blocks."""
 
     checked: int
     quarantined: tuple[str, ...]
@@ -53,7 +51,11 @@ class FsckReport:
 
 
 class BlockStore:
-    """A directory of blocks that several threads and processes may use at once."""
+    """An on-disk block store that is safe to share between threads and processes.
+
+    Args:
+        directory: Root of the store, created if missing.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.directory = Path(directory)
@@ -66,7 +68,7 @@ class BlockStore:
                 part.mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise StorageError(
-                f"cannot make a block store at {self.directory} ({error.strerror})", remedy="choose another directory"
+                f"cannot create a block store at {self.directory} ({error.strerror})", remedy="choose another directory"
             ) from error
         self._meter = UsageMeter(self._blocks)
         with self._locked():
@@ -75,35 +77,41 @@ class BlockStore:
     # Blocks
 
     def put(self, cid: Cid, data: bytes) -> None:
-        """Store one verified block, on the disk when this returns. Raises CorruptBlockError, TooLargeError, QuotaExceededError."""
+        """Verify `data` against `cid` and store it durably.
+
+        Raises:
+            CorruptBlockError: The data does not match the CID.
+            TooLargeError: The block exceeds 2 MiB.
+            QuotaExceededError: The write would exceed the quota.
+        """
         self.put_all({cid: data})
 
     def put_all(self, blocks: Mapping[Cid, bytes]) -> None:
-        """`put` for a few blocks at the price of one; for many there is `batch`."""
+        """Store several blocks like `put`, with concurrent fsyncs. Use `batch` for large imports."""
         for cid, data in blocks.items():
             cid.verify(data)
             if len(data) > MAX_BLOCK_BYTES:
-                raise TooLargeError(f"a block of {len(data)} bytes", expected=f"at most {MAX_BLOCK_BYTES}")
-        new = {cid.digest: data for cid, data in blocks.items() if not self._renewed(cid)}
+                raise TooLargeError(f"block of {len(data)} bytes is too large", expected=f"at most {MAX_BLOCK_BYTES}")
+        new = {cid.digest: data for cid, data in blocks.items() if not self._touch_if_intact(cid)}
         if not new:
             return
-        # Written with the store locked, so nobody takes these drafts for a dead writer's.
-        drafts = {digest: self._tmp / secrets.token_hex(8) for digest in new}
+        # Write under the store lock, so that `remove_abandoned` cannot delete these files.
+        staged = {digest: self._tmp / secrets.token_hex(8) for digest in new}
         with self._locked():
-            self._expect_room({digest: len(data) for digest, data in new.items()})
+            self._check_quota({digest: len(data) for digest, data in new.items()})
             try:
-                for digest, draft in drafts.items():
-                    write(draft, new[digest], sync=False)
-                sync_each(sync_file, drafts.values())
-                self._show(drafts)
+                for digest, temporary in staged.items():
+                    write(temporary, new[digest], sync=False)
+                sync_each(sync_file, staged.values())
+                self._publish(staged)
             finally:
-                for draft in drafts.values():
-                    draft.unlink(missing_ok=True)
+                for temporary in staged.values():
+                    temporary.unlink(missing_ok=True)
 
-    def _renewed(self, cid: Cid) -> bool:
-        """Whether the block is here and whole; then it is new again for `gc`."""
+    def _touch_if_intact(self, cid: Cid) -> bool:
+        """Return whether the block is present and intact, and if so restart its GC grace period."""
         path = self._path(cid.digest)
-        if not _holds(path, cid.digest):
+        if not _is_intact(path, cid.digest):
             return False
         try:
             path.touch(exist_ok=True)
@@ -112,57 +120,61 @@ class BlockStore:
         return True
 
     def batch(self) -> Batch:
-        """A context in which many blocks are written and become visible together, at one barrier."""
+        """Return a context manager that stages blocks and commits them together."""
         return Batch(self._tmp, self.quota, self._locked, self._commit)
 
     def _commit(self, batch: Batch) -> None:
-        """Make the blocks of a batch visible and set its pins; nothing changes when that cannot be."""
+        """Publish a batch's blocks and pins. Nothing changes if the quota or completeness check fails."""
 
         def has(cid: Cid) -> bool:
             return cid.digest in batch.sizes or self.has(cid)
 
         def links(cid: Cid) -> list[Cid]:
             if cid.digest in batch.sizes:
-                return links_of(cid, batch.path(cid.digest).read_bytes())
+                return decode_links(cid, batch.path(cid.digest).read_bytes())
             return self._links(cid)
 
         with self._locked():
-            self._expect_room(batch.sizes)
+            self._check_quota(batch.sizes)
             for cid in batch.pins:
-                _expect_all(cid, reachable(cid, links), has)
-            self._show({digest: batch.path(digest) for digest in batch.sizes})
+                _require_blocks(cid, walk_dag(cid, links), has)
+            self._publish({digest: batch.path(digest) for digest in batch.sizes})
             for cid in batch.pins:
                 self._pins.set(cid, PinMode.RECURSIVE)
 
-    def _expect_room(self, sizes: Mapping[bytes, int]) -> None:
-        """Raise QuotaExceededError if blocks of these sizes, by digest, pass the quota together with what is here."""
+    def _check_quota(self, sizes: Mapping[bytes, int]) -> None:
         if (quota := self.quota) is not None:
             new = sum(size for digest, size in sizes.items() if not self._path(digest).exists())
-            expect_room(self.usage().size, new, quota)
+            check_quota(self.usage().size, new, quota)
 
-    def _show(self, drafts: Mapping[bytes, Path]) -> None:
-        """Make blocks visible, by digest, that are written and on the disk."""
+    def _publish(self, staged: Mapping[bytes, Path]) -> None:
+        """Rename fsynced staging files, keyed by digest, into the store."""
         changed: set[Path] = set()
-        for digest, draft in drafts.items():
+        for digest, temporary in staged.items():
             final = self._path(digest)
             if not final.parent.exists():
                 final.parent.mkdir()
                 changed.add(self._blocks)
-            # Also over a block that is there already: that one may be damaged, this one is known to be good.
-            draft.replace(final)
+            # Overwrite any existing copy, which may be corrupt.
+            temporary.replace(final)
             changed.add(final.parent)
         sync_each(sync_directory, changed)
 
     def get(self, cid: Cid) -> bytes:
-        """The block, verified. Raises BlockNotFoundError; a corrupt one goes to quarantine with CorruptBlockError."""
+        """Return the verified bytes of a block.
+
+        Raises:
+            BlockNotFoundError: The block is not in the store.
+            CorruptBlockError: The block failed verification and was quarantined.
+        """
         try:
             return self._read(cid)
         except CorruptBlockError:
-            self._isolate(cid.digest)
+            self._quarantine_if_corrupt(cid.digest)
             raise
 
     def _read(self, cid: Cid) -> bytes:
-        """`get` without the move to quarantine, for callers that hold the lock."""
+        """Read and verify a block without quarantining it, for callers that hold the lock."""
         try:
             data = read(self._path(cid.digest), MAX_BLOCK_BYTES)
         except FileNotFoundError as error:
@@ -171,167 +183,172 @@ class BlockStore:
             ) from error
         if data is None or not cid.matches(data):
             raise CorruptBlockError(
-                f"block {cid} was damaged on disk", remedy="mend the store with: hydra-node data check"
+                f"block {cid} is corrupt on disk", remedy="repair the store with: hydra-node data check"
             )
         return data
 
     def has(self, cid: Cid) -> bool:
-        """Whether the block is here (its bytes are checked when they are read)."""
+        """Return whether the block is present, without verifying it."""
         return self._path(cid.digest).is_file()
 
     def size(self, cid: Cid) -> int:
-        """The block's length in bytes; raises BlockNotFoundError."""
+        """Return the block size in bytes, or raise BlockNotFoundError."""
         try:
             return self._path(cid.digest).stat().st_size
         except FileNotFoundError as error:
             raise BlockNotFoundError(f"block {cid} is not in {self.directory}") from error
 
     def usage(self) -> Usage:
-        """Number and bytes of the blocks here."""
+        """Return the number of stored blocks and their total size in bytes."""
         return self._meter.measure()
 
     @property
     def quota(self) -> int | None:
-        """The most bytes that all blocks may have, for every process; None for no bound."""
+        """Maximum total size of all blocks in bytes, shared by all processes, or None if unlimited."""
         try:
             return int((self.directory / "quota").read_bytes())
         except FileNotFoundError:
             return None
         except ValueError as error:
-            raise StorageError(f"{self.directory / 'quota'} is damaged", remedy="run: hydra-node data limit") from error
+            raise StorageError(f"{self.directory / 'quota'} is corrupt", remedy="run: hydra-node data limit") from error
 
-    def limit(self, quota: int | None) -> None:
-        """Set or lift the quota: a write beyond it raises QuotaExceededError and changes nothing; what is here stays."""
+    def set_quota(self, quota: int | None) -> None:
+        """Set the quota in bytes, or remove it with None. Existing blocks are never evicted."""
         if quota is None:
             (self.directory / "quota").unlink(missing_ok=True)
             return
-        with replacing(self.directory / "quota") as file:
+        with atomic_write(self.directory / "quota") as file:
             file.write(b"%d" % quota)
 
     # Pins
 
     def pin(self, cid: Cid, *, recursive: bool = True) -> None:
-        """Keep a block, and all below it, through every `gc`. Raises BlockNotFoundError unless all are here.
+        """Protect content from garbage collection.
 
-        What is kept with all below it stays so.
+        Args:
+            cid: Root block.
+            recursive: Also protect all descendants. An existing recursive pin is never downgraded.
+
+        Raises:
+            BlockNotFoundError: A block to be pinned is missing.
         """
         with self._locked():
-            _expect_all(cid, self.walk(cid) if recursive else (cid,), self.has)
+            _require_blocks(cid, self.walk(cid) if recursive else (cid,), self.has)
             if recursive or self._pins.mode(cid) is None:
                 self._pins.set(cid, PinMode.RECURSIVE if recursive else PinMode.DIRECT)
 
     def unpin(self, cid: Cid) -> None:
-        """Forget a pin; raises NotPinnedError."""
+        """Remove a pin, or raise NotPinnedError if there is none."""
         with self._locked():
             self._pins.remove(cid)
 
     def discard(self, cid: Cid) -> int:
-        """Remove content with all below it, but what other pins keep, and its own pin if there is one.
+        """Unpin a DAG, delete its blocks unless other pins protect them, and return the bytes freed.
 
-        Goes on where an earlier call was killed, and past blocks that are missing or damaged. Returns the bytes
-        removed; raises as `gc` does.
+        Safe to retry after a crash. Tolerates missing or corrupt blocks in the DAG. Raises the same errors as `gc`.
         """
         removed = 0
         with self._locked():
-            # First the pin, also when another one is incomplete: of two such pins neither could go else.
+            # Unpin first. Otherwise two incomplete pins would block each other's removal.
             with contextlib.suppress(NotPinnedError):
                 self._pins.remove(cid)
-            kept = self._kept()
-            # What links to a block goes after it, so that the way to what is left is never lost.
-            for each in reversed(list(reachable(cid, self._links_here))):
-                if each.digest.hex() not in kept and self.has(each):
+            live = self._pinned_digests()
+            # Delete children before parents, so that the remaining blocks are reachable after a crash.
+            for each in reversed(list(walk_dag(cid, self._available_links))):
+                if each.digest.hex() not in live and self.has(each):
                     removed += self.size(each)
                     self._path(each.digest).unlink()
         return removed
 
     def want(self, cid: Cid) -> None:
-        """Have the node that serves this store fetch and pin `cid` with all below it, as soon as a peer has it."""
+        """Add `cid` to the wantlist. The running node fetches and pins its DAG once a peer provides it."""
         with self._locked():
             self._pins.want(cid)
 
     def wanted(self) -> list[Cid]:
-        """What is to be fetched and pinned."""
+        """Return the wantlist."""
         return self._pins.wanted()
 
     def changes(self) -> tuple[int, ...]:
-        """Another value than before when content was wanted or found damaged, or the quota set, by any process."""
+        """Return a token that changes when any process updates the wantlist, the quarantine or the quota."""
         changing = (self._pins.wanted_folder, self._quarantine, self.directory)
         return tuple(folder.stat().st_mtime_ns for folder in changing)
 
     def pins(self) -> dict[Cid, PinMode]:
-        """Every pin and its mode."""
+        """Return the mode of every pin, by CID."""
         return self._pins.all()
 
     def walk(self, root: Cid) -> Iterator[Cid]:
-        """`root` and every block below it, each once; raises BlockNotFoundError at a missing inner node."""
-        return reachable(root, self._links)
+        """Yield `root` and each descendant once. Raises BlockNotFoundError if an inner node is missing."""
+        return walk_dag(root, self._links)
 
     def _links(self, cid: Cid) -> list[Cid]:
-        return links_of(cid, self._read(cid))
+        return decode_links(cid, self._read(cid))
 
-    def _links_here(self, cid: Cid) -> list[Cid]:
-        """None for a block that is missing or damaged."""
+    def _available_links(self, cid: Cid) -> list[Cid]:
+        """Return a block's links, or an empty list if it is missing or corrupt."""
         try:
             return self._links(cid)
         except StorageError:
             return []
 
-    # Upkeep
+    # Maintenance
 
-    def gc(self, *, spared: float = 0.0) -> list[str]:
-        """Remove every block that no pin keeps; returns their digests in hex.
+    def gc(self, *, grace_seconds: float = 0.0) -> list[str]:
+        """Delete blocks that are neither pinned nor wanted, and return their hex digests.
 
-        What was written in the last `spared` seconds stays, since somebody may be about to pin it, and so does what is
-        here of wanted content.
+        Args:
+            grace_seconds: Keep blocks written this recently, since they may be about to be pinned.
 
-        Raises CorruptBlockError and removes nothing when a pinned inner node is damaged, since what it kept is unknown.
+        Raises:
+            StorageError: A pinned inner node is missing or corrupt, so its links are unknown. Nothing is deleted.
         """
         with self._locked():
-            kept = self._kept()
+            live = self._pinned_digests()
             for root in self.wanted():
-                kept.update(cid.digest.hex() for cid in reachable(root, self._links_here))
+                live.update(cid.digest.hex() for cid in walk_dag(root, self._available_links))
             removed = []
-            newest = time.time() - spared if spared else float("inf")
+            cutoff = time.time() - grace_seconds if grace_seconds else float("inf")
             for path in self._block_files():
-                if path.name not in kept and path.stat().st_mtime <= newest:
+                if path.name not in live and path.stat().st_mtime <= cutoff:
                     path.unlink()
                     removed.append(path.name)
         return removed
 
-    def _kept(self) -> set[str]:
-        kept: set[str] = set()
+    def _pinned_digests(self) -> set[str]:
+        live: set[str] = set()
         for root, mode in self.pins().items():
             if mode is PinMode.DIRECT:
-                kept.add(root.digest.hex())
+                live.add(root.digest.hex())
                 continue
             try:
-                kept.update(cid.digest.hex() for cid in self.walk(root))
+                live.update(cid.digest.hex() for cid in self.walk(root))
             except BlockNotFoundError as error:
                 raise StorageError(
                     f"pin {root} is incomplete, so no block was removed",
-                    remedy=f"fetch it again, or let it go with: hydra-node data remove {root}",
+                    remedy=f"fetch it again, or unpin it with: hydra-node data remove {root}",
                 ) from error
-        return kept
+        return live
 
     def fsck(self) -> FsckReport:
-        """Verify every block, move damaged ones to quarantine, and name pins that miss blocks."""
+        """Verify all blocks, quarantine corrupt ones and report incomplete pins."""
         checked, bad = 0, []
         for path in self._block_files():
             checked += 1
-            if self._isolate(bytes.fromhex(path.name)):
+            if self._quarantine_if_corrupt(bytes.fromhex(path.name)):
                 bad.append(path.name)
         return FsckReport(checked, tuple(bad), tuple(self.incomplete_pins()))
 
     def incomplete_pins(self) -> list[Cid]:
-        """The pins that miss blocks."""
+        """Return the pins that have missing blocks."""
         incomplete = []
         for root, mode in self.pins().items():
             try:
                 needed = self.walk(root) if mode is PinMode.RECURSIVE else iter((root,))
-                whole = all(self.has(cid) for cid in needed)
+                complete = all(self.has(cid) for cid in needed)
             except StorageError:
-                whole = False
-            if not whole:
+                complete = False
+            if not complete:
                 incomplete.append(root)
         return incomplete
 
@@ -344,28 +361,28 @@ class BlockStore:
         for shard in sorted(shards(self._blocks)):
             yield from sorted(blocks_in(shard))
 
-    def _isolate(self, digest: bytes) -> bool:
-        """Move a block to quarantine if it is damaged; whether it was."""
+    def _quarantine_if_corrupt(self, digest: bytes) -> bool:
+        """Quarantine a block if it is corrupt and return whether it was moved."""
         path = self._path(digest)
-        if _holds(path, digest):
+        if _is_intact(path, digest):
             return False
         with self._locked():
-            # Another process may have removed it meanwhile, or put a good one in its place.
-            if not path.exists() or _holds(path, digest):
+            # Recheck under the lock: another process may have removed or repaired it.
+            if not path.exists() or _is_intact(path, digest):
                 return False
-            _log.warning("block %s is damaged: moved to quarantine", path.name)
+            _log.warning("block %s is corrupt: moved to quarantine", path.name)
             move(path, self._quarantine / path.name)
             return True
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
-        # A lock object of its own for each use: shared ones count re-entries, also those of other threads.
+        # Use a new FileLock each time: a shared one is reentrant, even across threads.
         lock = FileLock(self.directory / "lock", timeout=LOCK_SECONDS, poll_interval=0.005)
         try:
             lock.acquire()
         except Timeout as error:
             raise StoreBusyError(
-                f"another process has held {self.directory} for {LOCK_SECONDS:.0f} s", remedy="stop it, or wait"
+                f"another process has locked {self.directory} for {LOCK_SECONDS:.0f} s", remedy="stop it, or wait"
             ) from error
         try:
             yield
@@ -373,14 +390,13 @@ class BlockStore:
             lock.release()
 
 
-def _expect_all(root: Cid, needed: Iterable[Cid], has: Callable[[Cid], bool]) -> None:
+def _require_blocks(root: Cid, needed: Iterable[Cid], has: Callable[[Cid], bool]) -> None:
     for cid in needed:
         if not has(cid):
             raise BlockNotFoundError(f"{root} is incomplete: block {cid} is missing", remedy="fetch it first")
 
 
-def _holds(path: Path, digest: bytes) -> bool:
-    """Whether a file is there and hashes to `digest`."""
+def _is_intact(path: Path, digest: bytes) -> bool:
     try:
         data = read(path, MAX_BLOCK_BYTES)
     except FileNotFoundError:

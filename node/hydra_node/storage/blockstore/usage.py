@@ -1,37 +1,31 @@
-"""How much a block store holds, without counting everything each time."""
+"""Incremental disk usage accounting for the block store."""
 
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from hydra_node.storage.ipld.layout import blocks_in, shards
+from hydra_node.storage.blockstore.layout import blocks_in, shards
 
-_SETTLED_SECONDS = 2.0
-"""A directory changed less than this ago is counted anew: file systems tell times in ticks, and two changes may
-share one."""
+_MTIME_RESOLUTION_SECONDS = 2.0
+"""Shards modified this recently are not cached, because two changes can share one mtime tick."""
 
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """`blocks` files of `size` bytes in all."""
+    """A block count and total size in bytes."""
 
     blocks: int
     size: int
 
 
 class UsageMeter:
-    """Sums the files of a directory of shards; only shards that changed since the last time are read.
-
-    Files never change once they are in a shard, so a shard's own modification time tells whether its sum is still
-    true, whichever process wrote to it.
-    """
+    """A per-shard usage cache. Blocks are immutable, so a shard's mtime reflects changes by any process."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._known: dict[str, tuple[int, Usage]] = {}
+        self._cache: dict[str, tuple[int, Usage]] = {}
 
     def measure(self) -> Usage:
-        """The sum over all shards now."""
         blocks = size = 0
         for shard in shards(self._directory):
             usage = self._shard(shard)
@@ -41,13 +35,13 @@ class UsageMeter:
 
     def _shard(self, shard: Path) -> Usage:
         changed = shard.stat().st_mtime_ns
-        known = self._known.get(shard.name)
-        if known is not None and known[0] == changed:
-            return known[1]
+        cached = self._cache.get(shard.name)
+        if cached is not None and cached[0] == changed:
+            return cached[1]
         sizes = [_size(path) for path in blocks_in(shard)]
         usage = Usage(len(sizes), sum(sizes))
-        if time.time() - changed / 1e9 > _SETTLED_SECONDS:
-            self._known[shard.name] = (changed, usage)
+        if time.time() - changed / 1e9 > _MTIME_RESOLUTION_SECONDS:
+            self._cache[shard.name] = (changed, usage)
         return usage
 
 
@@ -55,4 +49,4 @@ def _size(path: Path) -> int:
     try:
         return path.stat().st_size
     except FileNotFoundError:
-        return 0  # removed by another process meanwhile
+        return 0  # removed concurrently

@@ -1,9 +1,4 @@
-"""Content identifiers (CIDs): the name of a block is its hash.
-
-Source: the CID specification (github.com/multiformats/cid). Only what Hydra stores is accepted: SHA2-256 over
-raw, dag-pb and dag-cbor blocks. Text comes out as CIDv1 in base32; version 0 is read and kept, so that content
-added by an older Kubo keeps its name.
-"""
+"""Content identifiers (github.com/multiformats/cid), limited to SHA2-256 over raw, dag-pb and dag-cbor blocks."""
 
 import hashlib
 import re
@@ -18,29 +13,37 @@ from multiformats import multihash
 from hydra_node.storage.errors import CorruptBlockError, InvalidCidError
 
 DIGEST_BYTES = 32
+MAX_BLOCK_BYTES = 2 * 1024 * 1024
+"""The largest block that IPFS peers exchange. Larger content is chunked into a UnixFS file."""
 MAX_TEXT = 128
 _SHA2_256 = 0x12
-_USUAL_TEXT = re.compile("b[a-z2-7]{58}")
+_BASE32_V1 = re.compile("b[a-z2-7]{58}")
 
 
 class Codec(IntEnum):
-    """How a block's bytes are read (multicodec codes)."""
+    """Multicodec codes of the supported block formats."""
 
     RAW = 0x55
     DAG_PB = 0x70
     DAG_CBOR = 0x71
 
 
-# The library forgets a hash function that nobody holds, and fails when that happens while another thread looks it up.
+# Hold a strong reference: multiformats fails if its cached hash function is collected during another thread's lookup.
 _HASH_FUNCTION = multihash.get("sha2-256")
-_HASH_FUNCTION.digest(b"")  # loads what it is made of, which two threads must not do at the same time either
+_HASH_FUNCTION.digest(b"")  # force lazy initialization, which is not thread-safe either
 
 _V1_PREFIXES = {bytes((1, codec, _SHA2_256, DIGEST_BYTES)): codec for codec in Codec}
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Cid:
-    """The address of one block: codec, 32-byte SHA2-256 digest, and the CID version it is written in."""
+    """The content identifier of a block.
+
+    Attributes:
+        codec: Format of the block.
+        digest: 32-byte SHA2-256 digest of the block.
+        version: 1 (printed in base32), or 0 (base58, dag-pb only), preserved for content from older Kubo nodes.
+    """
 
     codec: Codec
     digest: bytes
@@ -51,21 +54,25 @@ class Cid:
             raise InvalidCidError(f"a CID's digest has {len(self.digest)} bytes", expected=f"{DIGEST_BYTES}")
         if self.version not in (0, 1) or (self.version == 0 and self.codec is not Codec.DAG_PB):
             raise InvalidCidError(
-                f"version {self.version} with {self.codec.name}", expected="CIDv1, or CIDv0 with dag-pb"
+                f"unsupported CIDv{self.version} with {self.codec.name}", expected="CIDv1, or CIDv0 with dag-pb"
             )
 
     @classmethod
     def of(cls, codec: Codec, data: bytes, version: int = 1) -> Self:
-        """The CID of a block that holds `data`."""
+        """Compute the CID of the block `data`."""
         return cls(codec, hashlib.sha256(data).digest(), version)
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read a CID in any multibase, or a CIDv0; raises InvalidCidError."""
+        """Parse a CIDv1 in any multibase encoding, or a CIDv0.
+
+        Raises:
+            InvalidCidError: The text is malformed or uses an unsupported codec or hash function.
+        """
         if len(text) > MAX_TEXT:
-            raise InvalidCidError(f"{len(text)} characters are no CID", expected=f"at most {MAX_TEXT}")
-        if _USUAL_TEXT.fullmatch(text):
-            # Read as in `from_bytes`; whatever is written otherwise is the library's to judge.
+            raise InvalidCidError(f"invalid CID: {len(text)} characters", expected=f"at most {MAX_TEXT}")
+        if _BASE32_V1.fullmatch(text):
+            # Fast path for canonical base32. Other encodings fall through to multiformats.
             cid = cls.from_bytes(b32decode(text[1:].upper() + "======"))
             if str(cid) == text:
                 return cid
@@ -73,10 +80,10 @@ class Cid:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Self:
-        """Read the binary form (as in dag-pb links and CAR files); raises InvalidCidError."""
+        """Parse a binary CID, as used in dag-pb links and CAR files. Raises InvalidCidError."""
         if len(data) > MAX_TEXT:
-            raise InvalidCidError(f"{len(data)} bytes are no CID", expected=f"at most {MAX_TEXT}")
-        # The library takes 300 us to read what nearly every link is: three known prefixes and a digest.
+            raise InvalidCidError(f"invalid CID: {len(data)} bytes", expected=f"at most {MAX_TEXT}")
+        # Fast path: nearly every link has one of three prefixes, and multiformats takes 300 us per CID.
         codec = _V1_PREFIXES.get(data[:4])
         if codec is not None and len(data) == 4 + DIGEST_BYTES:
             return cls(codec, data[4:])
@@ -88,17 +95,19 @@ class Cid:
             decoded = multiformats.CID.decode(source)
         except (ValueError, LookupError) as error:
             shown = source if isinstance(source, str) else source.hex()
-            raise InvalidCidError(f"{shown!r} is no CID", expected="such as bafkrei..., copied whole") from error
+            raise InvalidCidError(f"{shown!r} is not a valid CID", expected="a full CID (bafkrei...)") from error
         if decoded.hashfun.code != _SHA2_256:
-            raise InvalidCidError(f"hash function {decoded.hashfun.name}", expected="sha2-256")
+            raise InvalidCidError(f"unsupported hash function {decoded.hashfun.name}", expected="sha2-256")
         try:
             codec = Codec(decoded.codec.code)
         except ValueError as error:
-            raise InvalidCidError(f"codec {decoded.codec.name}", expected="raw, dag-pb or dag-cbor") from error
+            raise InvalidCidError(
+                f"unsupported codec {decoded.codec.name}", expected="raw, dag-pb or dag-cbor"
+            ) from error
         return cls(codec, bytes(decoded.raw_digest), int(decoded.version))
 
     def __bytes__(self) -> bytes:
-        """The binary form; both codec and hash codes fit one varint byte."""
+        """Return the binary CID. The codec and hash codes each fit in one varint byte."""
         multihash = bytes((_SHA2_256, DIGEST_BYTES)) + self.digest
         return multihash if self.version == 0 else bytes((1, self.codec)) + multihash
 
@@ -109,12 +118,10 @@ class Cid:
         return "b" + b32encode(bytes(self)).decode("ascii").rstrip("=").lower()
 
     def matches(self, data: bytes) -> bool:
-        """Whether `data` hashes to this CID."""
+        """Return whether `data` hashes to this CID."""
         return hashlib.sha256(data).digest() == self.digest
 
     def verify(self, data: bytes) -> None:
         """Raise CorruptBlockError unless `data` hashes to this CID."""
         if not self.matches(data):
-            raise CorruptBlockError(
-                f"{len(data)} bytes do not hash to {self}", expected="the block of that name", remedy="fetch it again"
-            )
+            raise CorruptBlockError(f"{len(data)} bytes do not hash to {self}", remedy="fetch it again")

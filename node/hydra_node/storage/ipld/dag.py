@@ -1,7 +1,4 @@
-"""dag-cbor and dag-json nodes with our own `Cid` values in them, decoded within bounds.
-
-Source: the DAG-CBOR and DAG-JSON codec specifications (ipld.io/specs/codecs).
-"""
+"""The dag-cbor and dag-json codecs (ipld.io/specs/codecs), with `Cid` links and bounded decoding."""
 
 import base64
 from typing import Any, TypeAlias, Union, cast
@@ -20,11 +17,11 @@ DEFAULT_MAX_VALUES = 2_000_000
 
 
 class _TooManyValuesError(Exception):
-    """Stops the decoder in the middle; becomes MalformedNodeError."""
+    """Raised to abort the decoder, then converted to MalformedNodeError."""
 
 
 class _Budget:
-    """Counts decoded values: a megabyte of CBOR can otherwise become many megabytes of Python objects."""
+    """A limit on decoded values, since a megabyte of CBOR can expand to many megabytes of Python objects."""
 
     def __init__(self, values: int) -> None:
         self.left = values
@@ -36,7 +33,7 @@ class _Budget:
 
 
 def encode(node: Node) -> bytes:
-    """Canonical dag-cbor; raises MalformedNodeError for what dag-cbor cannot hold (NaN, other types)."""
+    """Encode canonical dag-cbor. Raises MalformedNodeError for NaN and unsupported types."""
     try:
         return dag_cbor.encode(cast(Any, _to_library(node)))
     except (CBOREncodingError, TypeError, ValueError, OverflowError, RecursionError) as error:
@@ -44,22 +41,22 @@ def encode(node: Node) -> bytes:
 
 
 def decode(data: bytes, max_values: int = DEFAULT_MAX_VALUES) -> Node:
-    """Read canonical dag-cbor; raises MalformedNodeError for anything else, and above `max_values` values."""
+    """Decode canonical dag-cbor with at most `max_values` values. Raises MalformedNodeError."""
     try:
         return _from_library(dag_cbor.decode(data, callback=_Budget(max_values)))
     except _TooManyValuesError as error:
         raise MalformedNodeError("dag-cbor holds too many values", expected=f"at most {max_values}") from error
     except InvalidCidError as error:
-        raise MalformedNodeError(f"a link in dag-cbor: {error.what}", expected=error.expected) from error
-    # Beside its own error the library lets lower-level ones through for hostile input: lengths above a machine
-    # word, empty CIDs, nesting without end.
+        raise MalformedNodeError(f"invalid link in dag-cbor: {error.what}", expected=error.expected) from error
+    # dag_cbor leaks low-level exceptions on malicious input, such as lengths that overflow a machine word,
+    # empty CIDs and unbounded nesting.
     except (CBORDecodingError, ValueError, LookupError, OverflowError, RecursionError, MemoryError) as error:
         reason = str(error).splitlines()[0] if str(error) else type(error).__name__
         raise MalformedNodeError(f"not canonical dag-cbor ({reason})") from error
 
 
 def links(node: Node) -> list[Cid]:
-    """Every CID in a node, in order of appearance."""
+    """Return the CIDs in a node, in order of appearance."""
     found: list[Cid] = []
     pending: list[Node] = [node]
     while pending:
@@ -74,7 +71,7 @@ def links(node: Node) -> list[Cid]:
 
 
 def to_json(node: Node) -> Any:
-    """dag-json form: bytes and CIDs become {"/": ...} maps."""
+    """Convert a node to dag-json, in which bytes and CIDs are {"/": ...} maps."""
     if isinstance(node, Cid):
         return {"/": str(node)}
     if isinstance(node, bytes):
@@ -87,7 +84,7 @@ def to_json(node: Node) -> Any:
 
 
 def from_json(value: Any) -> Node:
-    """The node that a dag-json value stands for; raises MalformedNodeError, InvalidCidError."""
+    """Convert dag-json to a node. Raises MalformedNodeError or InvalidCidError."""
     if isinstance(value, list):
         return [from_json(item) for item in value]
     if not isinstance(value, dict):

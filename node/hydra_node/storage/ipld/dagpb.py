@@ -1,8 +1,7 @@
-"""dag-pb: the protobuf node that UnixFS files and directories are made of.
+"""The dag-pb codec used by UnixFS (ipld.io/specs/codecs/dag-pb).
 
-Source: the DAG-PB specification (ipld.io/specs/codecs/dag-pb). Its canonical form writes `Links` (field 2) before
-`Data` (field 1), which no protobuf serialiser does by itself; but the serialisations of two messages, one after
-the other, are the serialisation of their union. So a node is written as its links followed by its data.
+Canonical dag-pb puts `Links` (field 2) before `Data` (field 1), unlike standard protobuf serializers. Concatenated
+protobuf messages parse as their union, so the two fields are serialized separately and joined.
 """
 
 from collections.abc import Sequence
@@ -20,7 +19,7 @@ _Field = descriptor_pb2.FieldDescriptorProto
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A child: its CID, its name (directories only), and the bytes of all blocks from it down."""
+    """A link to a child, with its name (directories only) and the cumulative size of its DAG in bytes."""
 
     cid: Cid
     name: str
@@ -29,17 +28,14 @@ class Link:
 
 @dataclass(frozen=True, slots=True)
 class PbNode:
-    """A dag-pb node: ordered links, and the data that UnixFS keeps its own message in."""
+    """A dag-pb node: ordered links and opaque data, which holds the UnixFS message."""
 
     links: tuple[Link, ...]
     data: bytes | None
 
 
 def message_class(package: str, schema: dict[str, dict[str, tuple[int, int, int, str]]], name: str) -> Any:
-    """The protobuf class `name` of a proto2 `schema`: {message: {field: (number, type, label, type name)}}.
-
-    Built at run time, so that nothing needs protoc.
-    """
+    """Build a proto2 class without protoc from a schema {message: {field: (number, type, label, type name)}}."""
     file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto2")
     for message_name, fields in schema.items():
         message = file.message_type.add(name=message_name)
@@ -73,7 +69,6 @@ _PBNode = message_class(
 
 
 def encode(links: Sequence[Link], data: bytes | None) -> bytes:
-    """The canonical bytes of a node."""
     head = _PBNode()
     for link in links:
         head.Links.add(Hash=bytes(link.cid), Name=link.name, Tsize=link.total_size)
@@ -84,7 +79,7 @@ def encode(links: Sequence[Link], data: bytes | None) -> bytes:
 
 
 def decode(block: bytes) -> PbNode:
-    """Read a node; raises MalformedNodeError, also for a link to something this system does not store."""
+    """Decode a node. Raises MalformedNodeError if it is invalid or links to an unsupported CID."""
     node = _PBNode()
     try:
         node.ParseFromString(block)
@@ -93,5 +88,5 @@ def decode(block: bytes) -> PbNode:
     try:
         links = tuple(Link(Cid.from_bytes(link.Hash), link.Name, link.Tsize) for link in node.Links)
     except InvalidCidError as error:
-        raise MalformedNodeError(f"a link in dag-pb: {error.what}", expected=error.expected) from error
+        raise MalformedNodeError(f"invalid link in dag-pb: {error.what}", expected=error.expected) from error
     return PbNode(links, node.Data if node.HasField("Data") else None)

@@ -1,4 +1,4 @@
-"""Files and folders of this machine as UnixFS content, and back. Nothing here recurses, so any depth is fine."""
+"""UnixFS import and export of local files and directories. Traversal is iterative, so depth is unlimited."""
 
 import stat
 from collections import defaultdict
@@ -20,9 +20,9 @@ from hydra_node.storage.ipld.unixfs import (
 
 
 def scan(path: Path) -> list[Path]:
-    """`path` and all below it, hidden files included, folders before what is in them.
+    """List `path` and its descendants, parents first, including hidden files.
 
-    Raises UnreadableFileError for what has no place in UnixFS here: links, devices, pipes, names that are not UTF-8.
+    Raises UnreadableFileError for symlinks, devices, pipes and non-UTF-8 names.
     """
     found = [path]
     for each in found:
@@ -30,7 +30,7 @@ def scan(path: Path) -> list[Path]:
         if stat.S_ISDIR(mode):
             found.extend(sorted(each.iterdir()))
         elif not stat.S_ISREG(mode):
-            raise UnreadableFileError(f"{each} is neither a file nor a folder", remedy="leave it out")
+            raise UnreadableFileError(f"{each} is not a regular file or directory", remedy="move or remove it")
         try:
             each.name.encode()
         except UnicodeEncodeError as error:
@@ -39,12 +39,12 @@ def scan(path: Path) -> list[Path]:
 
 
 def size_of(path: Path) -> int:
-    """The bytes of content that `import_tree` reads; raises as it does."""
+    """Return the total size of the files that `import_tree` would read, in bytes."""
     return sum(each.stat().st_size for each in scan(path) if not each.is_dir())
 
 
 def import_tree(path: Path, put: Put) -> Entry:
-    """Store a file, or a folder with all below it; raises UnreadableFileError as `scan` does, before anything is stored."""
+    """Import a file or directory tree. Errors from `scan` are raised before any block is stored."""
     inside: defaultdict[Path, dict[str, Entry]] = defaultdict(dict)
     for each in reversed(scan(path)):
         if each.is_dir():
@@ -57,9 +57,9 @@ def import_tree(path: Path, put: Put) -> Entry:
 
 
 def export_tree(cid: Cid, get: Get, target: Path) -> int:
-    """Write a file, or a folder with all below it, to `target`, which must not exist; the bytes of content.
+    """Export a file or directory tree to the new path `target` and return the number of bytes written.
 
-    Raises MalformedNodeError for names that lead elsewhere, and as `export_file` does; what is written by then stays.
+    Raises MalformedNodeError on path traversal or invalid nodes. Partial output is not removed.
     """
     size = 0
     pending = [(cid, target)]

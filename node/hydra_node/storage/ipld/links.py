@@ -1,4 +1,4 @@
-"""What blocks link to, and all that is reached from one."""
+"""Codec-independent link extraction and DAG traversal."""
 
 from collections.abc import Callable, Iterator, Sequence
 
@@ -6,18 +6,15 @@ from hydra_node.storage.ipld import dag, dagpb
 from hydra_node.storage.ipld.cid import Cid, Codec
 
 
-def links_of(cid: Cid, data: bytes) -> list[Cid]:
-    """The CIDs in a verified block, in order; raises MalformedNodeError."""
+def decode_links(cid: Cid, data: bytes) -> list[Cid]:
+    """Return the links of a verified block, in order. Raises MalformedNodeError."""
     if cid.codec is Codec.DAG_PB:
         return [link.cid for link in dagpb.decode(data).links]
     return dag.links(dag.decode(data)) if cid.codec is Codec.DAG_CBOR else []
 
 
-def reachable(root: Cid, links: Callable[[Cid], Sequence[Cid]]) -> Iterator[Cid]:
-    """`root` and every block below it, each once, after one that links to it. Raises what `links` raises.
-
-    `links` is asked only for blocks that may have any.
-    """
+def walk_dag(root: Cid, links: Callable[[Cid], Sequence[Cid]]) -> Iterator[Cid]:
+    """Yield `root` and each descendant once, in depth-first preorder. `links` is not called for raw blocks."""
     seen: set[bytes] = set()
     pending = [root]
     while pending:

@@ -1,8 +1,7 @@
-"""UnixFS: files as balanced trees of 256 KiB leaves with 174 links a node, and directories.
+"""UnixFS files and directories (specs.ipfs.tech/unixfs).
 
-The same bytes get the same CID as from Kubo's `ipfs add --cid-version=1 --raw-leaves`. Sources: the UnixFS
-specification (specs.ipfs.tech/unixfs) and the balanced layout that Kubo uses. Memory is bounded by one chunk and
-one node per level, whatever the file's size.
+Files use Kubo's balanced layout (256 KiB leaves, 174 links per node), so CIDs match those of
+`ipfs add --cid-version=1 --raw-leaves`. Memory use is bounded by one chunk and one node per level.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -22,10 +21,10 @@ from hydra_node.storage.ipld.dagpb import Link
 CHUNK_BYTES = 256 * 1024
 LINKS_PER_NODE = 174
 MAX_DIRECTORY_BYTES = 256 * 1024
-"""Names and CIDs a directory may hold; Kubo shards larger ones (HAMT), which is not supported here."""
-EVERYTHING = range(2**63)
+"""Maximum total size of a directory's names and CIDs. Kubo shards larger directories (HAMT), which is unsupported."""
+FULL_RANGE = range(2**63)
 MAX_DEPTH = 16
-"""Levels of a file's tree; 174^7 leaves are already beyond any disk."""
+"""Maximum depth of a file's DAG. 174^7 leaves already exceed any disk."""
 
 Put = Callable[[Cid, bytes], object]
 Get = Callable[[Cid], bytes]
@@ -54,7 +53,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class FsNode:
-    """One block read as UnixFS; for an inner node, `block_sizes[i]` is the content below `links[i]`."""
+    """A decoded UnixFS node. `block_sizes[i]` is the number of content bytes under `links[i]`."""
 
     kind: Kind
     data: bytes
@@ -68,7 +67,7 @@ _UnixFs: Any = dagpb.message_class(
     "hydra.unixfs",
     {
         "Data": {
-            # An enum on the wire is a varint like any other, so the numbers of `Kind` need no enum descriptor.
+            # Enums are encoded as varints, so `Kind` needs no enum descriptor.
             "Type": (1, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
             "Data": (2, _Field.TYPE_BYTES, _Field.LABEL_OPTIONAL, ""),
             "filesize": (3, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
@@ -80,10 +79,7 @@ _UnixFs: Any = dagpb.message_class(
 
 
 class FileWriter:
-    """Builds a file's tree from bytes pushed into it, handing each finished block to `put`.
-
-    `raw_leaves=False, version=0` is what `ipfs add` does without options.
-    """
+    """A streaming DAG builder that passes blocks to `put`. `raw_leaves=False, version=0` matches plain `ipfs add`."""
 
     def __init__(self, put: Put, *, raw_leaves: bool = True, version: int = 1) -> None:
         self._put = put
@@ -93,7 +89,6 @@ class FileWriter:
         self._levels: list[list[Entry]] = [[]]
 
     def write(self, data: bytes) -> None:
-        """Add `data` to the end of the file."""
         view = memoryview(data)
         if self._pending:
             taken = CHUNK_BYTES - len(self._pending)
@@ -109,7 +104,7 @@ class FileWriter:
         self._pending += view
 
     def finish(self) -> Entry:
-        """Write what is left; returns the root."""
+        """Flush buffered data and return the root."""
         if self._pending or self._levels == [[]]:
             self._leaf(bytes(self._pending))
             self._pending.clear()
@@ -152,12 +147,12 @@ class FileWriter:
 
 
 def import_file(stream: BinaryIO, put: Put) -> Cid:
-    """Store a file; `put` gets every block, children before parents. Returns the root's CID."""
+    """Import a file and return its root CID. `put` receives children before parents."""
     return import_stream(stream, put).cid
 
 
 def import_stream(stream: BinaryIO, put: Put, *, raw_leaves: bool = True, version: int = 1) -> Entry:
-    """Like `import_file`, with the sizes a directory needs and a choice of form."""
+    """Import a file and return its directory entry."""
     writer = FileWriter(put, raw_leaves=raw_leaves, version=version)
     while chunk := stream.read(CHUNK_BYTES):
         writer.write(chunk)
@@ -171,7 +166,7 @@ def put_directory(children: Mapping[str, Entry], put: Put, *, version: int = 1) 
     estimate = sum(len(link.name.encode()) + len(bytes(link.cid)) for link in links)
     if estimate > MAX_DIRECTORY_BYTES:
         raise TooLargeError(
-            f"a directory of {len(links)} entries", expected=f"{MAX_DIRECTORY_BYTES} bytes of names", remedy="split it"
+            f"directory has {len(links)} entries", expected=f"{MAX_DIRECTORY_BYTES} bytes of names", remedy="split it"
         )
     cid, total = _put_node(put, links, _UnixFs(Type=Kind.DIRECTORY).SerializeToString(), version)
     return Entry(cid, Kind.DIRECTORY, 0, total)
@@ -185,7 +180,7 @@ def _put_node(put: Put, links: Sequence[Link], data: bytes, version: int) -> tup
 
 
 def read_node(cid: Cid, block: bytes) -> FsNode:
-    """Read a verified block as UnixFS; raises MalformedNodeError."""
+    """Decode a verified block as UnixFS. Raises MalformedNodeError."""
     if cid.codec is Codec.RAW:
         return FsNode(Kind.FILE, block, len(block), (), ())
     if cid.codec is not Codec.DAG_PB:
@@ -196,9 +191,9 @@ def read_node(cid: Cid, block: bytes) -> FsNode:
         message.ParseFromString(node.data or b"")
         kind = Kind(message.Type)
     except (DecodeError, ValueError) as error:
-        raise MalformedNodeError(f"{cid} holds no UnixFS node ({error})") from error
+        raise MalformedNodeError(f"{cid} is not a UnixFS node ({error})") from error
     if node.data is None or not message.HasField("Type"):
-        raise MalformedNodeError(f"{cid} holds no UnixFS node")
+        raise MalformedNodeError(f"{cid} is not a UnixFS node")
     fs = FsNode(kind, message.Data, message.filesize, node.links, tuple(message.blocksizes))
     if kind in (Kind.FILE, Kind.RAW):
         _check_file_node(cid, fs)
@@ -206,33 +201,32 @@ def read_node(cid: Cid, block: bytes) -> FsNode:
 
 
 def _check_file_node(cid: Cid, node: FsNode) -> None:
-    """Sizes must add up, and no child may be empty: a few blocks could else unfold into endless work."""
+    """Reject inconsistent sizes and empty children, which would let a few blocks cause unbounded work."""
     if len(node.block_sizes) != len(node.links):
         raise MalformedNodeError(f"{cid} has {len(node.links)} links and {len(node.block_sizes)} block sizes")
     if node.size != len(node.data) + sum(node.block_sizes):
-        raise MalformedNodeError(f"{cid} says {node.size} bytes and its parts sum to another number")
+        raise MalformedNodeError(f"{cid} declares {node.size} bytes, which is not the sum of its parts")
     if not all(node.block_sizes):
         raise MalformedNodeError(f"{cid} has an empty child")
 
 
 @dataclass(frozen=True, slots=True)
-class _Todo:
+class _PendingBlock:
     cid: Cid
-    size: int | None  # what the parent promised
+    size: int | None  # as declared by the parent
     depth: int
-    start: int  # where its content begins in the file
+    start: int  # byte offset in the file
 
 
 class FileWalk:
-    """Reads a file block by block without doing any IO.
+    """A sans-IO reader for the byte range `part` of a file, which requests only the blocks covering that range.
 
-    While `wanted` is not None: get that block, verified, and `feed` it; what comes back is the next piece of the
-    file (possibly empty). Raises MalformedNodeError, and TooLargeError as soon as the root says more than `max_bytes`.
-    With `part`, only these bytes of the file come, and only the blocks that hold them are wanted.
+    While `wanted` is not None, pass that block (verified) to `feed`, which returns the next, possibly empty, chunk.
+    Raises MalformedNodeError, or TooLargeError if the root declares more than `max_bytes`.
     """
 
-    def __init__(self, cid: Cid, max_bytes: int | None = None, part: range = EVERYTHING) -> None:
-        self._stack = [_Todo(cid, None, 0, 0)]
+    def __init__(self, cid: Cid, max_bytes: int | None = None, part: range = FULL_RANGE) -> None:
+        self._stack = [_PendingBlock(cid, None, 0, 0)]
         self._max_bytes = max_bytes
         self._part = part
 
@@ -241,33 +235,33 @@ class FileWalk:
         return self._stack[-1].cid if self._stack else None
 
     def upcoming(self, count: int) -> list[Cid]:
-        """The next blocks that will be wanted, as far as known: for fetching ahead."""
-        return [todo.cid for todo in self._stack[: -count - 1 : -1]]
+        """Return up to `count` CIDs to prefetch."""
+        return [pending.cid for pending in self._stack[: -count - 1 : -1]]
 
     def feed(self, block: bytes) -> bytes:
-        todo = self._stack.pop()
-        node = read_node(todo.cid, block)
+        pending = self._stack.pop()
+        node = read_node(pending.cid, block)
         if node.kind not in (Kind.FILE, Kind.RAW):
-            raise MalformedNodeError(f"{todo.cid} is a {node.kind.name.lower()}", expected="a file")
-        if todo.size is None and self._max_bytes is not None and node.size > self._max_bytes:
-            raise TooLargeError(f"{todo.cid} has {node.size} bytes", expected=f"at most {self._max_bytes}")
-        if todo.size is not None and todo.size != node.size:
-            raise MalformedNodeError(f"{todo.cid} has {node.size} bytes", expected=f"{todo.size}, as its parent says")
-        if node.links and todo.depth >= MAX_DEPTH:
-            raise MalformedNodeError(f"a file tree deeper than {MAX_DEPTH} levels")
-        starts = accumulate(node.block_sizes, initial=todo.start + len(node.data))
+            raise MalformedNodeError(f"{pending.cid} is a {node.kind.name.lower()}", expected="a file")
+        if pending.size is None and self._max_bytes is not None and node.size > self._max_bytes:
+            raise TooLargeError(f"{pending.cid} has {node.size} bytes", expected=f"at most {self._max_bytes}")
+        if pending.size is not None and pending.size != node.size:
+            raise MalformedNodeError(f"{pending.cid} has {node.size} bytes", expected=f"{pending.size} per its parent")
+        if node.links and pending.depth >= MAX_DEPTH:
+            raise MalformedNodeError(f"the file's DAG is deeper than {MAX_DEPTH} levels")
+        starts = accumulate(node.block_sizes, initial=pending.start + len(node.data))
         self._stack += reversed(
             [
-                _Todo(link.cid, size, todo.depth + 1, start)
+                _PendingBlock(link.cid, size, pending.depth + 1, start)
                 for link, size, start in zip(node.links, node.block_sizes, starts, strict=False)
                 if start < self._part.stop and start + size > self._part.start
             ]
         )
-        return node.data[max(0, self._part.start - todo.start) : max(0, self._part.stop - todo.start)]
+        return node.data[max(0, self._part.start - pending.start) : max(0, self._part.stop - pending.start)]
 
 
-def export_file(cid: Cid, get: Get, max_bytes: int | None = None, part: range = EVERYTHING) -> Iterator[bytes]:
-    """The file's bytes, a chunk at a time; `get` must return verified blocks. Raises and takes a part as FileWalk."""
+def export_file(cid: Cid, get: Get, max_bytes: int | None = None, part: range = FULL_RANGE) -> Iterator[bytes]:
+    """Yield a file's chunks using `FileWalk`. `get` must return verified blocks."""
     walk = FileWalk(cid, max_bytes, part)
     while (wanted := walk.wanted) is not None:
         if chunk := walk.feed(get(wanted)):
@@ -275,19 +269,19 @@ def export_file(cid: Cid, get: Get, max_bytes: int | None = None, part: range = 
 
 
 def list_directory(cid: Cid, block: bytes) -> tuple[Link, ...]:
-    """The entries of a directory's block; raises MalformedNodeError when it is something else."""
+    """Return a directory's entries. Raises MalformedNodeError for other nodes."""
     node = read_node(cid, block)
     if node.kind is Kind.SHARD:
-        raise MalformedNodeError(f"{cid} is a sharded directory", expected="a plain one (up to some 4,000 entries)")
+        raise MalformedNodeError(f"{cid} is a sharded directory", expected="a basic directory (up to ~4,000 entries)")
     if node.kind is not Kind.DIRECTORY:
         raise MalformedNodeError(f"{cid} is a {node.kind.name.lower()}", expected="a directory")
     if len({link.name for link in node.links}) < len(node.links):
-        raise MalformedNodeError(f"{cid} has two entries of one name")
+        raise MalformedNodeError(f"{cid} has duplicate entry names")
     return node.links
 
 
 def cid_of(data: bytes) -> Cid:
-    """The CID that `import_file` gives these bytes, storing nothing."""
+    """Return the CID that `import_file` would assign to `data`, without storing it."""
     writer = FileWriter(lambda _cid, _block: None)
     view = memoryview(data)
     for start in range(0, len(data), CHUNK_BYTES):

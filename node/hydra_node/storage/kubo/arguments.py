@@ -1,4 +1,4 @@
-"""Reading the arguments and bodies of Kubo RPC calls, and the forms of their answers."""
+"""Request parsing and response formatting for the Kubo RPC API. Parsers raise InvalidRequestError."""
 
 import contextlib
 import json
@@ -11,8 +11,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from hydra_node.storage.errors import StorageError, TooLargeError
 from hydra_node.storage.ipld import unixfs
-from hydra_node.storage.ipld.cid import Codec
-from hydra_node.storage.ipld.layout import MAX_BLOCK_BYTES
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Codec
 
 CODECS = {
     "raw": Codec.RAW,
@@ -22,101 +21,91 @@ CODECS = {
     "cbor": Codec.DAG_CBOR,
     "dag-cbor": Codec.DAG_CBOR,
 }
-"""Every name under which Kubo's versions take these codecs."""
+"""Codec names accepted across Kubo versions."""
 
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h)")
 _UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
 class InvalidRequestError(StorageError):
-    """A call with arguments this server cannot serve."""
+    """A request has invalid or unsupported arguments."""
 
 
-def error_answer(message: str, status: int = 500) -> web.Response:
-    """Kubo's form of an error."""
+def error_response(message: str, status: int = 500) -> web.Response:
     return web.json_response({"Message": message, "Code": 0, "Type": "error"}, status=status)
 
 
 def json_lines(objects: Sequence[Any]) -> web.Response:
-    """Objects as Kubo streams them, one a line."""
     return web.Response(text="".join(json.dumps(o) + "\n" for o in objects), content_type="application/json")
 
 
 def argument(request: web.Request) -> str:
-    """The first `arg` of a call; raises InvalidRequestError without one."""
     return arguments(request)[0]
 
 
 def arguments(request: web.Request) -> list[str]:
-    """Every `arg` of a call; raises InvalidRequestError without one."""
     found = request.query.getall("arg", [])
     if not found:
         raise InvalidRequestError('argument "ipfs-path" is required')
     return found
 
 
-def flag(request: web.Request, name: str, default: bool) -> bool:
-    """A boolean option; raises InvalidRequestError."""
+def parse_bool(request: web.Request, name: str, default: bool) -> bool:
     text = request.query.get(name, str(default)).lower()
     if text not in ("true", "false", "1", "0"):
-        raise InvalidRequestError(f"option {name}={text}", expected="true or false")
+        raise InvalidRequestError(f"invalid option {name}={text}", expected="true or false")
     return text in ("true", "1")
 
 
-def number(request: web.Request, name: str, default: int) -> int:
-    """A whole-number option, not negative; raises InvalidRequestError."""
+def parse_uint(request: web.Request, name: str, default: int) -> int:
     text = request.query.get(name, str(default))
     if not re.fullmatch(r"\d{1,19}", text):
-        raise InvalidRequestError(f"option {name}={text}", expected="a whole number")
+        raise InvalidRequestError(f"invalid option {name}={text}", expected="a non-negative integer")
     return int(text)
 
 
-def codec_named(request: web.Request, name: str) -> Codec:
-    """The codec of a name, for a call that hashes with SHA2-256; raises InvalidRequestError."""
+def parse_codec(request: web.Request, name: str) -> Codec:
     if request.query.get("mhtype", "sha2-256") != "sha2-256":
-        raise InvalidRequestError(f"hash function {request.query['mhtype']}", expected="sha2-256")
+        raise InvalidRequestError(f"unsupported hash function {request.query['mhtype']}", expected="sha2-256")
     if name not in CODECS:
-        raise InvalidRequestError(f"codec {name}", expected="raw, dag-pb or dag-cbor")
+        raise InvalidRequestError(f"unsupported codec {name}", expected="raw, dag-pb or dag-cbor")
     return CODECS[name]
 
 
 async def multipart(request: web.Request) -> MultipartReader:
-    """The reader of the body's parts; raises InvalidRequestError for another body."""
     if not request.content_type.startswith("multipart/"):
-        raise InvalidRequestError(f"a body of type {request.content_type}", expected="multipart/form-data")
-    with _well_formed():
+        raise InvalidRequestError(f"unsupported content type {request.content_type}", expected="multipart/form-data")
+    with _translate_errors():
         return await request.multipart()
 
 
 async def next_file(reader: MultipartReader) -> BodyPartReader | None:
-    """The next part of the body, None after the last; raises InvalidRequestError for what is no file."""
-    with _well_formed():
+    """Return the next part of a multipart body, or None after the last."""
+    with _translate_errors():
         part = await reader.next()
     if isinstance(part, MultipartReader):
-        raise InvalidRequestError("a nested multipart upload", expected="files and directories")
+        raise InvalidRequestError("nested multipart uploads are not supported", expected="files and directories")
     return part
 
 
 async def next_chunk(part: BodyPartReader) -> bytes:
-    """The next bytes of a file, none at its end; raises InvalidRequestError."""
-    with _well_formed():
+    with _translate_errors():
         return await part.read_chunk(unixfs.CHUNK_BYTES)
 
 
 @contextlib.contextmanager
-def _well_formed() -> Iterator[None]:
-    """What aiohttp raises for a body that breaks the rules, as InvalidRequestError."""
+def _translate_errors() -> Iterator[None]:
     try:
         yield
     except (ValueError, AssertionError, HttpProcessingError) as error:
         raise InvalidRequestError(f"malformed multipart body ({error})") from error
 
 
-async def one_block(request: web.Request) -> bytes:
-    """The first part of the body, at most one block."""
+async def read_block(request: web.Request) -> bytes:
+    """Read the first part of the body, up to the block size limit."""
     part = await next_file(await multipart(request))
     if part is None:
-        raise InvalidRequestError("the body holds no file")
+        raise InvalidRequestError("the request body contains no file")
     data = bytearray()
     while chunk := await next_chunk(part):
         data += chunk
@@ -125,11 +114,11 @@ async def one_block(request: web.Request) -> bytes:
     return bytes(data)
 
 
-def duration(request: web.Request, name: str, default: float) -> float:
-    """Seconds of an option in Go's notation; raises InvalidRequestError."""
+def parse_duration(request: web.Request, name: str, default: float) -> float:
+    """Parse an option in Go duration syntax and return it in seconds."""
     text = request.query.get(name)
     if text is None:
         return default
     if not re.fullmatch(f"({_DURATION.pattern})+", text):
-        raise InvalidRequestError(f"option {name}={text!r}", expected="a duration such as 30s or 1m30s")
+        raise InvalidRequestError(f"invalid option {name}={text!r}", expected="a duration such as 30s or 1m30s")
     return sum(float(amount) * _UNITS[unit] for amount, unit in _DURATION.findall(text))

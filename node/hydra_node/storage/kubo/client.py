@@ -1,8 +1,4 @@
-"""The way agents reach storage: `ipfshttpclient` over the embedded node's Kubo RPC, or over a Kubo daemon's.
-
-Nothing the daemon says is believed: what is added gets the CID computed here, and what is read hashes to the CID
-asked for, or an error is raised.
-"""
+"""A verifying Kubo RPC client built on `ipfshttpclient`."""
 
 import io
 import ipaddress
@@ -31,26 +27,25 @@ from hydra_node.storage.errors import (
     UnreadableFileError,
 )
 from hydra_node.storage.ipld import dag, unixfs
-from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
 from hydra_node.storage.ipld.filesystem import import_tree
-from hydra_node.storage.ipld.layout import MAX_BLOCK_BYTES
 from hydra_node.storage.ipld.unixfs import Kind
 
 DEFAULT_TIMEOUT = 60.0
 DEFAULT_MAX_BYTES = 256 * 1024 * 1024
-_ANSWER_MARGIN = 5.0
-"""Seconds the daemon gets to say that its own deadline passed, before the socket's does."""
+_TIMEOUT_MARGIN = 5.0
+"""Seconds added to the socket timeout, so that the daemon can report its own timeout first."""
 _SEND_BYTES = 256 * 1024
 _NOT_FOUND = ("not found", "could not find", "no link named")
 _log = logging.getLogger(__name__)
 
-# ipfshttpclient passes urllib3 an option that no longer has a meaning; users cannot do anything about it.
+# ipfshttpclient passes a deprecated option to urllib3, and users cannot act on the warning.
 warnings.filterwarnings("ignore", message="The 'strict' parameter is no longer needed", category=FutureWarning)
 _CODEC_NAMES = {Codec.RAW: "raw", Codec.DAG_PB: "dag-pb", Codec.DAG_CBOR: "dag-cbor"}
 
 
 class DirectoryEntry(NamedTuple):
-    """One line of `ls`: `size` is the content's for files."""
+    """An entry returned by `ls`. For files, `size` is the content size in bytes."""
 
     name: str
     cid: Cid
@@ -59,11 +54,17 @@ class DirectoryEntry(NamedTuple):
 
 
 class IpfsClient:
-    """A synchronous client; several threads may use one.
+    """A synchronous, thread-safe client for the embedded node or a Kubo daemon.
 
-    `api` is a multiaddr such as "/ip4/127.0.0.1/tcp/5001/http" or a URL such as "http://127.0.0.1:5001". Each call
-    ends within `timeout` seconds, its own or this default. Every method raises StorageUnavailableError when the node is
-    away and ContentNotFoundError when the content is.
+    The daemon is untrusted: CIDs of added content are computed locally, and all data read is verified.
+
+    Args:
+        api: A multiaddr ("/ip4/127.0.0.1/tcp/5001/http") or URL ("http://127.0.0.1:5001").
+        timeout: Default timeout per call, in seconds. Each method's `timeout` overrides it.
+
+    Raises:
+        StorageUnavailableError: From any request, if the node is unreachable or too slow.
+        ContentNotFoundError: From any request, if the node cannot find the content.
     """
 
     def __init__(self, api: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
@@ -71,12 +72,12 @@ class IpfsClient:
         self.timeout = timeout
         self._local = threading.local()
         self._clients: list[Any] = []
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
         self._version_checked = False
 
     def close(self) -> None:
         """Close the connections of all threads; the client may be used again."""
-        with self._guard:
+        with self._lock:
             for client in self._clients:
                 client.close()
             self._clients.clear()
@@ -91,7 +92,7 @@ class IpfsClient:
         self.close()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """A copy in another process has connections of its own."""
+        """Pickle without open connections."""
         return partial(type(self), self.api, timeout=self.timeout), ()
 
     # Content
@@ -99,11 +100,13 @@ class IpfsClient:
     def add(
         self, content: bytes | Path | Iterable[memoryview], *, pin: bool = True, timeout: float | None = None
     ) -> Cid:
-        """Store bytes, a file, or a directory tree, durable when this returns; the root's CID.
+        """Store content durably as UnixFS and return its root CID.
 
-        A file may come in pieces, of which one at a time is in memory.
+        Args:
+            content: Bytes, the path of a file or directory, or chunks of a file to stream one at a time.
+            pin: Pin the content recursively.
         """
-        options = {"cid-version": "1", "raw-leaves": "true", "pin": _text(pin)}
+        options = {"cid-version": "1", "raw-leaves": "true", "pin": _format_bool(pin)}
         if isinstance(content, bytes):
             expected = unixfs.cid_of(content)
             send = partial(_add_bytes, content)
@@ -111,102 +114,107 @@ class IpfsClient:
             expected = _cid_of_path(content)
             send = partial(_add_path, content)
         else:
-            return self._add_pieces(content, timeout, options)
-        _expect(expected, self._call(f"add {expected}", timeout, send, options))
+            return self._add_chunks(content, timeout, options)
+        _check_cid(expected, self._call(f"add {expected}", timeout, send, options))
         return expected
 
-    def _add_pieces(self, pieces: Iterable[memoryview], timeout: float | None, options: dict[str, str]) -> Cid:
+    def _add_chunks(self, chunks: Iterable[memoryview], timeout: float | None, options: dict[str, str]) -> Cid:
         writer = unixfs.FileWriter(lambda _cid, _block: None)
 
-        def passing() -> Iterator[bytes]:
-            for piece in pieces:
-                writer.write(data := bytes(piece))
+        def hash_chunks() -> Iterator[bytes]:
+            for chunk in chunks:
+                writer.write(data := bytes(chunk))
                 yield data
 
-        answer = self._call("add a file", timeout, partial(_add_bytes, passing()), options)
+        response = self._call("add a file", timeout, partial(_add_bytes, hash_chunks()), options)
         expected = writer.finish().cid
-        _expect(expected, answer)
+        _check_cid(expected, response)
         return expected
 
     def cat(self, cid: Cid, max_bytes: int = DEFAULT_MAX_BYTES, *, timeout: float | None = None) -> bytes:
-        """A file's bytes, verified against `cid`. Raises TooLargeError beyond `max_bytes`, CorruptBlockError for other bytes."""
+        """Return the verified contents of the UnixFS file `cid`.
+
+        Raises:
+            TooLargeError: The file exceeds `max_bytes`.
+            CorruptBlockError: The node returned data that does not match the CID.
+        """
         deadline = time.monotonic() + self._seconds(timeout)
 
-        def read(client: Any, **common: Any) -> bytes:
-            return _collect(cid, client.cat(str(cid), stream=True, **common), max_bytes, deadline)
+        def read(client: Any, **kwargs: Any) -> bytes:
+            return _collect(cid, client.cat(str(cid), stream=True, **kwargs), max_bytes, deadline)
 
-        # One byte more than allowed tells "too large" from "just fits", and is all that is ever sent.
+        # Request one extra byte to detect an oversized file without downloading all of it.
         data: bytes = self._call(f"cat {cid}", timeout, read, {"length": str(max_bytes + 1)})
         if unixfs.cid_of(data) == cid:
             return data
-        # A file stored with other chunks, or a lie: its own blocks, each verified, tell which.
+        # The file was chunked differently or the response is corrupt. Verify block by block to find out.
         return b"".join(self._verified_blocks(cid, max_bytes, deadline))
 
-    def keep_part(self, cid: Cid, part: range, *, timeout: float | None = None) -> bytes:
-        """Some of a file's bytes, verified. Only the blocks that hold them are fetched, and these are pinned."""
+    def pin_range(self, cid: Cid, part: range, *, timeout: float | None = None) -> bytes:
+        """Fetch and pin only the blocks covering the byte range `part` of a file, and return the verified bytes."""
         deadline = time.monotonic() + self._seconds(timeout)
         read: list[Cid] = []
 
         def get(block: Cid) -> bytes:
             read.append(block)
-            return self._block_by(deadline, block)
+            return self._block_before(deadline, block)
 
         data = b"".join(unixfs.export_file(cid, get, part=part))
-        whole = cid.codec is Codec.RAW  # a file of one block, which is to be found by others
-        self._call(f"pin {cid}", timeout, lambda c, **common: c.pin.add(*map(str, read), recursive=whole, **common))
+        leaf = cid.codec is Codec.RAW  # a single-block file is complete, so peers should find it
+        self._call(f"pin {cid}", timeout, lambda c, **kwargs: c.pin.add(*map(str, read), recursive=leaf, **kwargs))
         return data
 
     def _verified_blocks(self, cid: Cid, max_bytes: int, deadline: float) -> Iterator[bytes]:
-        yield from unixfs.export_file(cid, partial(self._block_by, deadline), max_bytes)
+        yield from unixfs.export_file(cid, partial(self._block_before, deadline), max_bytes)
 
-    def _block_by(self, deadline: float, cid: Cid) -> bytes:
-        """One of many blocks, which may be so small that there is no end of them."""
+    def _block_before(self, deadline: float, cid: Cid) -> bytes:
+        """Fetch a block under a shared deadline, which bounds the time spent on a DAG of many tiny blocks."""
         left = deadline - time.monotonic()
         if left <= 0:
-            raise StorageUnavailableError(f"the time was over before block {cid}", remedy="allow more time")
+            raise StorageUnavailableError(f"timed out before fetching block {cid}", remedy="increase the timeout")
         return self.block(cid, timeout=left)
 
     def ls(self, cid: Cid, *, timeout: float | None = None) -> list[DirectoryEntry]:
-        """The entries of a directory, by name; a file has none."""
-        answer = self._call(f"ls {cid}", timeout, lambda client, **common: client.ls(str(cid), **common).as_json())
+        """Return a directory's entries in name order, or an empty list for a file."""
+        response = self._call(f"ls {cid}", timeout, lambda client, **kwargs: client.ls(str(cid), **kwargs).as_json())
         try:
             return [
                 DirectoryEntry(link["Name"], Cid.parse(link["Hash"]), link["Size"], Kind(link["Type"]))
-                for link in answer["Objects"][0]["Links"]
+                for link in response["Objects"][0]["Links"]
             ]
         except (LookupError, TypeError, ValueError) as error:
-            raise StorageUnavailableError(f"ls {cid}: an answer of unknown form", expected="Kubo's") from error
+            raise StorageUnavailableError(f"ls {cid}: malformed response", expected="Kubo's format") from error
 
     # Blocks and nodes
 
     def put_node(self, node: dag.Node, *, pin: bool = True, timeout: float | None = None) -> Cid:
-        """Store a dag-cbor node of at most 2 MiB; `Cid` values in it are links."""
+        """Store a dag-cbor node of at most 2 MiB and return its CID. `Cid` values become links."""
         data = dag.encode(node)
         if len(data) > MAX_BLOCK_BYTES:
-            raise TooLargeError(f"a node of {len(data)} bytes", expected=f"at most {MAX_BLOCK_BYTES}")
+            raise TooLargeError(f"node of {len(data)} bytes is too large", expected=f"at most {MAX_BLOCK_BYTES}")
         return self.put_block(Cid.of(Codec.DAG_CBOR, data), data, pin=pin, timeout=timeout)
 
     def get_node(self, cid: Cid, *, timeout: float | None = None) -> dag.Node:
-        """A dag-cbor node, verified. Raises CorruptBlockError, MalformedNodeError."""
+        """Return a verified, decoded dag-cbor node. Raises CorruptBlockError or MalformedNodeError."""
         return dag.decode(self.block(cid, timeout=timeout))
 
     def put_block(self, cid: Cid, data: bytes, *, pin: bool = False, timeout: float | None = None) -> Cid:
-        """Store one block under its CID; raises CorruptBlockError when they do not belong together."""
+        """Store a block and return its CID. Raises CorruptBlockError if `data` does not match `cid`."""
         cid.verify(data)
 
-        def send(client: Any, **common: Any) -> Any:
-            return client.block.put(io.BytesIO(data), **common)["Key"]
+        def send(client: Any, **kwargs: Any) -> Any:
+            return client.block.put(io.BytesIO(data), **kwargs)["Key"]
 
-        options = {"cid-codec": _CODEC_NAMES[cid.codec], "mhtype": "sha2-256", "pin": _text(pin)}
-        _expect(cid, self._call(f"block put {cid}", timeout, send, options))
+        options = {"cid-codec": _CODEC_NAMES[cid.codec], "mhtype": "sha2-256", "pin": _format_bool(pin)}
+        _check_cid(cid, self._call(f"block put {cid}", timeout, send, options))
         return cid
 
     def block(self, cid: Cid, *, timeout: float | None = None) -> bytes:
-        """One block, verified. Raises CorruptBlockError."""
+        """Return a verified block. Raises CorruptBlockError."""
         deadline = time.monotonic() + self._seconds(timeout)
 
-        def read(client: Any, **common: Any) -> bytes:
-            return _collect(cid, client.block.get(str(cid), stream=True, **common), MAX_BLOCK_BYTES, deadline)
+        def read(client: Any, **kwargs: Any) -> bytes:
+            return _collect(cid, client.block.get(str(cid), stream=True, **kwargs), MAX_BLOCK_BYTES, deadline)
 
         data: bytes = self._call(f"block get {cid}", timeout, read)
         cid.verify(data)
@@ -215,24 +223,24 @@ class IpfsClient:
     # Pins
 
     def pin(self, cid: Cid, *, timeout: float | None = None) -> None:
-        """Keep content, fetching what is missing of it."""
-        self._call(f"pin {cid}", timeout, lambda client, **common: client.pin.add(str(cid), **common))
+        """Pin content recursively, fetching any missing blocks."""
+        self._call(f"pin {cid}", timeout, lambda client, **kwargs: client.pin.add(str(cid), **kwargs))
 
     def unpin(self, cid: Cid, *, timeout: float | None = None) -> None:
-        """Let content go at the next garbage collection; raises StorageError when it is not pinned."""
-        self._call(f"unpin {cid}", timeout, lambda client, **common: client.pin.rm(str(cid), **common))
+        """Remove a pin, allowing garbage collection. Raises StorageError if `cid` is not pinned."""
+        self._call(f"unpin {cid}", timeout, lambda client, **kwargs: client.pin.rm(str(cid), **kwargs))
 
     def pins(self, *, timeout: float | None = None) -> set[Cid]:
-        """What is pinned with all below it."""
+        """Return the recursively pinned CIDs."""
 
-        def read(client: Any, **common: Any) -> Any:
-            return client.pin.ls(type="recursive", **common).as_json()
+        def read(client: Any, **kwargs: Any) -> Any:
+            return client.pin.ls(type="recursive", **kwargs).as_json()
 
         return {Cid.parse(text) for text in self._call("pin ls", timeout, read).get("Keys", {})}
 
     def version(self, *, timeout: float | None = None) -> str:
-        """The node's version: also a probe whether it is there."""
-        return str(self._call("version", timeout, lambda client, **common: client.version(**common)["Version"]))
+        """Return the node's version. Also useful as a health check."""
+        return str(self._call("version", timeout, lambda client, **kwargs: client.version(**kwargs)["Version"]))
 
     # Calls
 
@@ -240,46 +248,46 @@ class IpfsClient:
         return self.timeout if timeout is None else timeout
 
     def _call(
-        self, what: str, timeout: float | None, call: Callable[..., Any], options: dict[str, str] | None = None
+        self, operation: str, timeout: float | None, call: Callable[..., Any], options: dict[str, str] | None = None
     ) -> Any:
-        """`call(client, opts=..., timeout=...)` on this thread's connection, with errors by their names here."""
+        """Run `call(client, opts=..., timeout=...)` on this thread's connection and translate its errors."""
         seconds = self._seconds(timeout)
-        # The daemon's own deadline comes first, so that it can still answer in words.
-        common = {"timeout": seconds + _ANSWER_MARGIN, "opts": {**(options or {}), "timeout": f"{seconds:.3f}s"}}
-        with _named_errors(what, self.api):
-            return call(self._client(), **common)
+        # The daemon times out before the socket does, so that it can still send an error response.
+        kwargs = {"timeout": seconds + _TIMEOUT_MARGIN, "opts": {**(options or {}), "timeout": f"{seconds:.3f}s"}}
+        with _translate_errors(operation, self.api):
+            return call(self._client(), **kwargs)
 
     def _client(self) -> Any:
         client = getattr(self._local, "client", None)
         if client is None:
-            # Not `ipfshttpclient.connect`, which fails on a version it cannot read.
+            # Avoid `ipfshttpclient.connect`, which fails on versions it cannot parse.
             client = ipfshttpclient.Client(self.api, session=True, chunk_size=_SEND_BYTES, timeout=self.timeout)
             _ignore_proxies(client)
             self._local.client = client
-            with self._guard:
+            with self._lock:
                 self._clients.append(client)
         if not self._version_checked:
-            _warn_of_version(str(client.version()["Version"]))
+            _warn_if_unsupported(str(client.version()["Version"]))
             self._version_checked = True
         return client
 
 
-def _add_bytes(content: bytes | Iterator[bytes], client: Any, **common: Any) -> str:
-    return str(client.add_bytes(content, **common))
+def _add_bytes(content: bytes | Iterator[bytes], client: Any, **kwargs: Any) -> str:
+    return str(client.add_bytes(content, **kwargs))
 
 
-def _add_path(path: Path, client: Any, **common: Any) -> str:
-    options: dict[str, str] = common.pop("opts")
+def _add_path(path: Path, client: Any, **kwargs: Any) -> str:
+    options: dict[str, str] = kwargs.pop("opts")
     pin = options["pin"] == "true"
-    answer = client.add(str(path), recursive=True, cid_version=1, raw_leaves=True, pin=pin, opts=options, **common)
-    return str((answer[-1] if isinstance(answer, list) else answer)["Hash"])
+    response = client.add(str(path), recursive=True, cid_version=1, raw_leaves=True, pin=pin, opts=options, **kwargs)
+    return str((response[-1] if isinstance(response, list) else response)["Hash"])
 
 
 def _cid_of_path(path: Path) -> Cid:
-    def forget(_cid: Cid, _block: bytes) -> None: ...
+    def discard(_cid: Cid, _block: bytes) -> None: ...
 
     try:
-        return import_tree(path, forget).cid
+        return import_tree(path, discard).cid
     except OSError as error:
         raise UnreadableFileError(
             f"{path} cannot be read ({error.strerror or error})", remedy="check the path"
@@ -287,74 +295,75 @@ def _cid_of_path(path: Path) -> Cid:
 
 
 def _collect(cid: Cid, stream: Any, max_bytes: int, deadline: float) -> bytes:
-    """Join a streamed answer; raises TooLargeError past `max_bytes`, StorageUnavailableError past the deadline."""
+    """Read a streamed response, enforcing the size limit and the deadline."""
     data = bytearray()
-    with stream as pieces:
-        for piece in pieces:
-            data += piece
+    with stream as chunks:
+        for chunk in chunks:
+            data += chunk
             if len(data) > max_bytes:
                 raise TooLargeError(f"{cid} is too large", expected=f"at most {max_bytes} bytes")
             if time.monotonic() > deadline:
-                raise StorageUnavailableError(f"the storage node sends {cid} too slowly", remedy="allow more time")
+                raise StorageUnavailableError(f"timed out while receiving {cid}", remedy="increase the timeout")
     return bytes(data)
 
 
-def _expect(expected: Cid, answer: object) -> None:
-    if str(answer) != str(expected):
+def _check_cid(expected: Cid, response: object) -> None:
+    if str(response) != str(expected):
         raise StorageError(
-            f"the storage node stored {answer}", expected=str(expected), remedy="do not change files while adding them"
+            f"the storage node stored {response}",
+            expected=str(expected),
+            remedy="do not change files while adding them",
         )
 
 
 @contextmanager
-def _named_errors(what: str, api: str) -> Iterator[None]:
+def _translate_errors(operation: str, api: str) -> Iterator[None]:
     try:
         yield
     except ipfs_errors.ErrorResponse as error:
         message = str(error)
         if "deadline exceeded" in message:
             raise ContentNotFoundError(
-                f"{what}: nobody sent it before the deadline", remedy="check that whoever published it still runs"
+                f"{operation}: no peer provided it before the deadline", remedy="check that a provider is online"
             ) from error
         if any(sign in message for sign in _NOT_FOUND):
-            # What the node says names the block that is missing, and what to do.
-            raise ContentNotFoundError(f"{what}: {message}") from error
-        raise StorageError(f"{what}: the storage node refused: {message}") from error
+            # The node's message already includes the missing block and a remedy.
+            raise ContentNotFoundError(f"{operation}: {message}") from error
+        raise StorageError(f"{operation}: the storage node returned an error: {message}") from error
     except ipfs_errors.AddressError as error:
         raise StorageUnavailableError(
-            f"{api!r} is no address", expected="such as /ip4/127.0.0.1/tcp/5001/http"
+            f"{api!r} is not a valid API address", expected="a multiaddr such as /ip4/127.0.0.1/tcp/5001/http"
         ) from error
     except (ipfs_errors.TimeoutError, requests.Timeout) as error:
-        raise StorageUnavailableError(f"{what}: the storage node at {api} did not answer in time") from error
+        raise StorageUnavailableError(f"{operation}: the storage node at {api} timed out") from error
     except ipfs_errors.ConnectionError as error:
         raise StorageUnavailableError(
-            f"{what}: no storage node answers at {api}", remedy="check that it runs"
+            f"{operation}: cannot connect to the storage node at {api}", remedy="check that it is running"
         ) from error
     except (ipfs_errors.Error, requests.RequestException, KeyError, AssertionError) as error:
         raise StorageUnavailableError(
-            f"{what}: the storage node at {api} cannot be used ({_first_line(error)})", remedy="check that it runs"
+            f"{operation}: request to {api} failed ({_first_line(error)})", remedy="check that it is running"
         ) from error
 
 
-def _warn_of_version(version: str) -> None:
-    """One line in the log for a version that `ipfshttpclient` was not made for."""
+def _warn_if_unsupported(version: str) -> None:
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         try:
             ipfs_versions.assert_version(version)
         except ValueError:
-            _log.warning("storage node has the unreadable version %r; going on", version)
+            _log.warning("cannot parse storage node version %r; continuing", version)
     if caught:
-        _log.warning("storage node has version %s, which ipfshttpclient does not know; going on", version)
+        _log.warning("storage node version %s is not supported by ipfshttpclient; continuing", version)
 
 
 def _ignore_proxies(client: Any) -> None:
-    """Reach the node itself even where HTTP_PROXY is set; the library has no option, and would look at each call."""
+    """Bypass HTTP_PROXY. ipfshttpclient has no option for this and would read the environment on every call."""
     client._client._session.trust_env = False
 
 
 def _multiaddr(api: str) -> str:
-    """A URL as a multiaddr; multiaddrs as they are."""
+    """Convert an HTTP URL to a multiaddr. Return other strings unchanged."""
     url = urlsplit(api)
     if url.scheme not in ("http", "https") or url.hostname is None:
         return api
@@ -366,7 +375,7 @@ def _multiaddr(api: str) -> str:
     return f"/{kind}/{url.hostname}/tcp/{port}/{url.scheme}"
 
 
-def _text(flag: bool) -> str:
+def _format_bool(flag: bool) -> str:
     return "true" if flag else "false"
 
 

@@ -1,7 +1,4 @@
-"""Reading through any IPFS HTTP gateway, which is believed nothing: every block is fetched alone and hashed.
-
-Source: the trustless gateway specification (specs.ipfs.tech/http-gateways/trustless-gateway), raw blocks.
-"""
+"""A trustless gateway client (specs.ipfs.tech/http-gateways/trustless-gateway) that verifies each raw block."""
 
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -14,27 +11,26 @@ import requests
 
 from hydra_node.storage.errors import ContentNotFoundError, StorageUnavailableError, TooLargeError
 from hydra_node.storage.ipld import dag, unixfs
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.ipld.layout import MAX_BLOCK_BYTES
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.storage.kubo.client import DEFAULT_MAX_BYTES
 
 RAW_BLOCK = "application/vnd.ipld.raw"
 DEFAULT_TIMEOUT = 30.0
-_AT_ONCE = 8
+_MAX_CONCURRENCY = 8
 _READ_BYTES = 64 * 1024
-_GONE = (404, 410)
+_NOT_FOUND = (404, 410)
 
 
 class Gateway:
-    """Reads like an `IpfsClient`, from a URL such as "https://ipfs.io"; stores nothing. Several threads may use one.
+    """A thread-safe, read-only, uncached alternative to `IpfsClient` for a URL such as "https://ipfs.io".
 
-    `timeout` is for one block, in seconds. Every method raises StorageUnavailableError when the gateway does not answer,
-    ContentNotFoundError when it does not have the content, CorruptBlockError when it sends other bytes.
+    `timeout` is in seconds per block. Reads raise StorageUnavailableError if the gateway is unreachable,
+    ContentNotFoundError if it lacks the content, and CorruptBlockError if verification fails.
     """
 
     def __init__(self, url: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
         if urlsplit(url).scheme not in ("http", "https") or not urlsplit(url).hostname:
-            raise StorageUnavailableError(f"{url!r} is no gateway", expected="a URL such as https://ipfs.io")
+            raise StorageUnavailableError(f"{url!r} is not a gateway URL", expected="a URL such as https://ipfs.io")
         self.url = url.rstrip("/")
         self.timeout = timeout
         self._local = threading.local()
@@ -48,16 +44,15 @@ class Gateway:
         self.close()
 
     def close(self) -> None:
-        """Close this thread's connection; those of others end with them."""
+        """Close this thread's connection. Other connections close when their threads exit."""
         if session := getattr(self._local, "session", None):
             session.close()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """A copy in another process has connections of its own."""
+        """Pickle without open connections."""
         return partial(type(self), self.url, timeout=self.timeout), ()
 
     def block(self, cid: Cid) -> bytes:
-        """One block, verified."""
         try:
             with self._session().get(
                 f"{self.url}/ipfs/{cid}",
@@ -65,14 +60,14 @@ class Gateway:
                 headers={"Accept": RAW_BLOCK},
                 timeout=self.timeout,
                 stream=True,
-            ) as answer:
-                if answer.status_code in _GONE:
+            ) as response:
+                if response.status_code in _NOT_FOUND:
                     raise ContentNotFoundError(f"{self.url} does not have {cid}", remedy="try another gateway")
-                if answer.status_code != requests.codes.ok:
+                if response.status_code != requests.codes.ok:
                     raise StorageUnavailableError(
-                        f"{self.url} answered {answer.status_code} for {cid}", remedy="try later"
+                        f"{self.url} returned HTTP {response.status_code} for {cid}", remedy="try later"
                     )
-                data = _bounded(cid, answer)
+                data = _read_block(cid, response)
         except requests.RequestException as error:
             raise StorageUnavailableError(
                 f"the gateway {self.url} cannot be read ({type(error).__name__})", remedy="check the address"
@@ -81,23 +76,22 @@ class Gateway:
         return data
 
     def cat(self, cid: Cid, max_bytes: int = DEFAULT_MAX_BYTES) -> bytes:
-        """A file's bytes. Raises TooLargeError beyond `max_bytes`."""
+        """Return a file's contents. Raises TooLargeError if it exceeds `max_bytes`."""
         data = bytearray()
         walk = unixfs.FileWalk(cid, max_bytes)
-        coming: dict[Cid, Future[bytes]] = {}
-        pool = ThreadPoolExecutor(_AT_ONCE, thread_name_prefix="gateway")
+        in_flight: dict[Cid, Future[bytes]] = {}
+        pool = ThreadPoolExecutor(_MAX_CONCURRENCY, thread_name_prefix="gateway")
         try:
             while (wanted := walk.wanted) is not None:
-                for each in walk.upcoming(_AT_ONCE):
-                    if each not in coming:
-                        coming[each] = pool.submit(self.block, each)
-                data += walk.feed(coming.pop(wanted).result())
+                for each in walk.upcoming(_MAX_CONCURRENCY):
+                    if each not in in_flight:
+                        in_flight[each] = pool.submit(self.block, each)
+                data += walk.feed(in_flight.pop(wanted).result())
         finally:
             pool.shutdown(cancel_futures=True)
         return bytes(data)
 
     def get_node(self, cid: Cid) -> dag.Node:
-        """A dag-cbor node. Raises MalformedNodeError."""
         return dag.decode(self.block(cid))
 
     def _session(self) -> requests.Session:
@@ -107,10 +101,10 @@ class Gateway:
         return session
 
 
-def _bounded(cid: Cid, answer: requests.Response) -> bytes:
+def _read_block(cid: Cid, response: requests.Response) -> bytes:
     data = bytearray()
-    for piece in answer.iter_content(_READ_BYTES):
+    for piece in response.iter_content(_READ_BYTES):
         data += piece
         if len(data) > MAX_BLOCK_BYTES:
-            raise TooLargeError(f"the gateway sends too much for {cid}", expected=f"at most {MAX_BLOCK_BYTES} bytes")
+            raise TooLargeError(f"gateway block {cid} is too large", expected=f"at most {MAX_BLOCK_BYTES} bytes")
     return bytes(data)

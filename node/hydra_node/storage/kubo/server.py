@@ -1,8 +1,7 @@
-"""The part of Kubo's RPC that Hydra uses, over the embedded block store.
+"""A subset of the Kubo RPC API (docs.ipfs.tech/reference/kubo/rpc), interchangeable with a Kubo daemon.
 
-Source: Kubo's RPC reference (docs.ipfs.tech/reference/kubo/rpc). A Kubo daemon can take this server's place and
-the other way round. Who reaches it may fill the store, so it listens on loopback only, and a web page in the user's
-browser is kept out: every call is a POST, and foreign Host and Origin headers are refused.
+Any client can write to the store, so the server binds only to loopback. To block requests from web pages, it accepts
+only POST and rejects foreign Host and Origin headers.
 """
 
 import asyncio
@@ -16,7 +15,7 @@ from typing import Any, NamedTuple, Self
 from aiohttp import hdrs, web
 
 from hydra_node.errors import HydraError
-from hydra_node.storage.blockstore.fetching import Fetch, FetchBelow, FetchingReader
+from hydra_node.storage.blockstore.fetching import Fetch, FetchingReader, FetchLeaves
 from hydra_node.storage.blockstore.pins import PinMode
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.errors import MalformedNodeError, NotPinnedError, StorageError
@@ -30,18 +29,18 @@ from hydra_node.storage.kubo.arguments import (
     InvalidRequestError,
     argument,
     arguments,
-    codec_named,
-    duration,
-    error_answer,
-    flag,
+    error_response,
     json_lines,
     multipart,
-    number,
-    one_block,
+    parse_bool,
+    parse_codec,
+    parse_duration,
+    parse_uint,
+    read_block,
 )
 
 VERSION = "0.8.0-hydra"
-"""Read by clients as Kubo 0.8, whose calls these are."""
+"""Identifies the server to clients as implementing the Kubo 0.8 API."""
 MAX_UPLOAD_BYTES = 16 * 1024 * 1024 * 1024
 DEFAULT_TIMEOUT = 120.0
 UPLOAD_TIMEOUT = 3600.0
@@ -52,25 +51,24 @@ _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class ConnectedPeer(NamedTuple):
-    """A peer as `swarm/peers` shows it."""
+    """An entry in the `swarm/peers` response."""
 
     peer_id: str
     address: str
 
 
 class Traffic(NamedTuple):
-    """Bytes of blocks that came from peers and went to them, as `stats/bw` shows them."""
+    """Block bytes exchanged with peers, as reported by `stats/bw`."""
 
     received: int
     sent: int
 
 
 class KuboRpcServer:
-    """Serves a block store under `/api/v0/`; use as an async context manager.
+    """An async context manager that serves a block store under `/api/v0/`.
 
-    `fetch` brings a missing block from peers (None: the store is all there is), `fetch_below` many. `peer_id`,
-    `peers` and `traffic` are what `id`, `swarm/peers` and `stats/bw` answer. `port=0` takes a free port; `api` says
-    which. Times are seconds, sizes bytes.
+    `fetch` and `fetch_leaves` retrieve missing blocks (None: offline). `peer_id`, `peers` and `traffic` back `id`,
+    `swarm/peers` and `stats/bw`. `port=0` selects a free port. `timeout` is in seconds and `max_upload` in bytes.
     """
 
     def __init__(
@@ -78,7 +76,7 @@ class KuboRpcServer:
         store: BlockStore,
         fetch: Fetch | None = None,
         *,
-        fetch_below: FetchBelow | None = None,
+        fetch_leaves: FetchLeaves | None = None,
         host: str = "127.0.0.1",
         port: int = 0,
         peer_id: str = "",
@@ -90,7 +88,7 @@ class KuboRpcServer:
         if not ipaddress.ip_address(host).is_loopback:
             raise StorageError(f"the storage API may not listen on {host}", expected="a loopback address")
         self._store = store
-        self._reader = FetchingReader(store, fetch, fetch_below)
+        self._reader = FetchingReader(store, fetch, fetch_leaves)
         self._host, self._port = host, port
         self._peer_id, self._peers, self._traffic = peer_id, peers, traffic
         self._max_upload = max_upload
@@ -100,7 +98,7 @@ class KuboRpcServer:
 
     @property
     def port(self) -> int:
-        """The TCP port it listens on, once started."""
+        """The bound TCP port, once started."""
         return self._port
 
     @property
@@ -110,8 +108,8 @@ class KuboRpcServer:
         return f"/{family}/{self._host}/tcp/{self._port}/http"
 
     async def start(self) -> None:
-        """Listen; raises StorageError when the port is taken."""
-        app = web.Application(middlewares=[self._guard, self._answer_errors])
+        """Start listening. Raises StorageError if the port is unavailable."""
+        app = web.Application(middlewares=[self._check_origin, self._handle_errors])
         for path, handler in self._routes().items():
             app.router.add_post(f"/api/v0/{path}", handler)
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
@@ -127,7 +125,7 @@ class KuboRpcServer:
         self._runner = runner
 
     async def close(self) -> None:
-        """Stop listening and end the calls in progress."""
+        """Stop listening and cancel in-flight requests."""
         if self._runner is not None and self._listener is not None:
             self._listener.close()
             await self._runner.cleanup()
@@ -163,11 +161,11 @@ class KuboRpcServer:
             "swarm/peers": self._swarm_peers,
         }
 
-    # Around every call
+    # Middleware
 
     @web.middleware
-    async def _guard(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
-        """Refuse calls that a web page could have caused, by another origin or by a rebound name (DNS rebinding)."""
+    async def _check_origin(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
+        """Reject cross-origin (CSRF) and DNS rebinding requests."""
         hosts = {f"{name}:{self._port}" for name in ("127.0.0.1", "localhost", "[::1]", self._host)}
         if request.headers.get(hdrs.HOST, "") not in hosts:
             raise web.HTTPForbidden(text="403 - Forbidden: foreign Host header")
@@ -177,25 +175,25 @@ class KuboRpcServer:
         return await handler(request)
 
     @web.middleware
-    async def _answer_errors(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
-        """Run the call within its deadline; named errors become Kubo's error answer."""
+    async def _handle_errors(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
+        """Enforce the request timeout and convert exceptions to Kubo error responses."""
         try:
             async with asyncio.timeout(self._deadline(request)):
                 return await handler(request)
         except TimeoutError:
-            return error_answer("context deadline exceeded")
+            return error_response("context deadline exceeded")
         except InvalidRequestError as error:
-            return error_answer(str(error), status=400)
+            return error_response(str(error), status=400)
         except HydraError as error:
-            return error_answer(str(error))
-        except OSError as error:  # of the disk: full, say
+            return error_response(str(error))
+        except OSError as error:  # for example, a full disk
             _log.warning("%s failed: %s", request.path, error)
-            return error_answer(str(error))
+            return error_response(str(error))
 
     def _deadline(self, request: web.Request) -> float:
-        return duration(request, "timeout", UPLOAD_TIMEOUT if request.path.endswith(_UPLOADS) else self._timeout)
+        return parse_duration(request, "timeout", UPLOAD_TIMEOUT if request.path.endswith(_UPLOADS) else self._timeout)
 
-    # The node
+    # Node status
 
     async def _version(self, _request: web.Request) -> web.StreamResponse:
         return web.json_response({"Version": VERSION, "Commit": "", "Repo": "11", "System": "hydra", "Golang": ""})
@@ -238,30 +236,30 @@ class KuboRpcServer:
 
     async def _add(self, request: web.Request) -> web.StreamResponse:
         for option in ("trickle", "nocopy", "inline"):
-            if flag(request, option, False):
+            if parse_bool(request, option, False):
                 raise InvalidRequestError(f"option {option} is not supported")
         if request.query.get("chunker", "size-262144") not in ("size-262144", "default"):
-            raise InvalidRequestError(f"chunker {request.query['chunker']}", expected="size-262144")
-        raw_leaves = flag(request, "raw-leaves", True)
+            raise InvalidRequestError(f"unsupported chunker {request.query['chunker']}", expected="size-262144")
+        raw_leaves = parse_bool(request, "raw-leaves", True)
         options = uploads.AddOptions(
-            # Without options: CIDv1, raw leaves. Refusing raw leaves asks for Kubo's older form, whose version is 0.
-            version=number(request, "cid-version", 1 if raw_leaves else 0),
+            # Default to CIDv1 with raw leaves. Disabling raw leaves implies Kubo's legacy CIDv0 format.
+            version=parse_uint(request, "cid-version", 1 if raw_leaves else 0),
             raw_leaves=raw_leaves,
-            pin=flag(request, "pin", True),
-            only_hash=flag(request, "only-hash", False),
-            wrap=flag(request, "wrap-with-directory", False),
+            pin=parse_bool(request, "pin", True),
+            only_hash=parse_bool(request, "only-hash", False),
+            wrap=parse_bool(request, "wrap-with-directory", False),
         )
         if options.version not in (0, 1):
-            raise InvalidRequestError(f"cid-version {options.version}", expected="0 or 1")
+            raise InvalidRequestError(f"unsupported cid-version {options.version}", expected="0 or 1")
         added = await uploads.add(self._store, await multipart(request), options, self._max_upload)
         return json_lines([{"Name": a.name, "Hash": str(a.entry.cid), "Size": str(a.entry.total_size)} for a in added])
 
     async def _cat(self, request: web.Request) -> web.StreamResponse:
         cid = await self._reader.resolve(argument(request))
-        skip = number(request, "offset", 0)
-        left = number(request, "length", 2**63)
+        skip = parse_uint(request, "offset", 0)
+        left = parse_uint(request, "length", 2**63)
         pieces = self._reader.file(cid)
-        piece: bytes | None = await anext(pieces)  # an error in the root is still answered in words
+        piece: bytes | None = await anext(pieces)  # read the root while an error response is still possible
         response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "X-Stream-Output": "1"})
         await response.prepare(request)
         try:
@@ -273,10 +271,10 @@ class KuboRpcServer:
                 piece = await anext(pieces, None)
             await response.write_eof()
         except ConnectionResetError:
-            _log.debug("cat %s: the client went away", cid)  # it may, once it has read enough
+            _log.debug("cat %s: client disconnected", cid)  # normal once it has read enough
         except (HydraError, OSError, asyncio.CancelledError) as error:
-            # The status line is sent, so only a broken connection can tell the client that this is not the end.
-            _log.warning("cat %s broke off: %s", cid, str(error) or "the time for it was over")
+            # The status line is already sent, so aborting the connection is the only way to signal truncation.
+            _log.warning("cat %s aborted: %s", cid, str(error) or "timed out")
             if request.transport is not None:
                 request.transport.abort()
             raise
@@ -313,30 +311,30 @@ class KuboRpcServer:
 
     async def _block_put(self, request: web.Request) -> web.StreamResponse:
         form = request.query.get("cid-codec") or request.query.get("format", "raw")
-        block = await one_block(request)
-        cid = Cid.of(codec_named(request, form), block, 0 if form == "v0" else 1)
-        await self._put(cid, block, pin=flag(request, "pin", False))
+        block = await read_block(request)
+        cid = Cid.of(parse_codec(request, form), block, 0 if form == "v0" else 1)
+        await self._put(cid, block, pin=parse_bool(request, "pin", False))
         return web.json_response({"Key": str(cid), "Size": len(block)})
 
     async def _dag_put(self, request: web.Request) -> web.StreamResponse:
         given = request.query.get("input-codec") or request.query.get("input-enc", "dag-json")
         stored = request.query.get("store-codec") or request.query.get("format", "dag-cbor")
-        codec = codec_named(request, stored)
-        data = await one_block(request)
+        codec = parse_codec(request, stored)
+        data = await read_block(request)
         if given in ("json", "dag-json") and codec is Codec.DAG_CBOR:
             try:
                 data = dag.encode(dag.from_json(json.loads(data)))
             except (ValueError, RecursionError) as error:
                 raise MalformedNodeError(f"not dag-json ({error})") from error
         elif CODECS.get(given) is not codec:
-            raise InvalidRequestError(f"from {given} to {stored}", expected="dag-json to dag-cbor, or no conversion")
+            raise InvalidRequestError(f"cannot convert {given} to {stored}", expected="dag-json to dag-cbor, or none")
         cid = Cid.of(codec, data)
-        await self._put(cid, data, pin=flag(request, "pin", False))
+        await self._put(cid, data, pin=parse_bool(request, "pin", False))
         return web.json_response({"Cid": {"/": str(cid)}})
 
     async def _put(self, cid: Cid, block: bytes, *, pin: bool) -> None:
         if cid.codec is Codec.DAG_CBOR:
-            await asyncio.to_thread(dag.decode, block)  # refuses what nobody could read again
+            await asyncio.to_thread(dag.decode, block)  # reject undecodable nodes
         elif cid.codec is Codec.DAG_PB:
             dagpb.decode(block)
         await asyncio.to_thread(self._store.put, cid, block)
@@ -348,18 +346,18 @@ class KuboRpcServer:
         block = await self._reader.get(cid)
         if request.query.get("output-codec", "dag-json") in ("raw", "dag-cbor", "dag-pb"):
             return web.Response(body=block)
-        return web.json_response(await asyncio.to_thread(_json_of, cid, block))
+        return web.json_response(await asyncio.to_thread(_to_dag_json, cid, block))
 
     # Pins
 
     async def _pin_add(self, request: web.Request) -> web.StreamResponse:
         cids = [await self._reader.resolve(path) for path in arguments(request)]
         for cid in cids:
-            await self._pin(cid, recursive=flag(request, "recursive", True))
+            await self._pin(cid, recursive=parse_bool(request, "recursive", True))
         return web.json_response({"Pins": [str(cid) for cid in cids]})
 
     async def _pin(self, cid: Cid, *, recursive: bool) -> None:
-        await (self._reader.whole(cid) if recursive else self._reader.get(cid))
+        await (self._reader.fetch_dag(cid) if recursive else self._reader.get(cid))
         await asyncio.to_thread(lambda: self._store.pin(cid, recursive=recursive))
 
     async def _pin_rm(self, request: web.Request) -> web.StreamResponse:
@@ -377,20 +375,20 @@ class KuboRpcServer:
         shown = {cid: kind for cid, kind in kinds.items() if not wanted or cid in wanted}
         return web.json_response({"Keys": {str(cid): {"Type": kind} for cid, kind in shown.items()}})
 
-    def _pin_kinds(self, asked: str) -> dict[Cid, str]:
-        if asked not in ("all", "indirect", "recursive", "direct"):
-            raise InvalidRequestError(f"pin type {asked!r}", expected="all, indirect, recursive or direct")
+    def _pin_kinds(self, pin_type: str) -> dict[Cid, str]:
+        if pin_type not in ("all", "indirect", "recursive", "direct"):
+            raise InvalidRequestError(f"invalid pin type {pin_type!r}", expected="all, indirect, recursive or direct")
         pins = self._store.pins()
         kinds: dict[Cid, str] = {}
-        if asked in ("all", "indirect"):
+        if pin_type in ("all", "indirect"):
             for root, mode in pins.items():
                 if mode is PinMode.RECURSIVE:
                     kinds.update((cid, "indirect") for cid in self._store.walk(root) if cid != root)
-        kinds.update((cid, mode.value) for cid, mode in pins.items() if asked in ("all", mode.value))
+        kinds.update((cid, mode.value) for cid, mode in pins.items() if pin_type in ("all", mode.value))
         return kinds
 
 
-def _json_of(cid: Cid, block: bytes) -> Any:
+def _to_dag_json(cid: Cid, block: bytes) -> Any:
     if cid.codec is Codec.DAG_CBOR:
         return dag.to_json(dag.decode(block))
     if cid.codec is Codec.RAW:

@@ -1,4 +1,4 @@
-"""The `add` call: a multipart upload of files and directories becomes UnixFS trees in one batch of blocks."""
+"""The `add` endpoint, which imports a multipart upload as UnixFS in a single batch."""
 
 import asyncio
 import os
@@ -27,7 +27,7 @@ _Tree: TypeAlias = dict[str, "Entry | _Tree"]
 
 @dataclass(frozen=True, slots=True)
 class AddOptions:
-    """How to store an upload."""
+    """Query options of `add`."""
 
     version: int = 1
     raw_leaves: bool = True
@@ -38,15 +38,15 @@ class AddOptions:
 
 @dataclass(frozen=True, slots=True)
 class Added:
-    """One line of the answer: a path in the upload and what it became."""
+    """One line of the response: an uploaded path and its UnixFS entry."""
 
     name: str
     entry: Entry
 
 
 @asynccontextmanager
-async def batch_of(store: BlockStore) -> AsyncIterator[Batch]:
-    """`store.batch()` for an event loop: its disk work runs in threads."""
+async def async_batch(store: BlockStore) -> AsyncIterator[Batch]:
+    """Wrap `store.batch()` so that its disk I/O runs in threads."""
     batch = store.batch()
     await asyncio.to_thread(batch.__enter__)
     try:
@@ -58,13 +58,13 @@ async def batch_of(store: BlockStore) -> AsyncIterator[Batch]:
 
 
 async def add(store: BlockStore, reader: MultipartReader, options: AddOptions, max_bytes: int) -> list[Added]:
-    """Store every file and directory of the upload; durable when this returns. Children come before parents.
+    """Store an upload durably and return its entries, children before parents.
 
-    Raises TooLargeError, QuotaExceededError, MalformedNodeError.
+    Raises TooLargeError, QuotaExceededError or MalformedNodeError.
     """
     if options.only_hash:
         return await _Upload(lambda _cid, _block: None, options, max_bytes).run(reader)
-    async with batch_of(store) as batch:
+    async with async_batch(store) as batch:
         upload = _Upload(batch.put_verified, options, max_bytes)
         added = await upload.run(reader)
         if options.pin:
@@ -87,23 +87,23 @@ class _Upload:
         while (part := await next_file(reader)) is not None:
             count += 1
             if count > MAX_ENTRIES:
-                raise TooLargeError("an upload of too many files", expected=f"at most {MAX_ENTRIES}")
+                raise TooLargeError("the upload has too many files", expected=f"at most {MAX_ENTRIES}")
             await self._part(part)
         await asyncio.to_thread(self._directories)
         return self._added
 
     async def _part(self, part: BodyPartReader) -> None:
         kind = part.headers.get("Content-Type", "")
-        # Bytes that are no text become U+FFFD, whether they come as they are or as %FF.
+        # Invalid UTF-8 becomes U+FFFD, whether raw or percent-encoded.
         name = unquote(os.fsencode(part.filename or ""))
         if kind == "application/x-directory":
-            self._place(name, {})
+            self._insert(name, {})
         elif kind in ("application/symlink", "application/x-symlink"):
             raise MalformedNodeError(f"{name} is a symbolic link", expected="files and directories")
         else:
             entry = await self._file(part)
             if "/" in name or self._options.wrap:
-                self._place(name or str(entry.cid), entry)
+                self._insert(name or str(entry.cid), entry)
             else:
                 self.roots.append(entry.cid)
             self._added.append(Added(name or str(entry.cid), entry))
@@ -122,16 +122,16 @@ class _Upload:
         await asyncio.to_thread(writer.write, bytes(pending))
         return await asyncio.to_thread(writer.finish)
 
-    def _place(self, path: str, value: "Entry | _Tree") -> None:
+    def _insert(self, path: str, value: "Entry | _Tree") -> None:
         parts = path.split("/")
         if len(parts) > MAX_NAME_DEPTH or any(part in ("", ".", "..") for part in parts):
-            raise MalformedNodeError(f"{path[:100]!r} is no path for an upload", expected="names joined by /")
+            raise MalformedNodeError(f"invalid upload path {path[:100]!r}", expected="names joined by /")
         tree = self._tree
         for part in parts[:-1]:
-            below = tree.setdefault(part, {})
-            if isinstance(below, Entry):
-                raise MalformedNodeError(f"{path!r} is below a file")
-            tree = below
+            child = tree.setdefault(part, {})
+            if isinstance(child, Entry):
+                raise MalformedNodeError(f"a parent of {path!r} is a file")
+            tree = child
         if isinstance(value, Entry) or parts[-1] not in tree:
             tree[parts[-1]] = value
 
@@ -139,15 +139,15 @@ class _Upload:
         if self._options.wrap:
             self.roots.append(self._directory("", self._tree).cid)
             return
-        for name, below in self._tree.items():
-            entry = below if isinstance(below, Entry) else self._directory(name, below)
+        for name, child in self._tree.items():
+            entry = child if isinstance(child, Entry) else self._directory(name, child)
             self.roots.append(entry.cid)
 
     def _directory(self, path: str, tree: _Tree) -> Entry:
         children = {}
-        for name, below in tree.items():
+        for name, child in tree.items():
             inner = f"{path}/{name}" if path else name
-            children[name] = below if isinstance(below, Entry) else self._directory(inner, below)
+            children[name] = child if isinstance(child, Entry) else self._directory(inner, child)
         entry = unixfs.put_directory(children, self._put, version=self._options.version)
         self._added.append(Added(path or str(entry.cid), entry))
         return entry

@@ -28,7 +28,7 @@ def archive(store, tmp_path):
     return root, b"".join(car.export_car(store, root))
 
 
-def test_the_archive_is_the_one_that_ipld_car_writes(archive):
+def test_export_matches_ipld_car(archive):
     """Root, length and hash by npm `@ipld/car` and `ipfs-unixfs-importer`, blocks in depth-first order."""
     root, data = archive
     assert str(root) == "bafybeihrf2wp66efzhlaxomimhx3oo5bh5yatdotenbbfzpcb7ojvkajfm"
@@ -36,7 +36,7 @@ def test_the_archive_is_the_one_that_ipld_car_writes(archive):
     assert hashlib.sha256(data).hexdigest() == "0ab491691499c8ed22682921af5330eaa9259f979ca09df8440c23fd5e1b8a01"
 
 
-def test_an_archive_fills_another_store(archive, tmp_path):
+def test_archive_imports_into_another_store(archive, tmp_path):
     root, data = archive
     other = BlockStore(tmp_path / "other")
     with other.batch() as batch:
@@ -54,42 +54,42 @@ def test_a_changed_byte_is_caught_and_nothing_is_stored(archive, tmp_path):
 
 
 @pytest.mark.parametrize("cut", [0, 1, 10, 58, 60, 100, 262691])
-def test_a_cut_archive_is_refused(archive, cut):
+def test_truncated_archive_is_rejected(archive, cut):
     _root, data = archive
     with pytest.raises(car.MalformedCarError):
         car.import_car(io.BytesIO(data[:cut]), lambda _cid, _data: None)
 
 
 @pytest.mark.parametrize("data", [b"\xff" * 20, b"\x01\x00", b"\x00", b"nonsense" * 20])
-def test_other_bytes_are_refused(data):
+def test_non_car_input_is_rejected(data):
     with pytest.raises(StorageError):
         car.import_car(io.BytesIO(data), lambda _cid, _data: None)
 
 
-def test_an_archive_that_names_nothing_to_keep_is_refused(archive):
-    with pytest.raises(car.MalformedCarError, match="without roots"):
-        car.import_car(io.BytesIO(b"".join(car.pieces([], []))), lambda _cid, _data: None)
+def test_archive_without_roots_is_rejected(archive):
+    with pytest.raises(car.MalformedCarError, match="has no roots"):
+        car.import_car(io.BytesIO(b"".join(car.encode_car([], []))), lambda _cid, _data: None)
 
 
-def test_too_many_roots_are_named(archive):
+def test_too_many_roots_are_rejected(archive):
     root, _data = archive
-    fits, too_many = (b"".join(car.pieces([root] * count, [])) for count in (1500, 5000))
+    fits, too_many = (b"".join(car.encode_car([root] * count, [])) for count in (1500, 5000))
     assert len(car.import_car(io.BytesIO(fits), lambda _cid, _data: None)) == 1500
-    with pytest.raises(car.MalformedCarError, match="header has 205019 bytes"):
+    with pytest.raises(car.MalformedCarError, match=r"header is too large \(205019 bytes"):
         car.import_car(io.BytesIO(too_many), lambda _cid, _data: None)
 
 
-def test_a_section_that_claims_to_be_huge_is_refused(archive):
+def test_oversized_section_is_rejected(archive):
     root, _data = archive
-    header = b"".join(car.pieces([root], []))
+    header = b"".join(car.encode_car([root], []))
     with pytest.raises(TooLargeError):
         car.import_car(io.BytesIO(header + b"\xff\xff\xff\xff\x7f"), lambda _cid, _data: None)
 
 
-def test_older_cids_are_read():
+def test_cidv0_is_supported():
     blocks: dict[Cid, bytes] = {}
     entry = unixfs.import_stream(io.BytesIO(b"hello world"), blocks.__setitem__, raw_leaves=False, version=0)
     found: dict[Cid, bytes] = {}
-    archive = b"".join(car.pieces([entry.cid], blocks.items()))
+    archive = b"".join(car.encode_car([entry.cid], blocks.items()))
     assert car.import_car(io.BytesIO(archive), found.__setitem__) == [entry.cid]
     assert found == blocks

@@ -1,4 +1,4 @@
-"""The keeper goes on after whatever went wrong with one attempt."""
+"""Background garbage collection and retries of failed fetches."""
 
 import asyncio
 import contextlib
@@ -22,7 +22,7 @@ async def until(fact: Callable[[], bool]) -> None:
 
 @contextlib.asynccontextmanager
 async def running(store: BlockStore, reader: FetchingReader) -> AsyncIterator[None]:
-    """A keeper at work, which must be alive at the end; the body has 30 s."""
+    """Run maintenance around a body with a 30 s timeout, and check that it is still running afterward."""
     task = asyncio.create_task(maintenance.Maintenance(store, reader).run())
     try:
         async with asyncio.timeout(30):
@@ -33,9 +33,9 @@ async def running(store: BlockStore, reader: FetchingReader) -> AsyncIterator[No
         await asyncio.wait([task])
 
 
-async def test_what_nobody_keeps_goes_after_a_while(tmp_path, monkeypatch):
-    monkeypatch.setattr(maintenance, "COLLECT_SECONDS", 0.01)
-    monkeypatch.setattr(maintenance, "SPARED_SECONDS", 0.01)
+async def test_unpinned_blocks_are_collected_after_the_grace_period(tmp_path, monkeypatch):
+    monkeypatch.setattr(maintenance, "GC_INTERVAL", 0.01)
+    monkeypatch.setattr(maintenance, "GC_GRACE_SECONDS", 0.01)
     monkeypatch.setattr(maintenance, "POLL_SECONDS", 0.01)
     store = BlockStore(tmp_path)
     kept, loose = (Cid.of(Codec.RAW, data) for data in (b"kept", b"loose"))
@@ -47,8 +47,8 @@ async def test_what_nobody_keeps_goes_after_a_while(tmp_path, monkeypatch):
     assert store.has(kept)
 
 
-async def test_a_raised_limit_is_used_at_once(tmp_path, monkeypatch):
-    monkeypatch.setattr(maintenance, "FIRST_PAUSE", 3600)
+async def test_raising_the_quota_triggers_an_immediate_retry(tmp_path, monkeypatch):
+    monkeypatch.setattr(maintenance, "INITIAL_BACKOFF", 3600)
     monkeypatch.setattr(maintenance, "POLL_SECONDS", 0.01)
     store = BlockStore(tmp_path)
     data = b"wanted"
@@ -59,18 +59,18 @@ async def test_a_raised_limit_is_used_at_once(tmp_path, monkeypatch):
         tried.set()
         store.put_all(dict.fromkeys(wanted, data))
 
-    store.limit(1)
+    store.set_quota(1)
     store.want(cid)
-    os.utime(tmp_path, (0, 0))  # long ago: file systems tell times in ticks
+    os.utime(tmp_path, (0, 0))  # backdate, because mtime resolution is coarse
     async with running(store, FetchingReader(store, fetch)):
         await tried.wait()
-        store.limit(None)
+        store.set_quota(None)
         await until(lambda: not store.wanted())
     assert store.get(cid) == data
 
 
-async def test_a_full_disk_ends_one_attempt_only(tmp_path, monkeypatch):
-    monkeypatch.setattr(maintenance, "FIRST_PAUSE", 0.01)
+async def test_fetch_is_retried_after_a_full_disk(tmp_path, monkeypatch):
+    monkeypatch.setattr(maintenance, "INITIAL_BACKOFF", 0.01)
     monkeypatch.setattr(maintenance, "POLL_SECONDS", 0.01)
     store = BlockStore(tmp_path)
     data = b"wanted"

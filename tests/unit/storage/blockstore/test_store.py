@@ -17,8 +17,7 @@ from hydra_node.storage.errors import (
     TooLargeError,
 )
 from hydra_node.storage.ipld import dag, unixfs
-from hydra_node.storage.ipld.cid import Cid, Codec
-from hydra_node.storage.ipld.layout import MAX_BLOCK_BYTES
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
 from tests.support.storage.known_content import CHUNK, content
 
 
@@ -44,14 +43,14 @@ def _file(store: BlockStore, data: bytes, *, pin: bool) -> Cid:
     return cid
 
 
-def _damage(store: BlockStore, cid: Cid) -> None:
+def _corrupt(store: BlockStore, cid: Cid) -> None:
     path = store._path(cid.digest)
     data = bytearray(path.read_bytes())
     data[0] ^= 1
     path.write_bytes(data)
 
 
-def test_discarding_removes_what_only_that_pin_kept(tmp_path):
+def test_discard_preserves_blocks_shared_with_other_pins(tmp_path):
     store = BlockStore(tmp_path / "s")
     with store.batch() as batch:
         shared = unixfs.import_file(io.BytesIO(b"shared"), batch.put)
@@ -67,8 +66,8 @@ def test_discarding_removes_what_only_that_pin_kept(tmp_path):
     assert [store.has(cid) for cid in (nodes[0], alone, shared, nodes[1], loose)] == [False, False, True, True, True]
 
 
-def test_a_discard_that_was_interrupted_is_finished_by_the_next(store, monkeypatch):
-    """As `kill -9` would: at every point the next call finds the rest."""
+def test_interrupted_discard_can_be_resumed(store, monkeypatch):
+    """Simulate `kill -9` at every point of the operation."""
     data = content(3 * CHUNK + 1)
     for last in range(1, 5):
         cid = _file(store, data, pin=True)
@@ -88,16 +87,16 @@ def test_a_discard_that_was_interrupted_is_finished_by_the_next(store, monkeypat
         assert store.usage().blocks == 0
 
 
-def test_content_that_is_damaged_can_be_discarded(store):
+def test_corrupt_content_can_be_discarded(store):
     cid = _file(store, content(CHUNK + 1), pin=True)
-    _damage(store, cid)
+    _corrupt(store, cid)
     store.discard(cid)
     assert not store.has(cid)
     assert store.pins() == {}
 
 
-def test_of_two_incomplete_pins_each_can_go(store):
-    """Nobody knows what an incomplete pin kept, so blocks stay until the last such pin is gone."""
+def test_two_incomplete_pins_can_both_be_discarded(store):
+    """An incomplete pin's links are unknown, so no block is deleted until the last such pin is removed."""
     first, second = (_file(store, content(CHUNK + size), pin=True) for size in (1, 2))
     for cid in (first, second):
         store._path(cid.digest).unlink()
@@ -109,7 +108,7 @@ def test_of_two_incomplete_pins_each_can_go(store):
     assert store.usage().blocks == 0
 
 
-def test_nothing_appears_of_content_that_is_incomplete(store):
+def test_batch_with_an_incomplete_pin_is_not_committed(store):
     blocks: dict[Cid, bytes] = {}
     cid = unixfs.import_file(io.BytesIO(content(CHUNK + 1)), blocks.__setitem__)
     with pytest.raises(BlockNotFoundError, match="incomplete"), store.batch() as batch:
@@ -118,14 +117,14 @@ def test_nothing_appears_of_content_that_is_incomplete(store):
     assert (store.usage().blocks, store.pins()) == (0, {})
 
 
-def test_a_block_comes_back_after_reopening(store):
+def test_blocks_persist_after_reopening(store):
     cid = _put(store, b"data")
     assert BlockStore(store.directory).get(cid) == b"data"
     assert store.has(cid)
     assert store.size(cid) == 4
 
 
-def test_a_missing_block_is_named(store):
+def test_missing_block_raises(store):
     with pytest.raises(BlockNotFoundError, match=str(_raw(b"never"))):
         store.get(_raw(b"never"))
 
@@ -139,15 +138,15 @@ def test_wrong_bytes_are_never_stored(store):
         store.put(_raw(b"right"), b"wrong")
 
 
-def test_a_block_that_is_too_large_is_refused(store):
+def test_a_block_that_is_too_large_is_rejected(store):
     data = bytes(MAX_BLOCK_BYTES + 1)
     with pytest.raises(TooLargeError):
         store.put(_raw(data), data)
 
 
-def test_a_damaged_block_is_quarantined_when_read_and_can_be_stored_again(store):
+def test_corrupt_block_is_quarantined_on_read_and_can_be_stored_again(store):
     cid = _put(store, b"data")
-    _damage(store, cid)
+    _corrupt(store, cid)
     with pytest.raises(CorruptBlockError):
         store.get(cid)
     assert not store.has(cid)
@@ -156,22 +155,22 @@ def test_a_damaged_block_is_quarantined_when_read_and_can_be_stored_again(store)
     assert store.get(cid) == b"data"
 
 
-def test_what_is_added_again_replaces_a_damaged_copy(store):
+def test_adding_again_replaces_a_corrupt_copy(store):
     data = content(CHUNK + 1)
     cid = _file(store, data, pin=True)
-    _damage(store, _raw(data[:CHUNK]))
+    _corrupt(store, _raw(data[:CHUNK]))
     _file(store, data, pin=True)
     assert b"".join(unixfs.export_file(cid, store.get)) == data
-    _damage(store, _raw(data[CHUNK:]))
+    _corrupt(store, _raw(data[CHUNK:]))
     _put(store, data[CHUNK:])
     assert store.get(_raw(data[CHUNK:])) == data[CHUNK:]
 
 
-def test_fsck_quarantines_damage_and_names_pins_it_breaks(store):
+def test_fsck_quarantines_corrupt_blocks_and_reports_incomplete_pins(store):
     whole = _file(store, content(CHUNK + 1), pin=True)
     broken = _file(store, content(CHUNK + 2), pin=True)
     leaf = _raw(content(CHUNK + 2)[:CHUNK])
-    _damage(store, leaf)
+    _corrupt(store, leaf)
     report = store.fsck()
     assert report.checked == 6
     assert report.quarantined == (leaf.digest.hex(),)
@@ -180,7 +179,7 @@ def test_fsck_quarantines_damage_and_names_pins_it_breaks(store):
     assert store.fsck().quarantined == ()
 
 
-def test_files_that_are_not_the_stores_disturb_nothing(store):
+def test_unrelated_files_are_ignored(store):
     cid = _file(store, content(CHUNK + 1), pin=True)
     wanted = _raw(b"wanted")
     store.want(wanted)
@@ -193,7 +192,7 @@ def test_files_that_are_not_the_stores_disturb_nothing(store):
     assert store.gc() == []
 
 
-def test_a_damaged_pin_keeps_all_that_it_may_have_meant(store):
+def test_corrupt_pin_is_treated_as_recursive(store):
     cid = _file(store, content(CHUNK + 1), pin=True)
     for damaged in (b"", b"\xff\x00"):
         (store.directory / "pins" / str(cid)).write_bytes(damaged)
@@ -201,7 +200,7 @@ def test_a_damaged_pin_keeps_all_that_it_may_have_meant(store):
         assert store.incomplete_pins() == []
 
 
-def test_nothing_of_a_failed_batch_is_visible(store):
+def test_failed_batch_is_not_committed(store):
     with pytest.raises(RuntimeError), store.batch() as batch:
         batch.put(_raw(b"one"), b"one")
         raise RuntimeError
@@ -209,7 +208,7 @@ def test_nothing_of_a_failed_batch_is_visible(store):
     assert list((store.directory / "tmp").iterdir()) == []
 
 
-def test_gc_keeps_what_is_pinned_and_nothing_else(store):
+def test_gc_keeps_only_pinned_blocks(store):
     kept = _file(store, content(3 * CHUNK + 1), pin=True)
     dropped = _file(store, content(2 * CHUNK + 1), pin=False)
     direct = _put(store, b"direct")
@@ -235,21 +234,21 @@ def test_gc_removes_after_the_unpin(store):
         store.unpin(cid)
 
 
-def test_gc_can_spare_what_is_new_or_wanted(store):
+def test_gc_keeps_recent_and_wanted_blocks(store):
     new, old, renewed, wanted = (_put(store, data) for data in (b"new", b"old", b"renewed", b"wanted"))
     for cid in (old, renewed, wanted):
         os.utime(store._path(cid.digest), (0, 0))
     _put(store, b"renewed")
     store.want(wanted)
-    assert store.gc(spared=3600) == [old.digest.hex()]
+    assert store.gc(grace_seconds=3600) == [old.digest.hex()]
     assert set(store.gc()) == {new.digest.hex(), renewed.digest.hex()}
     assert store.has(wanted)
 
 
-def test_gc_removes_nothing_when_it_cannot_know_what_a_pin_keeps(store):
+def test_gc_aborts_when_a_pinned_dag_is_unreadable(store):
     cid = _file(store, content(CHUNK + 1), pin=True)
     loose = _put(store, b"loose")
-    _damage(store, cid)
+    _corrupt(store, cid)
     with pytest.raises(CorruptBlockError):
         store.gc()
     with pytest.raises(CorruptBlockError):
@@ -269,7 +268,7 @@ def test_a_pin_needs_all_blocks(store):
     assert store.pins() == {}
 
 
-def test_a_pin_that_another_process_changes_is_seen_and_a_narrower_one_takes_nothing_away(store):
+def test_pin_changes_are_visible_across_processes_and_never_downgrade(store):
     cid = _file(store, content(CHUNK + 1), pin=False)
     other = BlockStore(store.directory)
     store.pin(cid, recursive=False)
@@ -293,7 +292,7 @@ def test_blocks_of_a_batch_in_progress_survive_gc(store):
 
 def test_a_write_past_the_quota_changes_nothing(tmp_path):
     store = BlockStore(tmp_path)
-    store.limit(CHUNK + 10)
+    store.set_quota(CHUNK + 10)
     _put(store, b"12345")
     with pytest.raises(QuotaExceededError):
         store.put_all({_raw(data): data for data in (b"small", b"x" * CHUNK, b"y")})
@@ -331,9 +330,9 @@ def test_threads_share_a_store(store):
     assert store.gc() == []
 
 
-def test_an_unusable_directory_is_named(tmp_path):
+def test_unusable_directory_raises(tmp_path):
     (tmp_path / "file").write_bytes(b"")
-    with pytest.raises(StorageError, match="cannot make a block store"):
+    with pytest.raises(StorageError, match="cannot create a block store"):
         BlockStore(tmp_path / "file" / "store")
 
 

@@ -13,7 +13,7 @@ HELLO_V1 = "bafkreifzjut3te2nhyekklss27nh3k72ysco7y32koao5eei66wof36n5e"  # "hel
 HELLO_V0 = "Qmf412jQZiuVUtdgnB36FXFX7xg5V6KEbSJ4dpQuhkLyfD"  # the same, as `ipfs add` without options
 
 
-def test_raw_block_has_the_name_that_ipfs_gives_it():
+def test_raw_block_cid_matches_ipfs():
     cid = Cid.of(Codec.RAW, b"hello world")
     assert str(cid) == HELLO_V1
     assert Cid.parse(HELLO_V1) == cid
@@ -26,12 +26,12 @@ def test_text_and_bytes_round_trip(text):
     assert Cid.from_bytes(bytes(cid)) == cid
 
 
-def test_other_multibases_name_the_same_block():
+def test_other_multibases_parse_to_the_same_cid():
     base58 = "zb2rhj7crUKTQYRGCRATFaQ6YFLTde2YzdqbbhAASkL9uRDXn"
     assert str(Cid.parse(base58)) == HELLO_V1
 
 
-def test_verify_tells_right_from_wrong_bytes():
+def test_verify_detects_corruption():
     cid = Cid.of(Codec.RAW, b"right")
     cid.verify(b"right")
     with pytest.raises(CorruptBlockError):
@@ -54,12 +54,12 @@ def test_verify_tells_right_from_wrong_bytes():
         HELLO_V0[:-2],
     ],
 )
-def test_nonsense_is_refused_by_name(text):
+def test_invalid_cids_are_rejected(text):
     with pytest.raises(InvalidCidError):
         Cid.parse(text)
 
 
-def test_other_hash_functions_and_codecs_are_refused():
+def test_other_hash_functions_and_codecs_are_rejected():
     sha512 = bytes((1, 0x55, 0x13, 64)) + hashlib.sha512(b"x").digest()
     git = bytes((1, 0x78, 0x12, 32)) + hashlib.sha256(b"x").digest()
     identity = bytes((1, 0x55, 0x00, 1)) + b"x"
@@ -69,7 +69,7 @@ def test_other_hash_functions_and_codecs_are_refused():
 
 
 @pytest.mark.parametrize("codec", Codec)
-def test_the_short_way_to_read_a_cid_agrees_with_the_library(codec):
+def test_fast_path_matches_multiformats(codec):
     cid = Cid.of(codec, b"a block")
     assert str(Cid.from_bytes(bytes(cid))) == multiformats.CID.decode(bytes(cid)).encode("base32")
     for wrong in (bytes(cid)[:-1], bytes(cid) + b"\0", bytes(cid)[:4]):
@@ -77,7 +77,7 @@ def test_the_short_way_to_read_a_cid_agrees_with_the_library(codec):
             Cid.from_bytes(wrong)
 
 
-def test_the_library_never_forgets_the_hash_function_between_two_threads():
+def test_hash_function_is_not_garbage_collected():
     looked_up = weakref.ref(multihash.get("sha2-256"))
     gc.collect()
     assert looked_up() is not None

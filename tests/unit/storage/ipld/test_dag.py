@@ -22,7 +22,7 @@ nodes = st.recursive(
 
 
 @given(nodes)
-def test_what_is_encoded_is_decoded(node):
+def test_encode_decode_round_trip(node):
     assert dag.decode(dag.encode(node)) == node
 
 
@@ -36,7 +36,7 @@ def test_links_are_found_in_order():
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_decode_or_are_refused_by_name(data):
+def test_arbitrary_bytes_decode_or_raise_malformed_node(data):
     try:
         node = dag.decode(data)
     except MalformedNodeError:
@@ -48,20 +48,20 @@ def test_any_bytes_decode_or_are_refused_by_name(data):
     "data",
     [
         b"",
-        b"\x81" * 100_000,  # nested without end
+        b"\x81" * 100_000,  # excessive nesting
         b"\x9b" + b"\xff" * 8,  # a list of 2^64 - 1 items
-        b"\x5b" + b"\xff" * 8,  # a byte string as long
-        b"\xd8\x2a\x40",  # a CID of no bytes
+        b"\x5b" + b"\xff" * 8,  # a byte string of 2^64 - 1 bytes
+        b"\xd8\x2a\x40",  # an empty CID
         b"\xd8\x2a\x41\x00",
         b"\xd8\x2a\x43\x00\x01\x55",
         b"\xfb\x7f\xf8" + b"\x00" * 6,  # NaN
         b"\xa2\x61b\x01\x61a\x02",  # keys out of order
         b"\xa2\x61a\x01\x61a\x02",  # the same key twice
-        b"\x18\x01",  # a number longer than it need be
+        b"\x18\x01",  # non-minimal integer encoding
         b"\x00\x00",  # two values
     ],
 )
-def test_hostile_bytes_are_refused_by_name(data):
+def test_malicious_input_is_rejected(data):
     with pytest.raises(MalformedNodeError):
         dag.decode(data)
 
@@ -72,7 +72,7 @@ def test_a_value_bomb_is_stopped():
         dag.decode(bomb, max_values=1000)
 
 
-def test_what_dag_cbor_cannot_hold_is_refused():
+def test_unencodable_values_are_rejected():
     for node in (float("nan"), {1: 2}, object(), 2**65):
         with pytest.raises(MalformedNodeError):
             dag.encode(node)
@@ -85,6 +85,6 @@ def test_dag_json_keeps_bytes_and_links():
 
 
 @pytest.mark.parametrize("value", [{"/": 3}, {"/": {"bytes": "!"}}, {"/": "nonsense"}, {"/": {"bytes": 1}}])
-def test_malformed_dag_json_is_refused(value):
+def test_malformed_dag_json_is_rejected(value):
     with pytest.raises((MalformedNodeError, InvalidCidError)):
         dag.from_json(value)

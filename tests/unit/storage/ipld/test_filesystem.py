@@ -1,4 +1,4 @@
-"""Folders of any depth become content and come back; what cannot is named before anything is stored."""
+"""UnixFS import and export of directory trees."""
 
 import io
 import os
@@ -13,7 +13,7 @@ from hydra_node.storage.ipld.cid import Cid, Codec
 from tests.support.storage.known_content import CHUNK, content
 
 
-def test_a_directory_comes_out_as_it_went_in(tmp_path):
+def test_directory_round_trip(tmp_path):
     blocks: dict[Cid, bytes] = {}
     source = tmp_path / "source"
     (source / "sub" / "empty").mkdir(parents=True)
@@ -25,7 +25,7 @@ def test_a_directory_comes_out_as_it_went_in(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["..", "../up", "/etc/passwd", "a/b", "", "a\0b"])
-def test_no_name_leads_out_of_the_directory(tmp_path, name):
+def test_path_traversal_is_rejected(tmp_path, name):
     blocks: dict[Cid, bytes] = {}
     file = unixfs.import_stream(io.BytesIO(b"x"), blocks.__setitem__)
     root = unixfs.put_directory({name: file}, blocks.__setitem__).cid
@@ -34,7 +34,7 @@ def test_no_name_leads_out_of_the_directory(tmp_path, name):
     assert list(tmp_path.rglob("*")) == [tmp_path / "target"]
 
 
-def test_deep_folders_come_out_as_they_went_in(tmp_path):
+def test_deep_directory_round_trip(tmp_path):
     blocks: dict[Cid, bytes] = {}
     entry = unixfs.import_stream(io.BytesIO(b"deep"), blocks.__setitem__)
     for _ in range(1200):
@@ -48,32 +48,32 @@ def test_deep_folders_come_out_as_they_went_in(tmp_path):
     assert not target.exists()
 
 
-def test_links_out_of_a_directory_are_refused(tmp_path):
+def test_symlinks_are_rejected(tmp_path):
     (tmp_path / "out").symlink_to("/etc/passwd")
     with pytest.raises(UnreadableFileError):
         filesystem.import_tree(tmp_path, lambda _cid, _block: None)
 
 
-def test_two_entries_of_one_name_are_refused(tmp_path):
+def test_duplicate_entry_names_are_rejected(tmp_path):
     blocks: dict[Cid, bytes] = {}
     file = unixfs.import_stream(io.BytesIO(b"x"), blocks.__setitem__)
     links = [dagpb.Link(file.cid, "a", 1)] * 2
     node = dagpb.encode(links, unixfs._UnixFs(Type=unixfs.Kind.DIRECTORY).SerializeToString())
     root = Cid.of(Codec.DAG_PB, node)
-    with pytest.raises(MalformedNodeError, match="two entries"):
+    with pytest.raises(MalformedNodeError, match="duplicate entry names"):
         filesystem.export_tree(root, (blocks | {root: node}).__getitem__, tmp_path / "target")
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="no such pipes there")
-def test_a_pipe_is_refused_and_not_waited_for(tmp_path):
+def test_pipe_is_rejected_without_blocking(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     for path in (tmp_path / "pipe", tmp_path):
-        with pytest.raises(UnreadableFileError, match="neither"):
+        with pytest.raises(UnreadableFileError, match="not a regular file"):
             filesystem.import_tree(path, lambda _cid, _block: None)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="names are text there")
-def test_a_name_that_is_not_utf8_is_refused(tmp_path):
+def test_a_name_that_is_not_utf8_is_rejected(tmp_path):
     (tmp_path / os.fsdecode(b"\xff")).touch()
     with pytest.raises(UnreadableFileError, match="UTF-8"):
         filesystem.import_tree(tmp_path, lambda _cid, _block: None)

@@ -12,7 +12,7 @@ from tests.support.storage.known_content import CHUNK, EXPECTED, content
 
 
 @pytest.mark.parametrize("size", EXPECTED)
-def test_files_get_kubos_cids_and_come_back(size):
+def test_files_match_kubo_cids_and_round_trip(size):
     blocks: dict[Cid, bytes] = {}
     data = content(size)
     cid = unixfs.import_file(io.BytesIO(data), blocks.__setitem__)
@@ -22,7 +22,7 @@ def test_files_get_kubos_cids_and_come_back(size):
 
 
 @pytest.mark.parametrize("size", EXPECTED)
-def test_kubos_older_form_is_written_and_read(size):
+def test_cidv0_files_round_trip(size):
     blocks: dict[Cid, bytes] = {}
     entry = unixfs.import_stream(io.BytesIO(content(size)), blocks.__setitem__, raw_leaves=False, version=0)
     assert str(entry.cid) == EXPECTED[size][1]
@@ -31,7 +31,7 @@ def test_kubos_older_form_is_written_and_read(size):
 
 
 @pytest.mark.parametrize("piece", [1000, CHUNK - 1, CHUNK, CHUNK + 1, 3 * CHUNK + 7])
-def test_the_pieces_that_a_file_arrives_in_do_not_change_its_cid(piece):
+def test_cid_is_independent_of_write_sizes(piece):
     data = content(3 * CHUNK + 1001)
     writer = unixfs.FileWriter(lambda _cid, _block: None)
     for start in range(0, len(data), piece):
@@ -64,7 +64,7 @@ def test_directories_get_kubos_cids(tmp_path):
     assert [link.name for link in unixfs.list_directory(root, blocks[root])] == ["B", "b", "sub"]
 
 
-def test_a_directory_too_large_for_one_block_is_refused():
+def test_a_directory_too_large_for_one_block_is_rejected():
     entry = unixfs.import_stream(io.BytesIO(b"x"), lambda _cid, _block: None)
     with pytest.raises(TooLargeError):
         unixfs.put_directory({f"{i:0200}": entry for i in range(2000)}, lambda _cid, _block: None)
@@ -98,7 +98,7 @@ def test_import_and_export_hold_a_few_chunks_at_a_time(tmp_path):
     assert peak < 8 * CHUNK
 
 
-def test_a_file_that_is_too_large_is_refused_before_any_leaf_is_read():
+def test_a_file_that_is_too_large_is_rejected_before_any_leaf_is_read():
     blocks: dict[Cid, bytes] = {}
     cid = unixfs.import_file(io.BytesIO(content(CHUNK + 1)), blocks.__setitem__)
     leaves = [key for key in blocks if key.codec is Codec.RAW]
@@ -136,14 +136,14 @@ LEAF = Cid.of(Codec.RAW, b"leaf")
         (b"\xff\xff\xff", "no protobuf"),
     ],
 )
-def test_malformed_files_are_refused(node, why):
+def test_malformed_files_are_rejected(node, why):
     blocks, root = _stored(node)
     blocks |= {EMPTY: b"", LEAF: b"leaf"}
     with pytest.raises(MalformedNodeError):
         list(unixfs.export_file(root, blocks.__getitem__))
 
 
-def test_a_chain_of_nodes_without_end_is_refused():
+def test_excessive_dag_depth_is_rejected():
     nodes = [_file_node([(LEAF, 4)], 4)]
     for _ in range(unixfs.MAX_DEPTH + 2):
         nodes.append(_file_node([(Cid.of(Codec.DAG_PB, nodes[-1]), 4)], 4))
