@@ -1,11 +1,11 @@
 """Several processes train one small model on scikit-learn's digits, in a plain PyTorch loop.
 
-The first one prints its address; start others with it, whenever you like. Kill any of them, and start it again:
+The first process prints its address. Others can join with it at any time, and any process can be killed and restarted:
 
     python examples/digits.py --steps 20000 --folder first
     python examples/digits.py --steps 20000 --folder second --bootstrap /ip4/127.0.0.1/tcp/40123/p2p/12D3Koo...
 
-For others on other machines the first one needs `--listen 0.0.0.0:0`.
+To accept peers from other machines, start the first process with `--listen 0.0.0.0:0`.
 """
 
 import argparse
@@ -19,12 +19,12 @@ from torch.utils.data import TensorDataset
 
 import hydra_node
 
-options = argparse.ArgumentParser(description="Train a small model together.")
-options.add_argument("--bootstrap", action="append", default=[], help="address of a peer that is there")
-options.add_argument("--listen", default="", help="HOST:PORT where others can reach this one")
-options.add_argument("--steps", type=int, default=1000, help="the same for all")
-options.add_argument("--folder", type=Path, help="where this peer's key is kept, to come back as the same one")
-arguments = options.parse_args()
+parser = argparse.ArgumentParser(description="Train a digit classifier in a swarm.")
+parser.add_argument("--bootstrap", action="append", default=[], help="address of a running peer")
+parser.add_argument("--listen", default="", help="HOST:PORT to listen on")
+parser.add_argument("--steps", type=int, default=1000, help="number of steps; must match on all peers")
+parser.add_argument("--folder", type=Path, help="directory for the peer key and checkpoints, to resume after a restart")
+arguments = parser.parse_args()
 
 torch.set_num_threads(1)
 digits = load_digits()
@@ -37,7 +37,7 @@ optimizer = torch.optim.AdamW(model.parameters(), lr=1e-3)
 
 job = hydra_node.SwarmJob("digits", arguments.steps, global_batch=128, bootstrap=tuple(arguments.bootstrap))
 member = hydra_node.Swarm.join(job, listen=arguments.listen, folder=arguments.folder)
-# Ctrl-C leaves the others, who go on
+# On Ctrl-C this member leaves the swarm and the others continue.
 with contextlib.suppress(KeyboardInterrupt), member as swarm:
     print("address", swarm.address, flush=True)
     for images, targets in swarm.batches(train):
@@ -46,5 +46,5 @@ with contextlib.suppress(KeyboardInterrupt), member as swarm:
         swarm.step(optimizer)
         optimizer.zero_grad()
         print(f"step {swarm.steps} loss {loss:.4f} samples {len(targets)} model {swarm.digest.hex()[:16]}", flush=True)
-    right = (model(test[0]).argmax(1) == test[1]).float().mean()
-    print(f"accuracy {right:.3f}", flush=True)
+    accuracy = (model(test[0]).argmax(1) == test[1]).float().mean()
+    print(f"accuracy {accuracy:.3f}", flush=True)

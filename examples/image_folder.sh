@@ -1,23 +1,23 @@
 #!/usr/bin/env bash
-# A campaign for images: everybody has a folder with a subfolder for each class, as 3-cat/0001.png.
-# Run it from the checkout, after `make install`; everything is kept in build/images.
+# An image campaign. Each participant has an ImageFolder layout with one directory per class, e.g. 3-cat/0001.png.
+# Run from the repository root after `make install`. All output goes to build/images.
 set -euo pipefail
 . .venv/bin/activate
 export HYDRA_HOME=$PWD/build/images HYDRA_PASSWORD="only for trying out" OMP_NUM_THREADS=1
 trap 'kill $(jobs -p) 2>/dev/null; hydra-node devnet down' EXIT
 
-# Pictures to try it with: scikit-learn's digits, some for the sponsor, others for the contributor.
+# Sample images: scikit-learn's digits, split between the sponsor and the contributor.
 python - <<'PYTHON'
 from pathlib import Path
 from PIL import Image
 from sklearn.datasets import load_digits
 
 digits = load_digits()
-for owner, places in {"sponsor": range(200), "ada": range(200, 400)}.items():
-    for place in places:
-        folder = Path("build/images") / owner / str(digits.target[place])
+for owner, indices in {"sponsor": range(200), "ada": range(200, 400)}.items():
+    for index in indices:
+        folder = Path("build/images") / owner / str(digits.target[index])
         folder.mkdir(parents=True, exist_ok=True)
-        Image.fromarray((digits.images[place] * 15).astype("uint8")).save(folder / f"{place}.png")
+        Image.fromarray((digits.images[index] * 15).astype("uint8")).save(folder / f"{index}.png")
 PYTHON
 
 hydra-node devnet up --port 0

@@ -1,7 +1,7 @@
-"""Several processes train a text classifier whose model returns its loss, as those of Hugging Face do.
+"""Train a text classifier in a swarm, with a Hugging Face-style model that returns its loss.
 
-The texts are the docstrings of Python's own library; the model learns which package each is from. Start others with the
-address that the first one prints:
+The model predicts which standard library package a docstring comes from. Start further processes with the address that
+the first one prints:
 
     python examples/texts.py
     python examples/texts.py /ip4/127.0.0.1/tcp/40123/p2p/12D3Koo...
@@ -23,26 +23,26 @@ PACKAGES, LENGTH = ("asyncio", "email", "unittest", "concurrent", "importlib", "
 def docstrings(package: str) -> list[str]:
     files = sorted((Path(ast.__file__).parent / package).glob("*.py"))
     nodes = (node for file in files for node in ast.walk(ast.parse(file.read_text("utf-8"))))
-    told = (node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef))
-    return [text for node in told if (text := ast.get_docstring(node))]
+    definitions = (node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef))
+    return [text for node in definitions if (text := ast.get_docstring(node))]
 
 
 class Classifier(nn.Module):
     def __init__(self) -> None:
         super().__init__()
-        self.pairs, self.head = nn.EmbeddingBag(2**14, 32), nn.Linear(32, len(PACKAGES))
+        self.embedding, self.head = nn.EmbeddingBag(2**14, 32), nn.Linear(32, len(PACKAGES))
 
     def forward(self, texts: torch.Tensor, labels: torch.Tensor) -> SimpleNamespace:
-        triples = (texts[:, :-2] * 961 + texts[:, 1:-1] * 31 + texts[:, 2:]) % 2**14
-        logits = self.head(self.pairs(triples))
+        trigrams = (texts[:, :-2] * 961 + texts[:, 1:-1] * 31 + texts[:, 2:]) % 2**14
+        logits = self.head(self.embedding(trigrams))
         return SimpleNamespace(logits=logits, loss=nn.functional.cross_entropy(logits, labels))
 
 
-known = [(text, label) for label, package in enumerate(PACKAGES) for text in docstrings(package)]
-texts = torch.tensor([list(text.encode()[:LENGTH].ljust(LENGTH)) for text, _ in known])
-labels = torch.tensor([label for _, label in known])
-order = torch.randperm(len(known), generator=torch.Generator().manual_seed(0))
-train, test = order[: -len(known) // 5], order[-len(known) // 5 :]
+corpus = [(text, label) for label, package in enumerate(PACKAGES) for text in docstrings(package)]
+texts = torch.tensor([list(text.encode()[:LENGTH].ljust(LENGTH)) for text, _ in corpus])
+labels = torch.tensor([label for _, label in corpus])
+order = torch.randperm(len(corpus), generator=torch.Generator().manual_seed(0))
+train, test = order[: -len(corpus) // 5], order[-len(corpus) // 5 :]
 
 torch.manual_seed(0)
 optimizer = torch.optim.AdamW((model := Classifier()).parameters(), lr=0.01)
@@ -54,5 +54,5 @@ with hydra_node.Swarm.join(job) as swarm:
         loss.backward()
         swarm.step(optimizer)
         optimizer.zero_grad()
-    right = (model(texts[test], labels[test]).logits.argmax(1) == labels[test]).float().mean()
-    print(f"{len(train)} texts, {swarm.steps} steps, accuracy {right:.3f}", flush=True)
+    accuracy = (model(texts[test], labels[test]).logits.argmax(1) == labels[test]).float().mean()
+    print(f"{len(train)} texts, {swarm.steps} steps, accuracy {accuracy:.3f}", flush=True)

@@ -1,7 +1,4 @@
-"""Hydra: train a model together on machines and data that nobody has to trust.
-
-`hydra_node.Swarm` and `hydra_node.SwarmJob` are for a PyTorch loop of one's own: see `hydra_node.training.api.swarm`.
-"""
+"""Hydra: decentralized training on untrusted machines and data. Use `Swarm` to train from your own PyTorch loop."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +9,7 @@ __all__ = ["Swarm", "SwarmJob"]
 
 
 def __getattr__(name: str) -> Any:
-    # Later: whoever does not train never imports torch.
+    # Imported lazily so that processes that do not train never import torch.
     if name in __all__:
         from hydra_node.training.api import swarm
 

@@ -1,1 +1,1 @@
-"""Training a model together: the job, the order of samples, the steps and the account of them."""
+"""Distributed training: job specs, sampling, models, optimizers, the training engine and its journal."""

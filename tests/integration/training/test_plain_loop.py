@@ -1,4 +1,4 @@
-"""`hydra_node.Swarm` in a plain PyTorch loop: alone it does what torch does, together all get the same model."""
+"""`hydra_node.Swarm` matches plain PyTorch training and keeps all replicas identical."""
 
 import threading
 from collections.abc import Callable
@@ -57,21 +57,21 @@ def values(model: nn.Module) -> torch.Tensor:
 
 
 @pytest.mark.parametrize("make_optimizer", [adamw, nesterov])
-def test_alone_it_trains_as_a_plain_loop_does(make_optimizer: Optimizer) -> None:
+def test_single_member_matches_plain_torch(make_optimizer: Optimizer) -> None:
     job = hydra_node.SwarmJob("alone", steps=25, global_batch=40, seed=3)
     model = make_model()
     with hydra_node.Swarm.join(job) as swarm:
-        # In pieces, as a machine with little memory would.
-        train(swarm, model, make_optimizer, largest=16)
+        # Accumulate gradients over micro-batches, as on a machine with little memory.
+        train(swarm, model, make_optimizer, micro_batch_size=16)
     assert swarm.steps == 25
-    assert swarm.ledger.counted() == ((0, 1000),)
+    assert swarm.sampler_state.counted() == ((0, 1000),)
 
     plain = make_model()
     optimizer = make_optimizer(plain)
     scheduler = halving(optimizer)
-    order = Sampler(3, len(DATASET))
+    sampler = Sampler(3, len(DATASET))
     for step in range(25):
-        indices = order.indices(40 * step, 40 * step + 40)
+        indices = sampler.indices(40 * step, 40 * step + 40)
         nn.functional.cross_entropy(plain(FEATURES[indices]), LABELS[indices]).backward()  # type: ignore[no-untyped-call]
         optimizer.step()
         optimizer.zero_grad()
@@ -79,7 +79,7 @@ def test_alone_it_trains_as_a_plain_loop_does(make_optimizer: Optimizer) -> None
     assert torch.allclose(values(model), values(plain), rtol=0, atol=2e-5)
 
 
-def test_members_end_alike_even_who_began_otherwise_or_came_late() -> None:
+def test_replicas_match_despite_different_initialization_and_late_join() -> None:
     ends: list[tuple[bytes, torch.Tensor]] = []
     arrived = threading.Event()
 
@@ -113,7 +113,7 @@ def test_members_end_alike_even_who_began_otherwise_or_came_late() -> None:
     assert all(torch.equal(model, ends[0][1]) for _, model in ends)
 
 
-def test_a_folder_is_one_members_who_forgets_the_others_after_the_last_step(tmp_path: Path) -> None:
+def test_folder_is_locked_and_cleaned_up_after_the_last_step(tmp_path: Path) -> None:
     folders = [tmp_path / "first", tmp_path / "second"]
     job = hydra_node.SwarmJob("at home", steps=30, global_batch=30, min_trainers=2)
 
@@ -135,7 +135,7 @@ def test_a_folder_is_one_members_who_forgets_the_others_after_the_last_step(tmp_
     assert [list(folder.glob("job-*")) for folder in folders] == [[], []]
 
 
-def test_a_forgotten_step_is_named() -> None:
+def test_missing_step_call_raises() -> None:
     with (
         hydra_node.Swarm.join(hydra_node.SwarmJob("forgetful", steps=5, global_batch=4)) as swarm,
         pytest.raises(CallOrderError, match="not followed by a step"),

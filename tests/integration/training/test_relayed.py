@@ -1,4 +1,4 @@
-"""Two trainers in networks without a way from one to the other train through a third machine that both can dial."""
+"""Two trainers with no route between them train through a relay."""
 
 import contextlib
 import json
@@ -31,13 +31,13 @@ def three_networks() -> Iterator[tuple[str, str, str]]:
     """Namespaces `left`, `middle`, `right`: 10.77.1.2 - 10.77.1.1 and 10.77.2.1 - 10.77.2.2. Nothing is forwarded."""
     if sys.platform != "linux" or os.geteuid() != 0 or shutil.which("ip") is None:
         pytest.skip("network namespaces need Linux, root and the program ip")
-    names = left, middle, right = tuple(f"hydra-{os.getpid()}-{place}" for place in ("left", "middle", "right"))
+    names = left, middle, right = tuple(f"hydra-{os.getpid()}-{index}" for index in ("left", "middle", "right"))
     try:
         for name in names:
             try:
                 ip("netns", "add", name)
             except subprocess.CalledProcessError as error:
-                pytest.skip(f"this system makes no network namespaces: {error.stderr.strip()}")
+                pytest.skip(f"cannot create network namespaces: {error.stderr.strip()}")
             ip("-n", name, "link", "set", "lo", "up")
         for network, far in ((1, left), (2, right)):
             ip("-n", middle, "link", "add", f"to{network}", "type", "veth", "peer", "name", "up0", "netns", far)
@@ -50,7 +50,7 @@ def three_networks() -> Iterator[tuple[str, str, str]]:
             subprocess.run(["ip", "netns", "delete", name], check=False, capture_output=True)
 
 
-async def test_trainers_without_a_way_to_each_other_train_through_a_third_peer(tmp_path: Path) -> None:
+async def test_mutually_unreachable_trainers_train_through_a_relay(tmp_path: Path) -> None:
     with three_networks() as (left, middle, right):
         processes: list[TrainerProcess] = []
         try:
@@ -65,9 +65,9 @@ async def test_trainers_without_a_way_to_each_other_train_through_a_third_peer(t
                 "--json",
             ]
             processes.append(await run(["ip", "netns", "exec", middle, sys.executable, *serve], tmp_path))
-            third = PeerAddress.parse((await processes[0].hear(is_("serving")))["address"])
-            for place, (name, network) in enumerate(((left, 1), (right, 2))):
-                own = tmp_path / f"member-{place}"
+            third = PeerAddress.parse((await processes[0].wait_for(is_("serving")))["address"])
+            for index, (name, network) in enumerate(((left, 1), (right, 2))):
+                own = tmp_path / f"member-{index}"
                 own.mkdir()
                 options = {
                     "spec": SPEC.canonical_bytes().decode(),
@@ -80,9 +80,9 @@ async def test_trainers_without_a_way_to_each_other_train_through_a_third_peer(t
                 }
                 (own / "options.json").write_text(json.dumps(options))
                 processes.append(await launch(PROGRAM, own, within=["ip", "netns", "exec", name]))
-            ends = [await process.hear(is_("trained")) for process in processes[1:]]
-            assert len({end["parameters"] for end in ends}) == 1, "members ended different"
+            ends = [await process.wait_for(is_("trained")) for process in processes[1:]]
+            assert len({end["parameters"] for end in ends}) == 1, "replicas diverged"
             assert ends[0]["counted"] == [[0, SPEC.steps * SPEC.global_batch]]
-            assert all(ends[0]["credited"][end["me"]] > 0 for end in ends), "one of them did not take part"
+            assert all(ends[0]["credited"][end["me"]] > 0 for end in ends), "a member never contributed"
         finally:
             await stop(processes)

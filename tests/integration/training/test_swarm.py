@@ -1,4 +1,4 @@
-"""Collective and training together, in three processes: exact, with shares that follow the speeds."""
+"""Multi-process training is bitwise reproducible, and local batch sizes follow throughput."""
 
 import contextlib
 import json
@@ -34,12 +34,12 @@ SPEC = digits_spec("none", seed=8, steps=40, scale=1 / 16).model_copy(update={"g
 async def swarm(
     folder: Path, spec: TrainingSpec, *members: dict[str, Any], within: Sequence[str] = ()
 ) -> AsyncIterator[list[TrainerProcess]]:
-    """Processes, the first of them started by the command `within`."""
+    """Start one process per member, wrapping the first in the command `within`."""
     async with Host.start(folder / "first") as host:
         processes = []
         try:
-            for place, more in enumerate(members):
-                own = folder / f"member-{place}"
+            for index, more in enumerate(members):
+                own = folder / f"member-{index}"
                 own.mkdir()
                 options = {
                     "spec": spec.canonical_bytes().decode(),
@@ -51,33 +51,33 @@ async def swarm(
                     **more,
                 }
                 (own / "options.json").write_text(json.dumps(options))
-                processes.append(await launch(PROGRAM, own, within=() if place else within))
+                processes.append(await launch(PROGRAM, own, within=() if index else within))
             yield processes
         finally:
             await stop(processes)
 
 
-def by_one_process(spec: TrainingSpec, journal: Path, samples: Samples) -> Vector:
-    """The parameters of one process that computes everybody's shares itself and adds them in the same order."""
+def replay_in_one_process(spec: TrainingSpec, journal: Path, samples: Samples) -> Vector:
+    """Recompute all journaled local batches in one process, in the same order, and return the parameters."""
     single_threaded()
-    model, state, order = FlatModel.of(spec), TrainState.start(spec), Sampler(spec.seed, len(samples))
+    model, state, sampler = FlatModel.of(spec), TrainState.start(spec), Sampler(spec.seed, len(samples))
     with Journal(journal) as steps:
         for entry in steps.entries(0, spec.steps - 1):
             record = records.decode(entry.record)
             assert isinstance(record, records.StepRecord)
-            shares = [samples.drawn(order, record.ranges[peer]) for peer in record.contributors]
-            parts = [gradient(model, state.parameters, share).vector for share in shares]
+            local_batches = [samples.draw(sampler, record.ranges[peer]) for peer in record.contributors]
+            parts = [gradient(model, state.parameters, local_batch).vector for local_batch in local_batches]
             mean = weighted_mean(parts, record.samples, record.clip_factors)
-            state.apply(mean, state.ledger.after(record.ranges, record.contributors, spec.global_batch))
+            state.apply(mean, state.sampler_state.after(record.ranges, record.contributors, spec.global_batch))
     assert state.step == spec.steps
     return state.parameters
 
 
 @pytest.mark.parametrize("steps", [40, pytest.param(200, marks=pytest.mark.slow)])
-async def test_three_processes_end_bit_identical_where_one_process_does(tmp_path: Path, steps: int) -> None:
+async def test_three_processes_match_a_single_process_bitwise(tmp_path: Path, steps: int) -> None:
     spec = SPEC.model_copy(update={"steps": steps})
     async with swarm(tmp_path, spec, {}, {}, {"cpu_limit": 0.05}) as processes:
-        ends = [await process.hear(is_("trained")) for process in processes]
+        ends = [await process.wait_for(is_("trained")) for process in processes]
         for process in processes:
             assert await process.end() == 0
     assert len({end["parameters"] for end in ends}) == 1
@@ -87,25 +87,25 @@ async def test_three_processes_end_bit_identical_where_one_process_does(tmp_path
     digits = load_digits()
     samples = for_spec(spec, digits.images[:COUNT], digits.target[:COUNT])
     together = np.frombuffer((tmp_path / "member-0" / "parameters.f4").read_bytes(), np.float32)
-    assert (together == by_one_process(spec, tmp_path / "member-0" / "journal", samples)).all()
+    assert (together == replay_in_one_process(spec, tmp_path / "member-0" / "journal", samples)).all()
 
-    # The fastest, for a busy machine may hold up one of the two others as much as the limit does the third.
+    # Compare with the fastest member: system load may slow one of the others as much as the limit slows the third.
     credited = ends[0]["credited"]
     slow, fastest = credited[ends[2]["me"]], max(credited[end["me"]] for end in ends[:2])
     assert slow < 0.5 * fastest, "the throttled machine did not get less"
 
 
-async def test_a_team_of_processes_is_one_member(tmp_path: Path) -> None:
+async def test_torchrun_ranks_act_as_one_member(tmp_path: Path) -> None:
     spec = SPEC.model_copy(update={"steps": 15})
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2", "--no-python"]
     async with swarm(tmp_path, spec, {}, {}, within=torchrun) as processes:
-        ends = [await process.hear(is_("trained")) for process in processes]
+        ends = [await process.wait_for(is_("trained")) for process in processes]
         for process in processes:
             assert await process.end() == 0
     assert len({end["digest"] for end in ends}) == 1
     assert len(ends[0]["credited"]) == 2 and min(ends[0]["credited"].values()) > 0
 
-    # What the team sent is what one process computes, but for the order of sums.
+    # The data-parallel gradient matches a single process up to summation order.
     digits = load_digits()
     samples = for_spec(spec, digits.images[:COUNT], digits.target[:COUNT])
     single_threaded()
@@ -113,8 +113,8 @@ async def test_a_team_of_processes_is_one_member(tmp_path: Path) -> None:
         first = next(steps.entries(0, 0))
     record = records.decode(first.record)
     assert isinstance(record, records.StepRecord)
-    share = samples.drawn(Sampler(spec.seed, COUNT), record.ranges[ends[0]["me"]])
+    local_batch = samples.draw(Sampler(spec.seed, COUNT), record.ranges[ends[0]["me"]])
     model = FlatModel.of(spec)
-    alone = gradient(model, model.vector(), share).vector
+    alone = gradient(model, model.vector(), local_batch).vector
     sent = np.frombuffer(first.contribution, np.float32)
     assert np.linalg.norm(sent - alone) <= 1e-6 * np.linalg.norm(alone)

@@ -1,4 +1,4 @@
-"""Trainers that are killed, stopped and ended at random, and come back: `stake-and-train` processes on a chain."""
+"""Random fault injection (SIGKILL, SIGSTOP, SIGTERM, restart) for `stake-and-train` processes."""
 
 import asyncio
 import random
@@ -17,7 +17,7 @@ PASSWORD = "chaos"
 
 
 class Trainer:
-    """One participant through all of its processes."""
+    """One trainer across all of its restarts."""
 
     def __init__(self, world: World, account: int) -> None:
         self.name = f"trainer-{account}"
@@ -56,54 +56,54 @@ class Trainer:
         self.processes.append(await run(command, folder))
         world.trainers.append(self.processes[-1])
 
-    async def at_work(self) -> None:
-        """Waits until its newest process has taken a new step."""
+    async def wait_for_step(self) -> None:
+        """Wait until the current process completes another step."""
         process = self.processes[-1]
         done = len(process.steps())
-        await process.hear(lambda _: len(process.steps()) > done, 300)
+        await process.wait_for(lambda _: len(process.steps()) > done, 300)
 
     def steps(self) -> Iterator[Event]:
         return (event for process in self.processes for event in process.steps())
 
 
 async def faults(trainers: list[Trainer], count: int, seed: int) -> None:
-    """Does `count` things to random trainers, a majority of whom stays at work; in the end all are back."""
-    chance, did = random.Random(seed), 0
+    """Inject `count` random faults and recoveries while keeping a majority running, then restore all trainers."""
+    rng, injected = random.Random(seed), 0
     began = time.monotonic()
-    away: dict[Trainer, asyncio.Task[None]] = {}
-    while did < count:
-        for trainer in [trainer for trainer, back in away.items() if back.done()]:
-            await away.pop(trainer)
-        gone = [trainer for trainer in trainers if trainer.stopped or not trainer.running]
-        present = [trainer for trainer in trainers if trainer not in gone and trainer not in away]
-        if len(gone) + len(away) < (len(trainers) - 1) // 2 and (not gone or chance.random() < 0.6):
-            trainer = chance.choice(present)
-            what = chance.choice((signal.SIGKILL, signal.SIGSTOP, signal.SIGTERM))
+    recovering: dict[Trainer, asyncio.Task[None]] = {}
+    while injected < count:
+        for trainer in [trainer for trainer, back in recovering.items() if back.done()]:
+            await recovering.pop(trainer)
+        down = [trainer for trainer in trainers if trainer.stopped or not trainer.running]
+        present = [trainer for trainer in trainers if trainer not in down and trainer not in recovering]
+        if len(down) + len(recovering) < (len(trainers) - 1) // 2 and (not down or rng.random() < 0.6):
+            trainer = rng.choice(present)
+            what = rng.choice((signal.SIGKILL, signal.SIGSTOP, signal.SIGTERM))
             trainer.processes[-1].process.send_signal(what)
             trainer.stopped = what is signal.SIGSTOP
             if not trainer.stopped:
                 await trainer.processes[-1].process.wait()
             action = what.name
-        elif gone:
-            trainer = chance.choice(gone)
+        elif down:
+            trainer = rng.choice(down)
             action = "SIGCONT" if trainer.stopped else "start"
             if trainer.stopped:
                 trainer.processes[-1].process.send_signal(signal.SIGCONT)
                 trainer.stopped = False
             else:
                 await trainer.start()
-            away[trainer] = asyncio.create_task(trainer.at_work())
+            recovering[trainer] = asyncio.create_task(trainer.wait_for_step())
         else:
-            await asyncio.wait(away.values(), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(recovering.values(), return_when=asyncio.FIRST_COMPLETED)
             continue
-        did += 1
+        injected += 1
         at = [max((event["step"] for event in each.steps()), default=-1) for each in trainers]
-        print(f"{did:3} after {time.monotonic() - began:.0f} s, steps {at}: {trainer.name} {action}", flush=True)
-        # The others go on meanwhile.
-        await chance.choice([trainer for trainer in present if trainer.running and not trainer.stopped]).at_work()
+        print(f"{injected:3} after {time.monotonic() - began:.0f} s, steps {at}: {trainer.name} {action}", flush=True)
+        # The remaining trainers must keep making progress.
+        await rng.choice([trainer for trainer in present if trainer.running and not trainer.stopped]).wait_for_step()
     for trainer in trainers:
         if trainer.stopped:
             trainer.processes[-1].process.send_signal(signal.SIGCONT)
         elif not trainer.running:
             await trainer.start()
-    await asyncio.gather(*away.values())
+    await asyncio.gather(*recovering.values())

@@ -16,7 +16,7 @@ async def one_step(
     telemetry: dict[str, Telemetry],
     missing: Collection[str] = (),
 ) -> set[bytes]:
-    """Runs one step; `missing` compute nothing but apply it. Returns the digests of all states after it."""
+    """Run one step and return the resulting state digests. `missing` peers apply it without contributing."""
     members = tuple(peers)
     ranges = next(iter(peers.values())).plan(step, members, telemetry)
     given = {

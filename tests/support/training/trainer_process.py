@@ -1,4 +1,4 @@
-"""A trainer as a process of its own: python trainer_process.py OPTIONS.json; prints one JSON object an event."""
+"""Trainer subprocess: `python trainer_process.py OPTIONS.json`. Prints events as JSON lines."""
 
 import asyncio
 import json
@@ -16,22 +16,22 @@ from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.testing.adversaries.gradients import Adversary
 from hydra_node.trainer.agent import Trainer, TrainerOptions
-from hydra_node.trainer.availability import Limits
+from hydra_node.trainer.availability import Availability
 from hydra_node.training.engine.workload import WorkerOptions
 
 
 @dataclass(frozen=True)
-class Owner(Limits):
-    """Needs the machine for herself while the file `busy` lies in the trainer's folder."""
+class FakeAvailability(Availability):
+    """Makes the machine unavailable while the file `busy` exists in the trainer's folder."""
 
     folder: Path = Path()
 
-    def refusal_now(self) -> str:
+    def current_pause_reason(self) -> str:
         return "its owner is busy" if (self.folder / "busy").exists() else ""
 
 
-def report(kind: str, text: str, facts: dict[str, Any]) -> None:
-    sys.stdout.write(json.dumps({"event": kind, "text": text, **facts}) + "\n")
+def report(kind: str, text: str, fields: dict[str, Any]) -> None:
+    sys.stdout.write(json.dumps({"event": kind, "text": text, **fields}) + "\n")
     sys.stdout.flush()
 
 
@@ -45,8 +45,8 @@ async def main(options: dict[str, Any]) -> None:
         folder=folder,
         job_id=options.get("job"),
         stake=options["stake"],
-        manner=WorkerOptions(options.get("cpu_limit", 1.0), adversary),
-        limits=Owner(folder=folder),
+        worker=WorkerOptions(options.get("cpu_limit", 1.0), adversary),
+        availability=FakeAvailability(folder=folder),
         job_timeout=120,
         settlement_timeout=280,
     )

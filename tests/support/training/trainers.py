@@ -1,4 +1,4 @@
-"""A chain, contracts, a sponsor with a dataset and a job, and trainers as processes, for tests of the trainer."""
+"""Trainer test harness: a chain with contracts, a sponsor with a dataset and a job, and trainer processes."""
 
 import asyncio
 import contextlib
@@ -40,14 +40,14 @@ PENALTY = 60 * HYDRA
 ROUND_STEPS = 20
 PROGRAM = Path(__file__).with_name("trainer_process.py")
 HUNG_SECONDS = 300.0
-"""After so long without what a test waits for, it will not come on the slowest machine either."""
+"""Timeout long enough to indicate a hang even on the slowest machine."""
 
 Event = dict[str, Any]
 
 
 @dataclass
 class TrainerProcess:
-    """A running trainer and what it has said."""
+    """A trainer subprocess and the events it has emitted."""
 
     process: asyncio.subprocess.Process
     events: list[Event] = field(default_factory=list)
@@ -64,8 +64,8 @@ class TrainerProcess:
             self.events.append({"event": "ended"})
             self.news.notify_all()
 
-    async def hear(self, wanted: Callable[[Event], bool], timeout: float = HUNG_SECONDS) -> Event:
-        """The first event, past or future, that is wanted; fails when the process ends before."""
+    async def wait_for(self, wanted: Callable[[Event], bool], timeout: float = HUNG_SECONDS) -> Event:
+        """Return the first matching event, past or future; fail if the process exits first."""
         async with asyncio.timeout(timeout), self.news:
             while True:
                 for event in self.events:
@@ -87,12 +87,12 @@ class TrainerProcess:
 
 
 async def launch(program: Path, folder: Path, *, within: Sequence[str] = ()) -> TrainerProcess:
-    """Runs a program with the options that lie in its folder; `within` is a command that runs another one."""
+    """Run a program with the folder's options.json; `within` is a wrapper command such as torchrun."""
     return await run([*within, sys.executable, str(program), str(folder / "options.json")], folder)
 
 
 async def run(command: Sequence[str], folder: Path) -> TrainerProcess:
-    """Runs a command that prints events; its errors go to a file in the folder."""
+    """Run a command that prints events, redirecting stderr to the folder's errors.log."""
     with (folder / "errors.log").open("ab") as errors:
         process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE, stderr=errors)
     trainer = TrainerProcess(process)
@@ -101,7 +101,7 @@ async def run(command: Sequence[str], folder: Path) -> TrainerProcess:
 
 
 async def stop(trainers: list[TrainerProcess]) -> None:
-    """Ends what still runs."""
+    """Kill all remaining processes."""
     for trainer in trainers:
         if trainer.process.returncode is None:
             trainer.process.kill()
@@ -116,7 +116,7 @@ def is_(kind: str) -> Callable[[Event], bool]:
 
 @dataclass
 class World:
-    """Everything around the trainers. Accounts are developer accounts of the chain."""
+    """Test environment for trainers. Accounts are indices of the chain's development accounts."""
 
     folder: Path
     rpc_url: str
@@ -147,12 +147,12 @@ class World:
         return connect(self.rpc_url, self.deployment, wallet(account), self.folder / f"account-{account}")
 
     def add_dataset(self, count: int = 600) -> str:
-        """A dataset of digits in the sponsor's store; its CID."""
+        """Add a digits dataset to the sponsor's store and return its CID."""
         digits = load_digits()
         return self.add_items(digits.images[:count], digits.target[:count], 16)
 
     def add_items(self, images: np.ndarray, labels: np.ndarray, scale: float) -> str:
-        """A dataset of pictures of ten classes in the sponsor's store; its CID."""
+        """Add a 10-class image dataset to the sponsor's store and return its CID."""
         count = len(images)
         schema = items.Schema("u1", images.shape[1:], scale, 10)
         payload = items.pack(schema, items.from_arrays(schema, images, labels))
@@ -169,7 +169,7 @@ class World:
         return str(self.host.ipfs.put_node(manifest.to_node()))
 
     def open_job(self, spec: TrainingSpec, spec_cid: str = "") -> int:
-        """Escrows and opens a job; blocking. `spec_cid` names a document that nobody serves, perhaps."""
+        """Fund and open a job (blocking). `spec_cid` overrides the spec's CID, e.g. with an unavailable one."""
         client = self.client(SPONSOR)
         job = actions.open_job(
             client,
@@ -192,7 +192,7 @@ class World:
         return job
 
     def settle(self, job: int, paid: dict[int, int], *, cheats: tuple[int, ...] = (), last: bool = True) -> None:
-        """The only validator attests what accounts have earned; blocking."""
+        """Attest the accounts' rewards as the only validator (blocking)."""
         client = self.client(VALIDATOR)
         tree = RewardTree(job, [Reward(wallet(who).address.lower(), wei, bytes(32)) for who, wei in paid.items()])
         cid = self.host.ipfs.put_node({"leaves": tree.leaves()})
@@ -201,7 +201,7 @@ class World:
         client.training.attest(job, number, tree.root, tree.total, named, last, str(cid))
 
     async def train(self, account: int, **options: Any) -> TrainerProcess:
-        """Starts (again) the trainer of an account."""
+        """Start or restart an account's trainer."""
         folder = self.folder / f"trainer-{account}"
         folder.mkdir(exist_ok=True)
         (folder / "options.json").write_text(
@@ -222,7 +222,7 @@ class World:
         return trainer
 
     def store(self, account: int) -> BlockStore:
-        """The blocks of an account's trainer, which it may be using."""
+        """Open the block store of an account's trainer, which may be running."""
         return BlockStore(self.folder / f"trainer-{account}" / "store")
 
     async def stop(self) -> None:
@@ -239,16 +239,16 @@ def job_spec(world: World, steps: int) -> TrainingSpec:
 
 
 async def begin(world: World, steps: int, *accounts: int, **options: Any) -> tuple[int, list[TrainerProcess]]:
-    """A job for which these trainers waited; its number, and they."""
+    """Start trainers, open a job once they are waiting, and return its ID and the trainers."""
     spec = await asyncio.to_thread(job_spec, world, steps)
     trainers = [await world.train(account, **options) for account in accounts]
     for trainer in trainers:
-        await trainer.hear(is_("waiting"))
+        await trainer.wait_for(is_("waiting"))
     return await asyncio.to_thread(world.open_job, spec), trainers
 
 
 async def seen(world: World, name: str, **args: object) -> ChainEvent:
-    """An event on chain, past or soon."""
+    """Wait for a matching chain event, past or future."""
     return await world.client(0).history.wait_for(lambda history: history.find(name, **args), name, HUNG_SECONDS)
 
 

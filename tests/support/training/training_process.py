@@ -1,4 +1,4 @@
-"""A member of a swarm as a process of its own, without a chain: python training_process.py OPTIONS.json."""
+"""Swarm member subprocess without a chain: `python training_process.py OPTIONS.json`."""
 
 import asyncio
 import hashlib
@@ -16,7 +16,7 @@ from hydra_node.host import Host
 from hydra_node.training.config.spec import parse
 from hydra_node.training.data.samples import for_spec
 from hydra_node.training.engine import data_parallel
-from hydra_node.training.engine.metrics import facts
+from hydra_node.training.engine.metrics import step_metrics
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.training.journal.journal import Journal
 
@@ -27,7 +27,7 @@ def report(kind: str, **values: Any) -> None:
 
 
 def observe(step: StepReport) -> None:
-    report("step", **facts(step))
+    report("step", **step_metrics(step))
 
 
 def save(workload: TrainingWorkload, path: Path) -> None:
@@ -42,22 +42,26 @@ async def main(options: dict[str, Any]) -> None:
     async with Host.start(
         Path(options["folder"]), listen=options.get("listen", "127.0.0.1:0"), bootstrap=options["bootstrap"]
     ) as host:
-        manner = WorkerOptions(options.get("cpu_limit", 1.0))
+        worker = WorkerOptions(options.get("cpu_limit", 1.0))
         with (
             Journal(Path(options["folder"], "journal")) as journal,
-            TrainingWorkload(spec, samples, host.peer_id, manner=manner, journal=journal, observer=observe) as workload,
+            TrainingWorkload(
+                spec, samples, host.peer_id, options=worker, journal=journal, observer=observe
+            ) as workload,
         ):
-            members = Options(min_members=options["members"], clip_slack=spec.clip, floor=60.0, silence=60.0)
+            members = Options(
+                min_members=options["members"], clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0
+            )
             await Collective(host.node, host.identity, swarm, workload, members).run(spec.steps)
             parameters = hashlib.sha256(workload.training.parameters.tobytes()).hexdigest()
-            ledger = workload.training.ledger
+            sampler_state = workload.training.sampler_state
             report(
                 "trained",
                 digest=workload.training.digest().hex(),
                 parameters=parameters,
-                cursor=ledger.cursor,
-                counted=ledger.counted(),
-                credited=ledger.credited,
+                cursor=sampler_state.cursor,
+                counted=sampler_state.counted(),
+                credited=sampler_state.credited,
                 me=host.peer_id,
             )
             save(workload, Path(options["folder"], "parameters.f4"))
@@ -65,7 +69,7 @@ async def main(options: dict[str, Any]) -> None:
 
 if __name__ == "__main__":
     if int(os.environ.get("RANK", "0")) > 0:
-        data_parallel.follow()
+        data_parallel.run_worker()
     else:
-        with data_parallel.led():
+        with data_parallel.process_group():
             asyncio.run(main(json.loads(Path(sys.argv[1]).read_text())))

@@ -1,7 +1,7 @@
-"""A person's own training loop as the collective's workload.
+"""Adapter from a user's training loop to the collective's `Workload` interface.
 
-The collective lives in a thread with an event loop, the model in the thread that trains. Whatever touches the model is
-an errand for that thread, done while it waits for its next batch: so nothing needs a lock.
+The collective runs on an event loop in a background thread. Model access is deferred to the training thread, which runs
+the calls while it waits for its next batch, so no locks are needed.
 """
 
 import asyncio
@@ -16,186 +16,179 @@ import numpy as np
 
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.protocol.record import Ranges
-from hydra_node.collective.protocol.workload import ANYTHING, CommittedStep, Contribution, Outlook
+from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution, StepConstraints
 from hydra_node.errors import HydraError
 from hydra_node.training.api.replica import Replica
-from hydra_node.training.data import sampler_state as ledgers
-from hydra_node.training.data.sampler_state import SamplerState
-from hydra_node.training.engine.planner import Planner, Queue
+from hydra_node.training.data.sampler_state import InvalidPlanError, SamplerState, length
+from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
 from hydra_node.training.optim.optimizers import Vector
 
 _T = TypeVar("_T")
 
-START: Ranges = ((0, 1),)
-"""What the member is given whose parameters are the start."""
+BROADCAST_RANGES: Ranges = ((0, 1),)  # assigned in step 0 to the member that broadcasts its initial parameters
 
 
 class TrainingInterruptedError(HydraError):
-    """The owner of the loop stopped it in the middle of a step."""
+    """The training loop was interrupted in the middle of a step."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeferredCall(Generic[_T]):
-    """Something to be done with the model between two batches."""
+    """A call that the training thread runs between two batches."""
 
-    do: Callable[[], _T]
-    answer: "Future[_T]" = field(default_factory=Future)
+    function: Callable[[], _T]
+    future: "Future[_T]" = field(default_factory=Future)
 
     def run(self) -> None:
-        """Does it, unless who asked no longer waits; what it raises goes there, too."""
-        if not self.answer.set_running_or_notify_cancel():
+        """Run the call unless it was canceled, and set its result or exception on the future."""
+        if not self.future.set_running_or_notify_cancel():
             return
         try:
-            self.answer.set_result(self.do())
-        except Exception as error:  # noqa: BLE001  # raised again where the answer is awaited
-            self.answer.set_exception(error)
+            self.future.set_result(self.function())
+        except Exception as error:  # noqa: BLE001  # re-raised where the future is awaited
+            self.future.set_exception(error)
 
 
-class Share:
-    """Samples for the loop to train on, at the positions `ranges` of the order, in `step`."""
+class LocalBatch:
+    """This member's part of the global batch of `step`: the sampler positions `ranges` and their gradient."""
 
     def __init__(self, step: int, ranges: Ranges, size: int) -> None:
         self.step = step
         self.ranges = ranges
-        self.answer: Future[Contribution] = Future()
-        self._count = self._missing = ledgers.length(ranges)
+        self.future: Future[Contribution] = Future()
+        self._count = self._remaining = length(ranges)
         self._gradient = np.zeros(size, np.float32)
-        self._since = time.monotonic()
+        self._started_at = time.monotonic()
 
-    def begin(self) -> None:
-        """The loop starts to compute now."""
-        self._since = time.monotonic()
+    def start_timer(self) -> None:
+        self._started_at = time.monotonic()
 
     def add(self, gradient: Vector, samples: int) -> bool:
-        """Takes the mean gradient over some of the samples; whether that was the rest of them."""
+        """Accumulate the mean gradient of a micro-batch and return whether the local batch is complete."""
         self._gradient += gradient * np.float32(samples / self._count)
-        self._missing -= samples
-        if self._missing == 0:
-            self.deliver()
-        return self._missing == 0
+        self._remaining -= samples
+        if self._remaining == 0:
+            self.submit()
+        return self._remaining == 0
 
-    def deliver(self) -> None:
-        """Hands over the mean gradient of all samples."""
-        telemetry = Telemetry(self._count, time.monotonic() - self._since)
-        self.answer.set_result(Contribution(self._gradient, self._count, telemetry))
+    def submit(self) -> None:
+        """Submit the mean gradient of the local batch to the collective."""
+        telemetry = Telemetry(self._count, time.monotonic() - self._started_at)
+        self.future.set_result(Contribution(self._gradient, self._count, telemetry))
 
 
 @dataclass(frozen=True, slots=True)
-class Start(Outlook):
-    """Step 0 gives no samples out: some member contributes its parameters. `then` comes what the ledger has."""
+class InitialPlanValidator(StepConstraints):
+    """Plan check for step 0, which broadcasts parameters instead of assigning samples; `then` checks later steps."""
 
-    then: Outlook = ANYTHING
+    then: StepConstraints = UNCONSTRAINED
 
-    def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str]) -> Outlook:
-        if not set(ranges.values()) <= {START, ()}:
-            raise ledgers.InvalidPlanError(
-                "samples are given out before the start", expected=f"{START} for the first member"
+    def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str]) -> StepConstraints:
+        if not set(ranges.values()) <= {BROADCAST_RANGES, ()}:
+            raise InvalidPlanError(
+                "step 0 must not assign samples", expected=f"{BROADCAST_RANGES} for the first member"
             )
         return self.then
 
 
 class LoopWorkload:
-    """`collective.workload.Workload` for a `Replica` that another thread trains with `next_share`.
+    """`Workload` for a `Replica` whose training thread calls `next_local_batch`.
 
-    Step 0 of the swarm's log is the start: its result are the first member's parameters, which all take over. The
-    model's first own step is number 1.
+    Step 0 of the log broadcasts the first member's parameters. The first optimizer step is step 1.
     """
 
     def __init__(self, replica: Replica, shares: str, global_batch: int) -> None:
         self.step = 0
-        self.ledger = SamplerState()
+        self.sampler_state = SamplerState()
         self.digest = b""
         self._replica = replica
         self._global_batch = global_batch
         self._planner = Planner(shares, global_batch)
-        self._asked: SimpleQueue[DeferredCall[Any] | Share | None] = SimpleQueue()
+        self._requests: SimpleQueue[DeferredCall[Any] | LocalBatch | None] = SimpleQueue()
         self._ended = False
-        self._whole = True
+        self._consistent = True
 
-    # for the thread that trains
+    # Called from the training thread.
 
-    def next_share(self, after: Callable[[], bool] = lambda: False) -> Share | None:
-        """Does errands until there are samples to train on; None once `after` holds or the collective has ended."""
-        while not self._ended and not after():
-            match self._asked.get():
-                case DeferredCall() as errand:
-                    errand.run()
+    def next_local_batch(self, until: Callable[[], bool] = lambda: False) -> LocalBatch | None:
+        """Run deferred calls until a local batch arrives; return None once `until()` holds or the collective ends."""
+        while not self._ended and not until():
+            match self._requests.get():
+                case DeferredCall() as call:
+                    call.run()
                 case None:
                     self._ended = True
-                case share:
-                    return share
+                case local_batch:
+                    return local_batch
         return None
 
-    # for the collective
+    # Called from the collective's thread.
 
     def end(self) -> None:
-        """Nothing more will be asked."""
-        self._asked.put(None)
+        """Signal that no more requests will follow."""
+        self._requests.put(None)
 
     @property
-    def outlook(self) -> Outlook:
-        """See `collective.workload.Workload`, as for all that follow."""
-        queue = Queue(self._replica.size, self.ledger, self._global_batch)
-        return Start(queue.size, queue) if self.step == 0 else queue
+    def constraints(self) -> StepConstraints:
+        validator = SamplerPlanValidator(self._replica.size, self.sampler_state, self._global_batch)
+        return InitialPlanValidator(validator.size, validator) if self.step == 0 else validator
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
         if step == 0:
-            return {member: START if place == 0 else () for place, member in enumerate(members)}
-        return self._planner.plan(self.ledger, members, telemetry)
+            return {member: BROADCAST_RANGES if index == 0 else () for index, member in enumerate(members)}
+        return self._planner.plan(self.sampler_state, members, telemetry)
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
         if step == 0:
             start = self._replica.vector() if ranges else np.zeros(self._replica.size, np.float32)
-            return Contribution(start, ledgers.length(ranges), Telemetry(0, 0.0))
-        if not self.ledger.offers(ranges, self._global_batch):
-            raise ledgers.InvalidPlanError(
-                f"step {step} gives this member {ranges[:4]}", expected="positions from the queue"
-            )
-        share = Share(step, ranges, self._replica.size)
+            return Contribution(start, length(ranges), Telemetry(0, 0.0))
+        if not self.sampler_state.is_pending(ranges, self._global_batch):
+            raise InvalidPlanError(f"step {step} assigns unavailable ranges {ranges[:4]}", expected="pending positions")
+        local_batch = LocalBatch(step, ranges, self._replica.size)
         if ranges:
-            self._asked.put(share)
+            self._requests.put(local_batch)
         else:
-            share.deliver()
-        return await asyncio.wrap_future(share.answer)
+            local_batch.submit()
+        return await asyncio.wrap_future(local_batch.future)
 
     async def apply(self, committed: CommittedStep) -> bytes:
-        def take() -> bytes:
-            self._whole = False
+        def update() -> bytes:
+            self._consistent = False
             record = committed.record
             if record.step == 0:
-                # Nothing came if the first member died at once: then all go on from what they have.
+                # If the first member failed before broadcasting, every member keeps its own parameters.
                 if sum(record.samples):
                     self._replica.load(committed.vector)
-                return self._reached(1)
-            self.ledger = self.ledger.after(record.ranges, record.contributors, self._global_batch)
+                return self._advance_to(1)
+            self.sampler_state = self.sampler_state.after(record.ranges, record.contributors, self._global_batch)
             self._replica.apply(committed.vector)
-            return self._reached(committed.step + 1)
+            return self._advance_to(committed.step + 1)
 
-        return await self._errand(take)
+        return await self._defer(update)
 
     async def state(self) -> tuple[int, memoryview]:
         def copy() -> tuple[int, memoryview]:
-            if not self._whole:
-                raise TrainingInterruptedError(f"step {self.step} was interrupted, so there is no whole state to copy")
-            return self.step, self._replica.to_bytes(self.step, self.ledger)
+            if not self._consistent:
+                raise TrainingInterruptedError(f"cannot copy the training state: step {self.step} was interrupted")
+            return self.step, self._replica.to_bytes(self.step, self.sampler_state)
 
-        return await self._errand(copy)
+        return await self._defer(copy)
 
     async def restore(self, step: int, state: memoryview) -> bytes:
-        def take() -> bytes:
-            self._whole = False
-            self.ledger = self._replica.restore(step, state)
-            return self._reached(step)
+        def update() -> bytes:
+            self._consistent = False
+            self.sampler_state = self._replica.restore(step, state)
+            return self._advance_to(step)
 
-        return await self._errand(take)
+        return await self._defer(update)
 
-    def _reached(self, step: int) -> bytes:
+    def _advance_to(self, step: int) -> bytes:
         self.step = step
-        self.digest = self._replica.digest(step, self.ledger)
-        self._whole = True
+        self.digest = self._replica.digest(step, self.sampler_state)
+        self._consistent = True
         return self.digest
 
-    async def _errand(self, do: Callable[[], _T]) -> _T:
-        errand = DeferredCall(do)
-        self._asked.put(errand)
-        return await asyncio.wrap_future(errand.answer)
+    async def _defer(self, function: Callable[[], _T]) -> _T:
+        call = DeferredCall(function)
+        self._requests.put(call)
+        return await asyncio.wrap_future(call.future)

@@ -1,4 +1,4 @@
-"""The model families that a spec can name: their sizes, what they fit, how many parameters they have. No torch here."""
+"""Model family configurations, with input shape checks and parameter counts. Does not import torch."""
 
 import itertools
 import math
@@ -11,33 +11,32 @@ Fraction = Annotated[float, Field(ge=0.0, lt=1.0, allow_inf_nan=False)]
 Shape = tuple[int, ...]
 
 
-class Part(BaseModel):
-    """A part of a spec: cannot be changed, and knows no other fields."""
+class FrozenConfig(BaseModel):
+    """Base class of spec sections: immutable, and rejects unknown fields."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=False)
 
 
-class MlpSpec(Part):
-    """Fully connected layers with ReLU between them; `hidden` are their widths."""
+class _ModelConfig(FrozenConfig):
+    def check_shape(self, shape: Shape) -> None:
+        """Raise ValueError if the model cannot take samples of this shape. By default, any shape is accepted."""
+
+
+class MlpSpec(_ModelConfig):
+    """Multilayer perceptron with ReLU activations; `hidden` lists the hidden layer widths."""
 
     family: Literal["mlp"]
     hidden: tuple[Size, ...] = Field(default=(64,), max_length=16)
     dropout: Fraction = 0.0
 
-    def misfit(self, shape: Shape) -> str:
-        """Why samples of this shape do not fit; empty if they do."""
-        return ""
-
-    def parameters(self, shape: Shape, classes: int) -> int:
-        """How many numbers are trained."""
+    def parameter_count(self, shape: Shape, classes: int) -> int:
         return _dense([math.prod(shape), *self.hidden, classes])
 
 
-class CnnSpec(Part):
-    """Stages of `depth` 3x3 convolutions with ReLU, height and width halved after each stage but the first.
+class CnnSpec(_ModelConfig):
+    """Stages of `depth` 3x3 convolutions with ReLU, with 2x2 max pooling after every stage but the first.
 
-    `channels` are the widths of the stages, `hidden` those of fully connected layers after them; the input is
-    height x width or channels x height x width.
+    `channels` lists the stage widths and `hidden` the widths of the linear head. Inputs are (H, W) or (C, H, W).
     """
 
     family: Literal["cnn"]
@@ -46,76 +45,74 @@ class CnnSpec(Part):
     hidden: tuple[Size, ...] = Field(default=(), max_length=4)
     dropout: Fraction = 0.0
 
-    def misfit(self, shape: Shape) -> str:
-        """See MlpSpec."""
-        return _picture_misfit("a cnn", shape, len(self.channels))
+    def check_shape(self, shape: Shape) -> None:
+        _check_image_shape(self.family, shape, len(self.channels))
 
-    def parameters(self, shape: Shape, classes: int) -> int:
-        """See MlpSpec."""
-        convolutions = sum((9 * inner + 1) * outer for inner, outer, _ in self.convolutions(shape))
-        return convolutions + _dense([self.flat(shape), *self.hidden, classes])
+    def parameter_count(self, shape: Shape, classes: int) -> int:
+        convolutions = sum(
+            (9 * in_channels + 1) * out_channels for in_channels, out_channels, _ in self.convolutions(shape)
+        )
+        return convolutions + _dense([self.flat_features(shape), *self.hidden, classes])
 
-    def flat(self, shape: Shape) -> int:
-        """How many numbers the last convolution leaves of a sample."""
+    def flat_features(self, shape: Shape) -> int:
+        """Return the number of features per sample after the last stage."""
         height, width = shape[-2:]
         halvings = len(self.channels) - 1
         return self.channels[-1] * (height >> halvings) * (width >> halvings)
 
     def convolutions(self, shape: Shape) -> list[tuple[int, int, bool]]:
-        """(channels in, channels out, whether the size is halved after it) of each convolution."""
+        """Return (in_channels, out_channels, followed by pooling) for each convolution."""
         result = []
-        inner = planes(shape)
-        for stage, outer in enumerate(self.channels):
-            for place in range(self.depth):
-                result.append((inner, outer, stage > 0 and place == self.depth - 1))
-                inner = outer
+        in_channels = image_channels(shape)
+        for stage, out_channels in enumerate(self.channels):
+            for index in range(self.depth):
+                result.append((in_channels, out_channels, stage > 0 and index == self.depth - 1))
+                in_channels = out_channels
         return result
 
 
-class ResNetSpec(Part):
-    """Residual blocks of two 3x3 convolutions with group normalisation (He et al. 2016, Wu and He 2018).
+class ResNetSpec(_ModelConfig):
+    """Residual blocks of two 3x3 convolutions with group normalization (He et al. 2016, Wu and He 2018).
 
-    Each stage has `depth` blocks of one of the `channels` and begins with half the size of the one before.
+    Each entry of `channels` is a stage of `depth` blocks at half the resolution of the previous stage.
     """
 
     family: Literal["resnet"]
     channels: tuple[Size, ...] = Field(default=(16, 32, 64), min_length=1, max_length=8)
     depth: int = Field(default=2, ge=1, le=32)
 
-    def misfit(self, shape: Shape) -> str:
-        """See MlpSpec."""
-        return _picture_misfit("a resnet", shape, len(self.channels))
+    def check_shape(self, shape: Shape) -> None:
+        _check_image_shape(self.family, shape, len(self.channels))
 
-    def parameters(self, shape: Shape, classes: int) -> int:
-        """See MlpSpec."""
-        count = (9 * planes(shape) + 2) * self.channels[0]
-        for inner, outer, _ in self.blocks():
-            shortcut = inner * outer if inner != outer else 0
-            count += 9 * inner * outer + 9 * outer * outer + 4 * outer + shortcut
+    def parameter_count(self, shape: Shape, classes: int) -> int:
+        count = (9 * image_channels(shape) + 2) * self.channels[0]
+        for in_channels, out_channels, _ in self.blocks():
+            shortcut = in_channels * out_channels if in_channels != out_channels else 0
+            count += 9 * in_channels * out_channels + 9 * out_channels * out_channels + 4 * out_channels + shortcut
         return count + _dense([self.channels[-1], classes])
 
     def blocks(self) -> list[tuple[int, int, int]]:
-        """(channels in, channels out, stride) of each block."""
+        """Return (in_channels, out_channels, stride) for each block."""
         result = []
-        inner = self.channels[0]
-        for stage, outer in enumerate(self.channels):
-            for place in range(self.depth):
-                result.append((inner, outer, 2 if stage > 0 and place == 0 else 1))
-                inner = outer
+        in_channels = self.channels[0]
+        for stage, out_channels in enumerate(self.channels):
+            for index in range(self.depth):
+                result.append((in_channels, out_channels, 2 if stage > 0 and index == 0 else 1))
+                in_channels = out_channels
         return result
 
 
-class _Transformer(Part):
+class _Transformer(_ModelConfig):
     width: Size = 128
     layers: int = Field(default=4, ge=1, le=96)
     heads: int = Field(default=4, ge=1, le=128)
     dropout: Fraction = 0.0
 
-    def misfit(self, shape: Shape) -> str:
-        """See MlpSpec."""
+    def check_shape(self, shape: Shape) -> None:
         if len(shape) != 1:
-            return "a sample of text is one row of tokens"
-        return "" if self.width % self.heads == 0 else f"a width of {self.width} is not divided by {self.heads} heads"
+            raise ValueError(f"a text sample must be a 1-D token sequence, got shape {list(shape)}")
+        if self.width % self.heads:
+            raise ValueError(f"width {self.width} is not divisible by {self.heads} heads")
 
     def _body(self, shape: Shape, vocabulary: int, classes: int) -> int:
         width = self.width
@@ -124,30 +121,28 @@ class _Transformer(Part):
 
 
 class GptSpec(_Transformer):
-    """Predicts each next token of a text (Radford et al. 2019); a sample is a row of tokens, `classes` their number."""
+    """Causal language model (Radford et al. 2019). The spec's `classes` is the vocabulary size."""
 
     family: Literal["gpt"]
 
-    def parameters(self, shape: Shape, classes: int) -> int:
-        """See MlpSpec."""
+    def parameter_count(self, shape: Shape, classes: int) -> int:
         return self._body(shape, classes, classes)
 
 
 class TextSpec(_Transformer):
-    """Sorts texts into classes; a sample is a row of tokens below `vocabulary`, filled up with token 0."""
+    """Text classifier over sequences of token IDs below `vocabulary`, padded with token 0."""
 
     family: Literal["text"]
     vocabulary: int = Field(ge=2, le=1_048_576)
 
-    def parameters(self, shape: Shape, classes: int) -> int:
-        """See MlpSpec."""
+    def parameter_count(self, shape: Shape, classes: int) -> int:
         return self._body(shape, self.vocabulary, classes)
 
 
-class PluginSpec(Part):
-    """A model of an installed package: entry point `name` of the group `hydra_node.models`.
+class PluginSpec(_ModelConfig):
+    """A model provided by the entry point `name` in the group `hydra_node.models`.
 
-    `settings` are for the package. `size` is how many parameters the model has: everybody checks it.
+    `settings` is passed to the plug-in. `size` is the parameter count, which every member verifies.
     """
 
     family: Literal["plugin"]
@@ -155,41 +150,32 @@ class PluginSpec(Part):
     settings: dict[str, Any] = {}
     size: int = Field(ge=1)
 
-    def misfit(self, shape: Shape) -> str:
-        """See MlpSpec."""
-        return ""
-
-    def parameters(self, shape: Shape, classes: int) -> int:
-        """See MlpSpec."""
+    def parameter_count(self, shape: Shape, classes: int) -> int:
         return self.size
 
 
-ModelSpec = Annotated[
-    MlpSpec | CnnSpec | ResNetSpec | GptSpec | TextSpec | PluginSpec,
-    Field(discriminator="family"),
-]
+ModelSpec = Annotated[MlpSpec | CnnSpec | ResNetSpec | GptSpec | TextSpec | PluginSpec, Field(discriminator="family")]
 
 
 def vocabulary(model: ModelSpec, classes: int) -> int:
-    """How many different tokens the samples may hold; 0 if they are no text."""
+    """Return the vocabulary size, or 0 if the model does not take tokens."""
     if isinstance(model, TextSpec):
         return model.vocabulary
     return classes if isinstance(model, GptSpec) else 0
 
 
-def planes(shape: Shape) -> int:
-    """Channels of a picture of height x width or channels x height x width."""
+def image_channels(shape: Shape) -> int:
+    """Return the channel count of an (H, W) or (C, H, W) image."""
     return shape[0] if len(shape) == 3 else 1
 
 
-def _picture_misfit(who: str, shape: Shape, stages: int) -> str:
+def _check_image_shape(family: str, shape: Shape, stages: int) -> None:
     if len(shape) < 2:
-        return f"{who} needs a shape of height x width or channels x height x width"
+        raise ValueError(f"a {family} needs a shape of (height, width) or (channels, height, width), got {list(shape)}")
     height, width = shape[-2:]
     if min(height, width) >> (stages - 1) < 1:
-        return f"{stages} stages halve {height}x{width} below one pixel"
-    return ""
+        raise ValueError(f"{stages} stages downsample {height}x{width} below one pixel")
 
 
 def _dense(sizes: list[int]) -> int:
-    return sum((wide + 1) * narrow for wide, narrow in itertools.pairwise(sizes))
+    return sum((fan_in + 1) * fan_out for fan_in, fan_out in itertools.pairwise(sizes))

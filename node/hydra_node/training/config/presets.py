@@ -1,4 +1,4 @@
-"""Specs of jobs that are known to work."""
+"""Known-good training specs."""
 
 from hydra_node.training.config.model_config import CnnSpec
 from hydra_node.training.config.spec import AdamWSpec, TrainingSpec
@@ -15,9 +15,9 @@ def digits_spec(
     scale: float = 1.0,
     min_trainers: int = 2,
 ) -> TrainingSpec:
-    """scikit-learn's digits (8x8, ten classes): about 900 samples are enough for 0.95 on the rest.
+    """Return a spec for scikit-learn's digits (8x8, 10 classes); about 900 samples give 0.95 test accuracy.
 
-    `scale` brings the features to 0..1: those of a Hydra dataset already are, raw digits need 1/16.
+    `scale` must normalize the features to [0, 1]: 1 for a Hydra dataset, 1/16 for the raw digits.
     """
     return TrainingSpec(
         dataset=dataset,

@@ -1,4 +1,4 @@
-"""The global order of samples: a permutation an epoch that can be read at any place."""
+"""Deterministic shuffling with random access."""
 
 import hashlib
 
@@ -14,50 +14,65 @@ Words = npt.NDArray[np.uint64]
 
 
 class InvalidPositionError(HydraError):
-    """A position or size that no sample order has."""
+    """A sampler's size, seed or position is out of range."""
 
 
 class Sampler:
-    """Position p of the endless order is sample `index` of epoch p // size; each epoch is its own permutation.
+    """An infinite, seekable sequence of sample indices, reshuffled every epoch, in constant memory.
 
-    A Feistel network of eight rounds over the smallest even number of bits that holds `size`, walked along its
-    cycle until the value falls below `size` (Black and Rogaway, Ciphers with Arbitrary Finite Domains, 2002).
-    Memory is constant whatever the size; keys come from the seed and the epoch by SHA-256.
+    Each epoch's permutation is an 8-round Feistel network over the smallest even bit width that holds `size`, with
+    cycle walking (Black and Rogaway, Ciphers with Arbitrary Finite Domains, 2002), keyed by SHA-256 of seed and epoch.
+
+    Args:
+        seed: Shuffling seed in [0, 2**63).
+        size: Dataset length in [1, 2**48]. Position p belongs to epoch `p // size`.
+
+    Raises:
+        InvalidPositionError: An argument is out of range.
     """
 
     def __init__(self, seed: int, size: int) -> None:
         if not (0 < size <= 2**48 and 0 <= seed < 2**63):
-            raise InvalidPositionError(
-                f"no order of {size} samples with seed {seed}", expected="1 to 2^48 samples, a seed below 2^63"
-            )
+            raise InvalidPositionError(f"invalid size {size} or seed {seed}", expected="size 1..2^48, seed 0..2^63-1")
         self.seed = seed
         self.size = size
         self._half = np.uint64(max(1, ((size - 1).bit_length() + 1) // 2))
         self._mask = np.uint64((1 << int(self._half)) - 1)
 
     def __getitem__(self, position: int) -> tuple[int, int]:
-        """(epoch, index) of one position."""
+        """Return the (epoch, sample index) at `position`."""
         return position // self.size, int(self.indices(position, position + 1)[0])
 
     def indices(self, start: int, stop: int) -> Indices:
-        """Sample indices, int64, of the positions start <= p < stop; they may run over an epoch's end."""
+        """Return the sample indices of a range of positions, which may span epochs.
+
+        Args:
+            start: First position.
+            stop: End position, exclusive.
+
+        Returns:
+            An int64 array of shape (stop - start,).
+
+        Raises:
+            InvalidPositionError: `start` is negative or greater than `stop`.
+        """
         if not 0 <= start <= stop:
-            raise InvalidPositionError(f"positions {start} to {stop} are not a range of the sample order")
+            raise InvalidPositionError(f"invalid sampler range [{start}, {stop})", expected="0 <= start <= stop")
         parts = []
         for epoch in range(start // self.size, max(stop - 1, start) // self.size + 1):
             first = epoch * self.size
-            places = np.arange(max(start, first) - first, min(stop, first + self.size) - first, dtype=np.uint64)
-            parts.append(self._permute(epoch, places))
+            offsets = np.arange(max(start, first) - first, min(stop, first + self.size) - first, dtype=np.uint64)
+            parts.append(self._permute(epoch, offsets))
         return np.concatenate(parts).astype(np.int64)
 
     def keys(self, start: int, stop: int) -> Words:
-        """One word for each position: whatever is random about its sample in that epoch follows from it."""
+        """Return a uint64 RNG key for each position in [start, stop), which seeds that sample's dropout masks."""
         seed = hashlib.sha256(f"hydra-sample:{self.seed}:{self.size}".encode()).digest()
         return mix(np.arange(start, stop, dtype=np.uint64) ^ np.uint64(int.from_bytes(seed[:8], "big")))
 
-    def _permute(self, epoch: int, places: Words) -> Words:
+    def _permute(self, epoch: int, offsets: Words) -> Words:
         keys = self._round_keys(epoch)
-        values = self._encipher(places, keys)
+        values = self._encipher(offsets, keys)
         while (outside := values >= self.size).any():
             values[outside] = self._encipher(values[outside], keys)
         return values
@@ -78,7 +93,7 @@ class Sampler:
 
 
 def mix(words: Words) -> Words:
-    """The finaliser of splitmix64 (Steele, Lea and Flood 2014), modulo 2^64."""
+    """Apply the SplitMix64 finalizer (Steele, Lea and Flood 2014), modulo 2^64."""
     words = words + np.uint64(0x9E3779B97F4A7C15)
     words = (words ^ (words >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     words = (words ^ (words >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)

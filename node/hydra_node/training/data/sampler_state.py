@@ -1,4 +1,4 @@
-"""The account of samples: every position of the global order is counted once, waits, or is named as skipped."""
+"""Replicated sampler state: every position is trained on exactly once, pending, or recorded as skipped."""
 
 import itertools
 from collections.abc import Collection, Iterable, Mapping
@@ -13,11 +13,11 @@ Ranges = tuple[Range, ...]
 
 
 class InvalidPlanError(HydraError):
-    """A step's ranges are not what the ledger has to give out."""
+    """A step assigns sample ranges that overlap or are not pending."""
 
 
 class Retry(msgspec.Struct, frozen=True, array_like=True):
-    """Positions start <= p < stop that `peer` did not deliver; they are given out once more."""
+    """Positions [start, stop) that `peer` failed to deliver. They are reassigned once."""
 
     start: int
     stop: int
@@ -25,7 +25,7 @@ class Retry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Skip(msgspec.Struct, frozen=True, array_like=True):
-    """Positions start <= p < stop that are never trained on, and why."""
+    """Positions [start, stop) that will never be trained on."""
 
     start: int
     stop: int
@@ -33,10 +33,9 @@ class Skip(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SamplerState(msgspec.Struct, frozen=True):
-    """What became of the positions below `cursor`; those from it on have not been given out.
+    """Immutable progress through the sampler. Positions from `cursor` on have not been assigned yet.
 
-    A value: `after` returns the next one. Everything below the cursor that is neither in `retries` nor in
-    `skipped` was counted exactly once. `credited` holds the counted samples of each peer.
+    Earlier ones were trained on exactly once unless in `retries` or `skipped`; `credited` counts them per peer.
     """
 
     cursor: int = 0
@@ -44,54 +43,52 @@ class SamplerState(msgspec.Struct, frozen=True):
     skipped: tuple[Skip, ...] = ()
     credited: dict[str, int] = {}
 
-    def plan(self, shares: Mapping[str, int]) -> dict[str, Ranges]:
-        """Cuts the head of the queue into `shares`: first what must be tried again, then fresh positions.
+    def plan(self, batch_sizes: Mapping[str, int]) -> dict[str, Ranges]:
+        """Assign each peer a local batch of the given size: retries first, then new positions.
 
-        A retry goes to another member than the one that missed it, if there is one with room.
+        A retry goes to a different peer than the one that missed it, unless that peer is the only member.
         """
-        room = {peer: share for peer, share in shares.items() if share > 0}
-        planned: dict[str, list[Range]] = {peer: [] for peer in shares}
+        capacity = {peer: size for peer, size in batch_sizes.items() if size > 0}
+        planned: dict[str, list[Range]] = {peer: [] for peer in batch_sizes}
         for retry in self.retries:
             start = retry.start
             while start < retry.stop:
-                others = [peer for peer in room if peer != retry.peer or len(shares) == 1]
+                others = [peer for peer in capacity if peer != retry.peer or len(batch_sizes) == 1]
                 if not others:
                     break
-                peer = max(others, key=room.__getitem__)
-                start = _give(planned[peer], room, peer, (start, retry.stop))
+                peer = max(others, key=capacity.__getitem__)
+                start = _assign(planned[peer], capacity, peer, (start, retry.stop))
         cursor = self.cursor
-        for peer in list(room):
-            cursor = _give(planned[peer], room, peer, (cursor, cursor + room[peer]))
+        for peer in list(capacity):
+            cursor = _assign(planned[peer], capacity, peer, (cursor, cursor + capacity[peer]))
         return {peer: merged(ranges) for peer, ranges in planned.items()}
 
-    def offers(self, ranges: Iterable[Range], ahead: int) -> bool:
-        """Whether all of `ranges` wait in the queue, at most `ahead` positions beyond the cursor."""
-        queue = merged([*((retry.start, retry.stop) for retry in self.retries), (self.cursor, self.cursor + ahead)])
-        asked = list(ranges)
-        return all(start < stop for start, stop in asked) and not without(asked, queue)
+    def is_pending(self, ranges: Iterable[Range], lookahead: int) -> bool:
+        """Return whether all `ranges` await a retry or lie within `lookahead` positions from the cursor."""
+        queue = merged([*((retry.start, retry.stop) for retry in self.retries), (self.cursor, self.cursor + lookahead)])
+        requested = list(ranges)
+        return all(start < stop for start, stop in requested) and not without(requested, queue)
 
-    def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str], ahead: int) -> Self:
-        """The ledger once a step has been committed.
+    def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str], lookahead: int) -> Self:
+        """Return the state after a committed step that assigned `ranges` and aggregated `contributors`.
 
-        `ranges` is what the step gave to each peer and `contributors` those whose contribution is in the
-        result. Fresh positions that the step passed over without giving them to anybody wait again too.
-        `ahead` bounds how far one step may reach beyond the cursor: the global batch.
+        New positions that the step left unassigned become retries. `lookahead` is the global batch size.
         """
-        everything = sorted(part for parts in ranges.values() for part in parts)
-        if not self.offers(everything, ahead) or any(b[0] < a[1] for a, b in itertools.pairwise(everything)):
+        assigned = sorted(part for parts in ranges.values() for part in parts)
+        if not self.is_pending(assigned, lookahead) or any(b[0] < a[1] for a, b in itertools.pairwise(assigned)):
             raise InvalidPlanError(
-                f"ranges {everything[:4]} overlap or are not waiting",
-                expected=f"positions from the queue at {self.cursor}, at most {ahead} ahead",
+                f"ranges {assigned[:4]} overlap or are not pending",
+                expected=f"retries or the {lookahead} positions from {self.cursor}",
                 remedy="leave the view of the member that planned this step",
             )
-        cursor = max([self.cursor, *(stop for _, stop in everything)])
+        cursor = max([self.cursor, *(stop for _, stop in assigned)])
         waiting = [(retry.start, retry.stop) for retry in self.retries]
         retries = [
             Retry(start, stop, retry.peer)
             for retry in self.retries
-            for start, stop in without([(retry.start, retry.stop)], everything)
+            for start, stop in without([(retry.start, retry.stop)], assigned)
         ]
-        retries += [Retry(start, stop, "") for start, stop in without([(self.cursor, cursor)], everything)]
+        retries += [Retry(start, stop, "") for start, stop in without([(self.cursor, cursor)], assigned)]
         skipped, credited = list(self.skipped), dict(self.credited)
         for peer, parts in sorted(ranges.items()):
             if peer in contributors:
@@ -103,23 +100,22 @@ class SamplerState(msgspec.Struct, frozen=True):
         return type(self)(cursor, tuple(sorted(retries, key=_start)), tuple(sorted(skipped, key=_start)), credited)
 
     def counted(self) -> Ranges:
-        """The positions that were trained on, each once."""
+        """Return the positions that were trained on."""
         rest: list[Retry | Skip] = [*self.retries, *self.skipped]
         return tuple(without([(0, self.cursor)], [(part.start, part.stop) for part in rest]))
 
     def closed(self, reason: str = "the training ended") -> Self:
-        """The ledger at the end of a job: what still waits for its second try is skipped by name."""
+        """Return the final state of a job, with outstanding retries recorded as skipped."""
         ended = [Skip(retry.start, retry.stop, reason) for retry in self.retries]
         return type(self)(self.cursor, (), tuple(sorted([*self.skipped, *ended], key=_start)), self.credited)
 
 
 def length(ranges: Iterable[Range]) -> int:
-    """How many positions the ranges hold."""
     return sum(stop - start for start, stop in ranges)
 
 
 def merged(ranges: Iterable[Range]) -> Ranges:
-    """The same positions as sorted ranges that do not touch."""
+    """Return the union of `ranges` as sorted, non-adjacent ranges."""
     result: list[Range] = []
     for start, stop in sorted(ranges):
         if start >= stop:
@@ -132,30 +128,30 @@ def merged(ranges: Iterable[Range]) -> Ranges:
 
 
 def without(ranges: Iterable[Range], taken: Iterable[Range]) -> list[Range]:
-    """The positions of `ranges` that are not in `taken`."""
+    """Return the positions of `ranges` that are not in `taken`."""
     holes = merged(taken)
     result: list[Range] = []
     for start, stop in merged(ranges):
-        place = start
+        position = start
         for hole_start, hole_stop in holes:
-            if hole_stop <= place or hole_start >= stop:
+            if hole_stop <= position or hole_start >= stop:
                 continue
-            if hole_start > place:
-                result.append((place, hole_start))
-            place = hole_stop
-        if place < stop:
-            result.append((place, stop))
+            if hole_start > position:
+                result.append((position, hole_start))
+            position = hole_stop
+        if position < stop:
+            result.append((position, stop))
     return result
 
 
-def _give(planned: list[Range], room: dict[str, int], peer: str, offer: Range) -> int:
-    """Gives `peer` as much of `offer` as it has room for; returns where the rest of the offer starts."""
+def _assign(planned: list[Range], capacity: dict[str, int], peer: str, offer: Range) -> int:
+    """Assign `peer` as much of `offer` as its capacity allows and return the start of the remainder."""
     start, stop = offer
-    end = min(stop, start + room[peer])
+    end = min(stop, start + capacity[peer])
     planned.append((start, end))
-    room[peer] -= end - start
-    if room[peer] == 0:
-        del room[peer]
+    capacity[peer] -= end - start
+    if capacity[peer] == 0:
+        del capacity[peer]
     return end
 
 

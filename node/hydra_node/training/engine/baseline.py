@@ -1,4 +1,4 @@
-"""The same job plainly in one process: what the swarm's result is compared with."""
+"""Single-process reference training, for comparison with a swarm's result."""
 
 from typing import NamedTuple
 
@@ -11,24 +11,24 @@ from hydra_node.training.optim import optimizers
 from hydra_node.training.optim.optimizers import Vector
 
 
-class Trained(NamedTuple):
-    """Parameters after the job's last step, the loss of each step, accuracy on the test samples."""
+class BaselineResult(NamedTuple):
+    """Final parameters, per-step training losses and test accuracy."""
 
     parameters: Vector
     losses: list[float]
     test_accuracy: float
 
 
-def train_single(spec: TrainingSpec, train: Samples, test: Samples) -> Trained:
-    """A plain torch loop with the job's order of samples, batch, start and optimizer; no peers, no ledger."""
-    order = Sampler(spec.seed, len(train))
+def train_single(spec: TrainingSpec, train: Samples, test: Samples) -> BaselineResult:
+    """Train in one process with the job's sampler, batch size, initialization and optimizer."""
+    sampler = Sampler(spec.seed, len(train))
     flat = FlatModel.of(spec)
     parameters = flat.vector()
     optimizer = optimizers.build(spec, flat.size)
     losses = []
     for step in range(spec.steps):
-        batch = train.drawn(order, [(step * spec.global_batch, (step + 1) * spec.global_batch)])
+        batch = train.draw(sampler, [(step * spec.global_batch, (step + 1) * spec.global_batch)])
         computed = gradient(flat, parameters, batch)
         optimizer.update(step, parameters, computed.vector)
         losses.append(computed.loss)
-    return Trained(parameters, losses, accuracy(spec, parameters, test))
+    return BaselineResult(parameters, losses, accuracy(spec, parameters, test))

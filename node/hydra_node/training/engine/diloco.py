@@ -1,8 +1,7 @@
-"""The second mode: members work by themselves for many steps and agree once in a while (DiLoCo).
+"""DiLoCo: low-communication training with one all-reduce per outer step (Douillard et al. 2023, arXiv 2311.08105).
 
-Each takes the job's optimizer through `local.steps` batches of its share and contributes how far it came. The agreed
-mean of these is the gradient of an outer optimizer, SGD with Nesterov momentum (Douillard et al. 2023, arXiv
-2311.08105). The network carries one vector in so many steps.
+Each member runs `local.steps` inner steps on its local batch and contributes the parameter delta as a pseudo-gradient.
+The outer optimizer, SGD with Nesterov momentum, applies their mean.
 """
 
 import numpy as np
@@ -15,25 +14,25 @@ from hydra_node.training.optim import optimizers
 from hydra_node.training.optim.optimizers import Optimizer, Vector
 
 
-def outer_gradient(
+def pseudo_gradient(
     spec: TrainingSpec, local: LocalSteps, model: FlatModel, parameters: Vector, samples: Samples, *, step: int
 ) -> Gradient:
-    """Where local steps over `samples` lead from `parameters`, as start minus end, and their mean loss.
+    """Run the inner steps and return the pseudo-gradient (initial minus final parameters) and the mean loss.
 
-    The inner optimizer begins each time at rest: so what a member contributes follows from the agreed state alone.
+    The inner optimizer is reset at every outer step, so a contribution depends only on the replicated state.
     """
-    first = step * local.steps
-    inner = _inner(spec, local, model, first)
-    here, loss = parameters.copy(), 0.0
+    first_step = step * local.steps
+    inner = _build_inner(spec, local, model, first_step)
+    current, loss = parameters.copy(), 0.0
     batches = np.array_split(np.arange(len(samples)), min(local.steps, len(samples)) or 1)
-    for number, batch in enumerate(batches):
-        found = gradient(model, here, samples.take(batch))
-        inner.update(first + number, here, found.vector)
-        loss += found.loss * len(batch) / max(1, len(samples))
-    return Gradient(parameters - here, loss)
+    for index, batch in enumerate(batches):
+        computed = gradient(model, current, samples.take(batch))
+        inner.update(first_step + index, current, computed.vector)
+        loss += computed.loss * len(batch) / max(1, len(samples))
+    return Gradient(parameters - current, loss)
 
 
-def _inner(spec: TrainingSpec, local: LocalSteps, model: FlatModel, first: int) -> Optimizer:
+def _build_inner(spec: TrainingSpec, local: LocalSteps, model: FlatModel, first_step: int) -> Optimizer:
     if isinstance(spec.optimizer, MuonSpec):
-        return Muon(spec.optimizer, spec.steps * local.steps, model, first)
-    return optimizers.inner(spec, model.size, first)
+        return Muon(spec.optimizer, spec.steps * local.steps, model, first_step)
+    return optimizers.build_inner(spec, model.size, first_step)

@@ -1,4 +1,4 @@
-"""How good a trained model is, and the file that people load it from."""
+"""Model evaluation, export and loading."""
 
 import json
 from pathlib import Path
@@ -18,58 +18,98 @@ from hydra_node.training.models import factory
 from hydra_node.training.optim.optimizers import Vector
 
 
-class Quality(NamedTuple):
-    """Mean cross-entropy, and the share of samples (of next tokens, for a model of text) that are predicted right."""
+class EvalResult(NamedTuple):
+    """Mean cross-entropy in nats and top-1 accuracy in [0, 1] (next-token accuracy for a language model)."""
 
     loss: float
     accuracy: float
 
 
-def evaluate(spec: TrainingSpec, parameters: Vector, samples: Samples) -> Quality:
-    """What the model is worth on `samples`, of which there must be at least one."""
+def evaluate(spec: TrainingSpec, parameters: Vector, samples: Samples) -> EvalResult:
+    """Evaluate a model on the CPU.
+
+    Args:
+        spec: Spec that defines the model.
+        parameters: Float32 vector of shape (parameter_count(spec),).
+        samples: At least one sample, prepared by `samples.for_spec`.
+
+    Returns:
+        The mean loss and accuracy over `samples`.
+
+    Raises:
+        InvalidVectorError: `parameters` has the wrong shape.
+    """
     model = FlatModel.of(spec)
     model.load(parameters)
     model.module.eval()
-    loss = right = 0.0
+    loss = correct = 0.0
     with torch.no_grad():
-        for start in range(0, len(samples), model.chunk):
+        for start in range(0, len(samples), model.micro_batch_size):
             losses, hits = model.losses(samples, start)
-            loss, right = loss + float(losses.sum()), right + float(hits.sum())
-    return Quality(loss / len(samples), right / len(samples))
+            loss, correct = loss + float(losses.sum()), correct + float(hits.sum())
+    return EvalResult(loss / len(samples), correct / len(samples))
 
 
 def accuracy(spec: TrainingSpec, parameters: Vector, samples: Samples) -> float:
-    """Share of `samples` whose most likely class is their label."""
+    """Return only the accuracy of `evaluate`."""
     return evaluate(spec, parameters, samples).accuracy
 
 
 def checkpoint(spec: TrainingSpec, parameters: Vector, step: int) -> bytes:
-    """The model as safetensors under torch's names, with the spec in the metadata; the same bytes for everybody."""
+    """Serialize the model's `state_dict` for export.
+
+    Args:
+        spec: Spec that defines the model; stored in the metadata.
+        parameters: Float32 vector of shape (parameter_count(spec),).
+        step: Number of completed steps; stored in the metadata.
+
+    Returns:
+        The contents of a safetensors file. Equal arguments give identical bytes.
+    """
     model = FlatModel.of(spec)
     model.load(parameters)
     named = {name: tensor.contiguous() for name, tensor in model.module.state_dict().items()}
-    about = json.dumps({"spec": spec.model_dump(mode="json"), "step": step}, sort_keys=True)
-    return bytes(save(named, metadata={"hydra": about}))
+    metadata = json.dumps({"spec": spec.model_dump(mode="json"), "step": step}, sort_keys=True)
+    return bytes(save(named, metadata={"hydra": metadata}))
 
 
 def load_exported(path: str | Path) -> nn.Module:
-    """The model in a file of `hydra-node job export`, ready to predict.
+    """Load an exported model for inference.
 
-    Raises InvalidTensorsError, InvalidStateError, InvalidSpecError, InvalidPluginError.
+    Args:
+        path: File written by `hydra-node job export`.
+
+    Returns:
+        A CPU module in eval mode that maps inputs of shape (N, *spec.shape), multiplied by `spec.scale`, to logits.
+
+    Raises:
+        InvalidTensorsError: The file is not valid safetensors.
+        InvalidStateError: The spec is missing or does not match the tensors.
+        InvalidSpecError: The spec is invalid.
+        InvalidPluginError: The model's plug-in is missing or incompatible.
     """
     data = Path(path).read_bytes()
     _, metadata = serialization.load(data)
     try:
         spec = json.dumps(json.loads(metadata["hydra"])["spec"])
     except (KeyError, TypeError, ValueError):
-        raise InvalidStateError(
-            f"{path} does not say which model it holds", expected="a file of: hydra-node job export"
-        ) from None
+        raise InvalidStateError(f"{path} has no training spec", expected="output of: hydra-node job export") from None
     return _module(parse(spec.encode()), data).eval()
 
 
 def read_checkpoint(spec: TrainingSpec, data: bytes) -> Vector:
-    """The parameters of a checkpoint as one vector, each tensor checked against the spec's model."""
+    """Read the parameters from a checkpoint.
+
+    Args:
+        spec: Spec that defines the model.
+        data: Output of `checkpoint`.
+
+    Returns:
+        A float32 vector of shape (parameter_count(spec),).
+
+    Raises:
+        InvalidStateError: The data is malformed or its tensors do not match the model.
+    """
     return FlatModel(_module(spec, data)).vector()
 
 
@@ -78,5 +118,5 @@ def _module(spec: TrainingSpec, data: bytes) -> nn.Module:
     try:
         module.load_state_dict(load(data))
     except (SafetensorError, RuntimeError, KeyError, TypeError) as error:
-        raise InvalidStateError(f"the checkpoint does not hold this job's model: {error}") from error
+        raise InvalidStateError(f"the checkpoint does not match this job's model: {error}") from error
     return module

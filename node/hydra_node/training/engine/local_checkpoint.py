@@ -1,4 +1,4 @@
-"""The whole state of a training on this disk, so that it goes on even if all trainers were gone at once."""
+"""On-disk checkpoint of the full training state, for resuming after all trainers stop at once."""
 
 import asyncio
 import logging
@@ -11,7 +11,7 @@ from blake3 import blake3
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.errors import HydraError
 from hydra_node.p2p.transport.frames import Buffer
-from hydra_node.storage.disk import replacing
+from hydra_node.storage.disk import atomic_write
 
 log = logging.getLogger(__name__)
 
@@ -19,62 +19,61 @@ _DIGEST = 32
 
 
 class LocalCheckpoint:
-    """One file: what `Collective.kept` gives, and its BLAKE3. A newer state replaces it as a whole.
+    """An atomically replaced file with the collective's resumable state, followed by its BLAKE3 digest.
 
-    `run` writes it after the first step that this process sees, then every `every` steps, or later if the one before is
-    still being written. The training waits for a copy in memory alone.
+    `run` saves after this process's first step and then every `every` steps, or later if a write is still in progress.
+    Training blocks only for the in-memory copy.
     """
 
     def __init__(self, file: Path, every: int = 1) -> None:
         self._file = file
         self._every = every
         self._due = asyncio.Event()
-        self._begun = False
+        self._started = False
 
     def read(self) -> Buffer | None:
-        """What was kept last, to be changed in place; None if there is nothing, or if the disk has damaged it."""
+        """Return the saved state as a writable buffer, or None if it is missing or corrupt."""
         try:
-            whole = np.fromfile(self._file, np.uint8)
+            data = np.fromfile(self._file, np.uint8)
         except FileNotFoundError:
             return None
-        content = whole[:-_DIGEST].data
-        if blake3(content).digest() != whole[-_DIGEST:].tobytes():
-            log.warning("%s is damaged: this trainer comes back without a state of its own", self._file)
+        content = data[:-_DIGEST].data
+        if blake3(content).digest() != data[-_DIGEST:].tobytes():
+            log.warning("checkpoint %s is corrupt; restarting without local state", self._file)
             return None
         return content
 
-    def stepped(self, step: int) -> None:
-        """The step of that number was committed."""
-        if not self._begun or (step + 1) % self._every == 0:
-            self._begun = True
+    def on_step(self, step: int) -> None:
+        """Schedule a save if one is due after the committed `step`."""
+        if not self._started or (step + 1) % self._every == 0:
+            self._started = True
             self._due.set()
 
     async def run(self, collective: Collective) -> None:
-        """Works until it is cancelled; a full disk costs the state on it, not the training."""
+        """Save checkpoints as they become due, until canceled."""
         while True:
             await self._due.wait()
             self._due.clear()
             await self.save(collective)
 
     async def save(self, collective: Collective) -> int:
-        """Keeps the newest state if it can; how many bytes it has."""
+        """Save the latest state and return its size in bytes. Failures are only logged, so that training continues."""
         size = 0
         try:
-            payload = await collective.kept()
+            payload = await collective.checkpoint()
             if payload is not None:
                 size = sum(map(len, payload))
                 await asyncio.to_thread(self._write, payload)
         except (HydraError, OSError) as error:
-            log.warning("the training's state could not be kept on this disk: %s", error)
+            log.warning("failed to save the local checkpoint: %s", error)
         return size
 
-    def forget(self) -> None:
-        """The training is over."""
+    def delete(self) -> None:
         self._file.unlink(missing_ok=True)
 
     def _write(self, payload: Sequence[Buffer]) -> None:
         hasher = blake3()
-        with replacing(self._file) as file:
+        with atomic_write(self._file) as file:
             for part in payload:
                 hasher.update(part)
                 file.write(part)

@@ -1,4 +1,4 @@
-"""What a person and a program see of a training while it runs."""
+"""Training metrics in JSON Lines and TensorBoard formats."""
 
 import contextlib
 import json
@@ -6,7 +6,6 @@ import logging
 import time
 from collections.abc import Mapping
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self
 
 from tensorboardX.event_file_writer import EventsWriter
@@ -18,11 +17,8 @@ from hydra_node.training.engine.workload import StepReport
 _log = logging.getLogger(__name__)
 
 
-def facts(report: StepReport) -> dict[str, Any]:
-    """A step as plain values; `samples_per_s` counts the whole swarm's.
-
-    Where this member led the step, `expected_s` are the seconds that each member's share was planned to take.
-    """
+def step_metrics(report: StepReport) -> dict[str, Any]:
+    """Return a step report as JSON values. `samples_per_s` is swarm-wide; only the leader has `expected_s`."""
     return {
         "step": report.step,
         "loss": None if report.loss is None else round(report.loss, 5),
@@ -40,39 +36,33 @@ def facts(report: StepReport) -> dict[str, Any]:
 
 
 class Metrics:
-    """`metrics.jsonl` in a folder, one JSON object a line, and the same numbers for TensorBoard in `tensorboard`.
-
-    A restart goes on below. Once the disk refuses a line, there are no more: the training goes on without them.
-    """
+    """Appends to `metrics.jsonl` and `tensorboard/` in `folder`. A write error disables metrics, not training."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self._file = (folder / "metrics.jsonl").open("a", encoding="utf-8")
-        self._refused = False
+        self._disabled = False
         (folder / "tensorboard").mkdir(exist_ok=True)
-        # Not a SummaryWriter: its thread dies of a full disk, and then whoever writes waits for ever.
-        self._board = EventsWriter(str(folder / "tensorboard" / "events"), filename_suffix=f".{time.time_ns()}")
+        # SummaryWriter's thread dies on a full disk, after which writes block forever.
+        self._tensorboard = EventsWriter(str(folder / "tensorboard" / "events"), filename_suffix=f".{time.time_ns()}")
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:
-        """Writes what is left, if the disk takes it."""
-        for each in (self._file, self._board):
+        for each in (self._file, self._tensorboard):
             with contextlib.suppress(OSError):
                 each.close()
 
     def write(self, values: Mapping[str, Any]) -> None:
-        """Adds the facts of one `step`; TensorBoard gets the numbers among them."""
-        if self._refused:
+        """Log the metrics of `values["step"]`. TensorBoard receives only the scalars."""
+        if self._disabled:
             return
         now = time.time()
-        numbers = [
+        scalars = [
             Summary.Value(tag=name, simple_value=value)
             for name, value in values.items()
             if name != "step" and isinstance(value, int | float)
@@ -80,8 +70,8 @@ class Metrics:
         try:
             self._file.write(json.dumps({"time": round(now, 3), **values}) + "\n")
             self._file.flush()
-            self._board.write_event(Event(wall_time=now, step=values["step"], summary=Summary(value=numbers)))
-            self._board.flush()
+            self._tensorboard.write_event(Event(wall_time=now, step=values["step"], summary=Summary(value=scalars)))
+            self._tensorboard.flush()
         except OSError as error:
-            _log.warning("no more metrics are written until the next start: %s", error)
-            self._refused = True
+            _log.warning("metrics are disabled until the next restart: %s", error)
+            self._disabled = True

@@ -1,8 +1,8 @@
-"""Muon: the weights of each hidden layer move along an orthogonal matrix, everything else as with AdamW.
+"""Muon: orthogonalized momentum for hidden layer weights, AdamW for all other parameters.
 
-Jordan et al. 2024 (https://kellerjordan.github.io/posts/muon), with steps as long as AdamW's, so that one rate serves
-both (Liu et al. 2025, arXiv 2502.16982, section 2.2). For local steps only: products of matrices differ in the last
-bits from one kind of processor to the next.
+Follows Jordan et al. 2024 (https://kellerjordan.github.io/posts/muon), with updates scaled to AdamW's RMS so that both
+share a learning rate (Liu et al. 2025, arXiv 2502.16982, section 2.2). Only usable as DiLoCo's inner optimizer, because
+matrix multiplication is not bitwise reproducible across processors.
 """
 
 import math
@@ -13,79 +13,63 @@ from torch import nn
 
 from hydra_node.training.config.spec import MuonSpec
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.optim.optimizers import Vector, adamw_step, scheduled_rate
+from hydra_node.training.optim.optimizers import AdamW, Vector, scheduled_lr
 
-QUINTIC = (3.4445, -4.7750, 2.0315)
-"""Coefficients with which few iterations bring all singular values near 1 (Jordan et al.)."""
-ITERATIONS = 5
-USUAL_LENGTH = 0.2
-"""Root mean square of AdamW's usual update, at a rate of 1 (Liu et al.)."""
+NS_COEFFICIENTS = (3.4445, -4.7750, 2.0315)  # bring all singular values near 1 in few iterations (Jordan et al.)
+NS_STEPS = 5
+ADAMW_UPDATE_RMS = 0.2  # typical value at a learning rate of 1 (Liu et al.)
 
 
-def orthogonal(matrix: torch.Tensor) -> torch.Tensor:
-    """U V^T of `matrix` = U S V^T, roughly: singular values become about 1 (Newton-Schulz).
+def orthogonalize(matrix: torch.Tensor) -> torch.Tensor:
+    """Approximate U V^T for `matrix` = U S V^T by Newton-Schulz iteration.
 
-    In float32: torch's own Muon takes bfloat16, for which processors without such arithmetic need many times as long.
+    Uses float32: the bfloat16 of `torch.optim.Muon` is many times slower on processors without native support.
     """
-    first, second, third = QUINTIC
+    a, b, c = NS_COEFFICIENTS
     wide = matrix if matrix.shape[0] <= matrix.shape[1] else matrix.T
-    found: torch.Tensor = wide / (wide.norm() + 1e-7)
-    for _ in range(ITERATIONS):
-        square = found @ found.T
-        found = first * found + (second * square + third * square @ square) @ found
-    return found if wide is matrix else found.T
+    result: torch.Tensor = wide / (wide.norm() + 1e-7)
+    for _ in range(NS_STEPS):
+        gram = result @ result.T
+        result = a * result + (b * gram + c * gram @ gram) @ result
+    return result if wide is matrix else result.T
 
 
 def hidden_layers(module: nn.Module) -> list[tuple[slice, torch.Size]]:
-    """Where the weights of hidden layers lie among the module's parameters, laid end to end, and their shapes.
-
-    They are those of all linear and convolutional layers but the last, which gives the output.
-    """
+    """Return the flat-vector slice and shape of each linear or convolutional weight except the output layer's."""
     weights = [layer.weight for layer in module.modules() if isinstance(layer, nn.Linear | nn.Conv2d)]
-    hidden, found, start = set(weights[:-1]), [], 0
+    hidden, result, start = set(weights[:-1]), [], 0
     for parameter in module.parameters():
         stop = start + parameter.numel()
         if parameter in hidden:
-            found.append((slice(start, stop), parameter.shape))
+            result.append((slice(start, stop), parameter.shape))
         start = stop
-    return found
+    return result
 
 
 class Muon:
-    """The job's Muon on one flat vector of `model`; AdamW's bias corrections count from step `first`."""
+    """Muon on the flat parameter vector of `model`. AdamW's bias correction counts from `first_step`."""
 
-    def __init__(self, settings: MuonSpec, steps: int, model: FlatModel, first: int = 0) -> None:
-        self.slots: dict[str, Vector] = {name: np.zeros(model.size, np.float32) for name in ("mean", "square")}
+    def __init__(self, settings: MuonSpec, steps: int, model: FlatModel, first_step: int = 0) -> None:
+        self._adamw = AdamW(settings, steps, model.size, first_step)
+        self.slots = self._adamw.slots
         self._settings = settings
         self._steps = steps
-        self._first = first
         self._device = next(model.module.parameters()).device
         self._hidden = hidden_layers(model.module)
         edges = [0, *(edge for part, _ in self._hidden for edge in (part.start, part.stop)), model.size]
         self._others = [slice(start, stop) for start, stop in zip(edges[::2], edges[1::2], strict=True)]
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        """Applies the gradient of `step` to `parameters` in place."""
         settings = self._settings
-        rate = scheduled_rate(settings, step, self._steps)
+        lr = scheduled_lr(settings, step, self._steps)
         for part in self._others:
-            adamw_step(
-                parameters[part],
-                gradient[part],
-                self.slots["mean"][part],
-                self.slots["square"][part],
-                number=step + 1 - self._first,
-                rate=rate,
-                betas=(settings.beta1, settings.beta2),
-                eps=settings.eps,
-                weight_decay=settings.weight_decay,
-            )
+            self._adamw.update(step, parameters, gradient, part)
         for part, shape in self._hidden:
-            moved, speed = parameters[part], self.slots["mean"][part]
-            speed *= np.float32(settings.momentum)
-            speed += gradient[part]
-            along = torch.from_numpy(gradient[part] + speed * np.float32(settings.momentum)).to(self._device)
-            turned = orthogonal(along.view(shape[0], -1))
-            length = rate * USUAL_LENGTH * math.sqrt(max(turned.shape))
-            moved *= np.float32(1.0 - rate * settings.weight_decay)
-            moved -= turned.reshape(-1).cpu().numpy() * np.float32(length)
+            param, buffer = parameters[part], self.slots["mean"][part]
+            buffer *= np.float32(settings.momentum)
+            buffer += gradient[part]
+            direction = torch.from_numpy(gradient[part] + buffer * np.float32(settings.momentum)).to(self._device)
+            update = orthogonalize(direction.view(shape[0], -1))
+            scale = lr * ADAMW_UPDATE_RMS * math.sqrt(max(update.shape))
+            param *= np.float32(1.0 - lr * settings.weight_decay)
+            param -= update.reshape(-1).cpu().numpy() * np.float32(scale)

@@ -1,7 +1,7 @@
-"""The state of a training between two steps: one value, one form of bytes, one digest."""
+"""The replicated training state, its serialization and its digest."""
 
 from dataclasses import dataclass
-from typing import Self
+from typing import Annotated, Self
 
 import msgspec
 import numpy as np
@@ -20,81 +20,69 @@ _HEADER = "hydra"
 
 
 class InvalidStateError(HydraError):
-    """Bytes that are not a training state of this job."""
+    """A serialized training state is malformed or does not match the job."""
 
 
 @dataclass(slots=True)
 class TrainState:
-    """`step` steps have been applied to `parameters`; the next one is number `step`."""
+    """The state after `step` optimizer steps; `step` is also the index of the next one."""
 
     step: int
     parameters: Vector
     optimizer: Optimizer
-    ledger: SamplerState
+    sampler_state: SamplerState
 
     @classmethod
     def start(cls, spec: TrainingSpec, model: FlatModel | None = None) -> Self:
-        """The state before the first step: alike for everybody who has the spec.
-
-        `model` is the spec's, at its start, if the caller has it: to build one takes a while.
-        """
+        """Return the deterministic initial state. Pass a freshly initialized `model` to avoid building another."""
         parameters = (model or FlatModel.of(spec)).vector()
         return cls(0, parameters, optimizers.build(spec, len(parameters)), SamplerState())
 
-    def apply(self, gradient: Vector, ledger: SamplerState) -> None:
-        """Takes one step along the agreed `gradient`."""
+    def apply(self, gradient: Vector, sampler_state: SamplerState) -> None:
+        """Take one optimizer step with the aggregated `gradient`."""
         self.optimizer.update(self.step, self.parameters, gradient)
-        self.ledger = ledger
+        self.sampler_state = sampler_state
         self.step += 1
 
     def digest(self) -> bytes:
-        """BLAKE3 over step, ledger, parameters and optimizer."""
+        """Return the BLAKE3 digest of the step, sampler state, parameters and optimizer state."""
         hasher = blake3(self._header())
         for _, vector in sorted(self._vectors().items()):
             hasher.update(raw(vector))
         return hasher.digest()
 
     def to_bytes(self) -> memoryview:
-        """A copy as safetensors, with `parameters` and the optimizer's vectors; step and ledger in the metadata."""
+        """Serialize the parameters and optimizer state as safetensors, with step and sampler state as metadata."""
         return save(self._vectors(), {_HEADER: self._header().decode()})
 
     @classmethod
     def from_bytes(cls, spec: TrainingSpec, data: bytes | memoryview) -> Self:
-        """Reads what `to_bytes` wrote, and may go on in its memory; every size is checked against the spec's model."""
+        """Deserialize the output of `to_bytes` and validate it against the spec. The result may alias `data`."""
         size = parameter_count(spec)
         optimizer = optimizers.build(spec, size)
         try:
             vectors, metadata = load(data)
-            step, ledger = _read_header(metadata[_HEADER])
+            header = msgspec.json.decode(metadata[_HEADER], type=_Header)
         except (InvalidTensorsError, msgspec.DecodeError, ValueError, KeyError, TypeError) as error:
-            raise InvalidStateError(
-                f"the training state cannot be read: {error}", remedy="fetch it from another peer"
-            ) from error
+            raise InvalidStateError(f"invalid training state: {error}", remedy="fetch it from another peer") from error
         expected = {"parameters", *optimizer.slots}
         if set(vectors) != expected or any(
             vector.shape != (size,) or vector.dtype != np.float32 for vector in vectors.values()
         ):
             raise InvalidStateError(
-                f"the training state holds {sorted(vectors)}", expected=f"{sorted(expected)}, each of {size} float32"
+                f"the training state contains {sorted(vectors)}", expected=f"{sorted(expected)}, each float32[{size}]"
             )
         parameters = vectors.pop("parameters")
         optimizer.slots.update(vectors)
-        return cls(step, parameters, optimizer, ledger)
+        return cls(header.step, parameters, optimizer, header.sampler_state)
 
     def _header(self) -> bytes:
-        return msgspec.json.encode({"step": self.step, "ledger": self.ledger}, order="deterministic")
+        return msgspec.json.encode({"step": self.step, "ledger": self.sampler_state}, order="deterministic")
 
     def _vectors(self) -> dict[str, Vector]:
         return {"parameters": self.parameters, **self.optimizer.slots}
 
 
 class _Header(msgspec.Struct):
-    step: int
-    ledger: SamplerState
-
-
-def _read_header(text: str) -> tuple[int, SamplerState]:
-    header = msgspec.json.decode(text, type=_Header)
-    if header.step < 0:
-        raise ValueError(f"step {header.step}")
-    return header.step, header.ledger
+    step: Annotated[int, msgspec.Meta(ge=0)]
+    sampler_state: SamplerState = msgspec.field(name="ledger")

@@ -1,4 +1,4 @@
-"""What the collective asks of a training: plan a step, contribute to it, apply it."""
+"""The collective's workload for a training spec: plan, compute and apply each step."""
 
 import asyncio
 import itertools
@@ -9,25 +9,24 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from types import TracebackType
 from typing import Protocol, Self, TypeVar
 
 from hydra_node.batching.telemetry import Telemetry
+from hydra_node.collective.member import Member
 from hydra_node.collective.protocol import certificate as certificates
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import Ranges, ViewRecord
 from hydra_node.collective.protocol.workload import CommittedStep, Contribution
 from hydra_node.errors import HydraError
-from hydra_node.testing.adversaries.gradients import Adversary
 from hydra_node.training.config.spec import TrainingSpec
-from hydra_node.training.data import sampler_state as ledgers
 from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.sampler_state import InvalidPlanError, length
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import Gradient, gradient, single_threaded
-from hydra_node.training.engine.diloco import outer_gradient
-from hydra_node.training.engine.planner import Planner, Queue
-from hydra_node.training.engine.profiler import model_within
+from hydra_node.training.engine.diloco import pseudo_gradient
+from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
+from hydra_node.training.engine.profiler import build_model_within_memory
 from hydra_node.training.engine.state import InvalidStateError, TrainState
 from hydra_node.training.journal.journal import Journal, JournalEntry, JournalView
 from hydra_node.training.optim.optimizers import Vector
@@ -37,20 +36,20 @@ _log = logging.getLogger(__name__)
 
 
 class StepMismatchError(HydraError):
-    """A step was asked for that is not the next one."""
+    """A step was requested out of order."""
 
 
 class InvalidLimitError(HydraError):
-    """A limit of the processor that is none."""
+    """The CPU limit is out of range."""
 
 
 @dataclass(frozen=True, slots=True)
 class StepReport:
-    """One committed step as this member saw it.
+    """This member's report of a committed step.
 
-    `loss` is that of its own share, None when it had none; `shares` are the samples given to each peer and
-    `contributors` those who delivered; `credited` are this member's samples in all steps so far; `seconds` is the time
-    since the step before. The leader also has `expected`, the seconds that each member's share was planned to take.
+    `loss` is its local batch's, or None without one. `shares` maps peers to local batch sizes, and `contributors` are
+    the peers that delivered. `credited` is this member's cumulative sample count, and `seconds` the time since the
+    previous step. `expected`, set only on the leader, is each member's predicted time in seconds.
     """
 
     step: int
@@ -65,39 +64,49 @@ class StepReport:
     expected: dict[str, float]
 
 
+class FaultInjector(Protocol):
+    """Hooks through which tests and devnets override a worker's behavior."""
+
+    def member_class(self) -> type[Member]: ...
+    def pause(self, step: int) -> float: ...
+    def learn(self, average: Vector) -> None: ...
+    def gradient(
+        self, step: int, parameters: Vector, samples: Samples, compute: Callable[[Vector, Samples], Gradient]
+    ) -> Gradient: ...
+
+
 @dataclass(frozen=True, slots=True)
 class WorkerOptions:
-    """How a member goes about its work.
+    """Resource limits and device of a worker.
 
-    With `cpu_limit` x it pauses after each computation, so that it takes x of a processor. `device` is torch's name of
-    where gradients are computed, or `auto`. `memory_limit` bounds, in bytes, what the process holds. `adversary`
-    cheats: only for development networks.
+    Attributes:
+        cpu_limit: Fraction of one CPU core to use, in (0, 1]; enforced by sleeping after each computation.
+        adversary: Injects faults. For tests and development networks only.
+        device: Torch device that computes gradients, or "auto".
+        memory_limit: Maximum resident memory of the process in bytes; enforced by reducing the micro-batch size.
     """
 
     cpu_limit: float = 1.0
-    adversary: Adversary | None = None
+    adversary: FaultInjector | None = None
     device: str = "cpu"
     memory_limit: int | None = None
 
     def __post_init__(self) -> None:
         if not 0.0 < self.cpu_limit <= 1.0:
-            raise InvalidLimitError(f"a processor limit of {self.cpu_limit}", expected="above 0, at most 1")
+            raise InvalidLimitError(f"invalid CPU limit {self.cpu_limit}", expected="above 0, at most 1")
 
     def pause_after(self, busy: float) -> float:
-        """Seconds to rest after `busy` seconds of work."""
+        """Return the seconds to sleep after `busy` seconds of computation."""
         return busy * (1.0 / self.cpu_limit - 1.0)
 
 
-class Observer(Protocol):
-    """Is told of each committed step; must return at once."""
-
-    def __call__(self, report: StepReport, /) -> None: ...
+Observer = Callable[[StepReport], None]  # called for each committed step; must not block
 
 
 class TrainingWorkload:
-    """A training on samples in memory, as `collective.workload.Workload`. Use it as a context: it owns a thread.
+    """`Workload` that trains on in-memory samples. Use it as a context manager, since it owns a worker thread.
 
-    Gradients, steps of the optimizer and writes to the journal run in that one thread, so the event loop stays free.
+    Gradient computation, optimizer steps and journal writes run in that thread to keep the event loop responsive.
     """
 
     def __init__(
@@ -106,7 +115,7 @@ class TrainingWorkload:
         samples: Samples,
         me: str,
         *,
-        manner: WorkerOptions | None = None,
+        options: WorkerOptions | None = None,
         journal: Journal | None = None,
         observer: Observer | None = None,
     ) -> None:
@@ -114,71 +123,70 @@ class TrainingWorkload:
         self.lineage: Callable[[], Sequence[Entry]] = tuple
         self._samples = samples
         self._me = me
-        self._manner = manner or WorkerOptions()
+        self._options = options or WorkerOptions()
         self._journal = journal
-        self._refused = False
+        self._journal_failed = False
         self._observer = observer
-        self._order = Sampler(spec.seed, len(samples))
+        self._sampler = Sampler(spec.seed, len(samples))
         self._planner = Planner(spec.shares, spec.global_batch)
-        self._model = model_within(spec, samples, self._manner.device, self._manner.memory_limit)
+        self._model = build_model_within_memory(spec, samples, self._options.device, self._options.memory_limit)
         self.training = TrainState.start(spec, self._model)
         self._digest = b""
         self._losses: dict[int, float] = {}
         self._contributed_at = self._applied_at = time.monotonic()
-        self._waited = self._applying = self._fixed = 0.0
-        self._changing = threading.Lock()
+        self._wait_seconds = self._apply_seconds = self._overhead_seconds = 0.0
+        self._state_lock = threading.Lock()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="training", initializer=single_threaded)
 
     def __enter__(self) -> Self:
         self._thread.submit(self._warm_up)
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._thread.shutdown(wait=True, cancel_futures=True)
 
     @property
-    def outlook(self) -> Queue:
-        """What the ledger has to give out, and the model's size."""
-        return Queue(len(self.training.parameters), self.training.ledger, self.spec.global_batch)
+    def constraints(self) -> SamplerPlanValidator:
+        return SamplerPlanValidator(len(self.training.parameters), self.training.sampler_state, self.spec.global_batch)
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
-        """Cuts the next global batch by the spec's share policy and what the members reported so far."""
+        """Partition the next global batch using the spec's policy and the members' telemetry."""
         self._expect(step)
-        return self._planner.plan(self.training.ledger, members, telemetry)
+        return self._planner.plan(self.training.sampler_state, members, telemetry)
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
-        """The mean gradient over `ranges`; raises InvalidPlanError for positions that are not to be trained on now."""
+        """Compute the mean gradient over `ranges`; raise InvalidPlanError if they are not pending."""
         self._expect(step)
-        if not self.training.ledger.offers(ranges, self.spec.global_batch):
-            raise ledgers.InvalidPlanError(
-                f"step {step} gives this member {ranges[:4]}",
-                expected=f"positions that wait in the queue at {self.training.ledger.cursor}",
+        if not self.training.sampler_state.is_pending(ranges, self.spec.global_batch):
+            raise InvalidPlanError(
+                f"step {step} assigns unavailable ranges {ranges[:4]}",
+                expected=f"pending positions (cursor at {self.training.sampler_state.cursor})",
             )
         started = time.monotonic()
-        count = ledgers.length(ranges)
+        count = length(ranges)
         computed, busy = await self._in_thread(lambda: _timed(lambda: self._compute(ranges)))
         if count:
-            await asyncio.sleep(self._manner.pause_after(busy))
-            if self._manner.adversary is not None:
-                await asyncio.sleep(self._manner.adversary.pause(step))
+            await asyncio.sleep(self._options.pause_after(busy))
+            if self._options.adversary is not None:
+                await asyncio.sleep(self._options.adversary.pause(step))
             self._losses = {step: computed.loss}
         self._contributed_at = time.monotonic()
         spent = self._contributed_at - started
-        fixed = min(self._fixed / self._manner.cpu_limit, spent / 2) if count else spent
+        overhead = min(self._overhead_seconds / self._options.cpu_limit, spent / 2) if count else spent
         return Contribution(
-            computed.vector, count, Telemetry(count, spent - fixed, self._waited, self._applying + fixed)
+            computed.vector,
+            count,
+            Telemetry(count, spent - overhead, self._wait_seconds, self._apply_seconds + overhead),
         )
 
     async def apply(self, committed: CommittedStep) -> bytes:
-        """Takes the agreed step and writes it to the journal; the digest of the state after it."""
+        """Apply and journal a committed step, and return the new state digest."""
         self._expect(committed.step)
         started = time.monotonic()
         self._digest = await self._in_thread(lambda: self._apply(committed))
         now = time.monotonic()
-        self._applying = now - started
-        self._waited = now - self._contributed_at
+        self._apply_seconds = now - started
+        self._wait_seconds = now - self._contributed_at
         if self._observer is not None:
             self._observer(self._report(committed, now - self._applied_at))
         # Another member may plan the next step.
@@ -187,55 +195,55 @@ class TrainingWorkload:
         return self._digest
 
     async def snapshot(self) -> tuple[int, Vector]:
-        """The next step and a copy of the parameters before it; any time, also while a step is computed."""
+        """Return the next step and a copy of the parameters. Safe to call during a step."""
         return await self._in_thread(lambda: (self.training.step, self.training.parameters.copy()))
 
     async def state(self) -> tuple[int, memoryview]:
-        """The next step and a copy of the state before it, also while a gradient is computed: that only reads it."""
+        """Return the next step and the serialized state, without waiting for a running gradient computation."""
         return await asyncio.to_thread(self._copy)
 
     async def restore(self, step: int, state: memoryview) -> bytes:
-        """Goes on from a state that another member gave; raises InvalidStateError if it is not one before `step`."""
+        """Load a state saved before `step` and return its digest; raise InvalidStateError for any other state."""
         restored = await self._in_thread(lambda: TrainState.from_bytes(self.spec, state))
         if restored.step != step:
-            raise InvalidStateError(f"a state before step {restored.step}", expected=f"one before step {step}")
+            raise InvalidStateError(f"received a state for step {restored.step}", expected=f"step {step}")
         self.training = restored
         self._digest = await self._in_thread(restored.digest)
         return self._digest
 
     def _copy(self) -> tuple[int, memoryview]:
-        # a step whose task was cancelled may still be taken
-        with self._changing:
+        # A step whose task was canceled may still be running.
+        with self._state_lock:
             return self.training.step, self.training.to_bytes()
 
     def _warm_up(self) -> None:
-        """Measures what any gradient costs, however few its samples; the first one is many times slower."""
+        """Warm up torch, then measure the fixed overhead of a gradient computation."""
         self._compute(((0, min(self.spec.global_batch, 32)),))
         times = [time.monotonic()]
         for _ in range(3):
             self._compute(((0, 1),))
             times.append(time.monotonic())
-        self._fixed = min(after - before for before, after in itertools.pairwise(times))
+        self._overhead_seconds = min(after - before for before, after in itertools.pairwise(times))
 
     def _compute(self, ranges: Ranges) -> Gradient:
-        samples, training = self._samples.drawn(self._order, ranges), self.training
+        samples, training = self._samples.draw(self._sampler, ranges), self.training
         if self.spec.local is not None:
-            return outer_gradient(
+            return pseudo_gradient(
                 self.spec, self.spec.local, self._model, training.parameters, samples, step=training.step
             )
-        if self._manner.adversary is not None:
+        if self._options.adversary is not None:
             compute = partial(gradient, self._model)
-            return self._manner.adversary.gradient(training.step, training.parameters, samples, compute)
+            return self._options.adversary.gradient(training.step, training.parameters, samples, compute)
         return gradient(self._model, training.parameters, samples)
 
     def _apply(self, committed: CommittedStep) -> bytes:
         record, training = committed.record, self.training
         before = self._digest or training.digest()
-        ledger = training.ledger.after(record.ranges, record.contributors, self.spec.global_batch)
-        with self._changing:
-            training.apply(committed.vector, ledger)
-        if self._manner.adversary is not None:
-            self._manner.adversary.learn(committed.vector)
+        sampler_state = training.sampler_state.after(record.ranges, record.contributors, self.spec.global_batch)
+        with self._state_lock:
+            training.apply(committed.vector, sampler_state)
+        if self._options.adversary is not None:
+            self._options.adversary.learn(committed.vector)
         after = training.digest()
         if self._journal is not None:
             entry = JournalEntry(
@@ -251,32 +259,32 @@ class TrainingWorkload:
         return after
 
     def _write(self, journal: Journal, entry: JournalEntry) -> None:
-        """Adds a step to the journal; one that the disk refuses is trained all the same."""
+        """Append a step to the journal. Training continues if the write fails."""
         try:
             self._journal_views(journal)
             journal.append(entry)
-            self._refused = False
+            self._journal_failed = False
         except OSError as error:
-            if not self._refused:
+            if not self._journal_failed:
                 _log.warning(
-                    "the journal cannot be written (%s): the training goes on, but its steps from %d on are not posted "
-                    "and not paid until that works again. Make room on the disk",
+                    "cannot write the journal (%s): training continues, but steps from %d on are not posted "
+                    "and not paid until writes succeed again. Free up disk space",
                     error,
                     entry.step,
                 )
-            self._refused = True
-            journal.miss(entry.step)
+            self._journal_failed = True
+            journal.mark_missed(entry.step)
 
     def _journal_views(self, journal: Journal) -> None:
         lineage = self.lineage()
         if lineage:
-            journal.begin(records.encode(lineage[0].record))
+            journal.reset_if_restarted(records.encode(lineage[0].record))
         for entry in lineage:
             view = entry.record
             if not isinstance(view, ViewRecord) or view.next.number <= journal.last_view:
                 continue
             if view.takes_over:
-                journal.void(view.step)
+                journal.roll_back(view.step)
             record, certificate = records.encode(view), certificates.encode(entry.certificate)
             journal.append_view(JournalView(view.next.number, record, certificate))
 
@@ -286,10 +294,10 @@ class TrainingWorkload:
             step=record.step,
             loss=self._losses.get(record.step),
             me=self._me,
-            shares={peer: ledgers.length(ranges) for peer, ranges in record.ranges.items()},
+            shares={peer: length(ranges) for peer, ranges in record.ranges.items()},
             contributors=record.contributors,
             samples=sum(record.samples),
-            credited=self.training.ledger.credited.get(self._me, 0),
+            credited=self.training.sampler_state.credited.get(self._me, 0),
             seconds=seconds,
             digest=self._digest,
             expected=self._planner.expected,
@@ -297,14 +305,14 @@ class TrainingWorkload:
 
     def _expect(self, step: int) -> None:
         if step != self.training.step:
-            raise StepMismatchError(f"step {step} was asked for", expected=f"step {self.training.step}, the next one")
+            raise StepMismatchError(f"step {step} was requested out of order", expected=f"step {self.training.step}")
 
     async def _in_thread(self, work: Callable[[], _T]) -> _T:
-        # Shielded: a cancelled step still ends as a whole, so that state and journal never tell different stories.
+        # Shielded so that a canceled step still completes and the state and journal stay consistent.
         return await asyncio.shield(asyncio.get_running_loop().run_in_executor(self._thread, work))
 
 
 def _timed(work: Callable[[], _T]) -> tuple[_T, float]:
-    """What `work` returns, and the processor time that this thread took for it: others may be busy, too."""
+    """Return the result of `work` and this thread's CPU time for it, which excludes other load on the machine."""
     started = time.thread_time()
     return work(), time.thread_time() - started

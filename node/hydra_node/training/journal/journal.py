@@ -1,8 +1,7 @@
-"""What a trainer did, on its own disk: committed steps with the proofs of them, and what was posted on chain.
+"""A trainer's on-disk journal of committed steps, their certificates and the segments posted on chain.
 
-Each of these is a frame of one file (`frames`): a killed process loses at most its unfinished step, a damaged disk the
-steps that lay there; `sync` puts the file beyond a loss of power. Vectors leave it once they are posted: then the store
-has them.
+Each record is a frame in a write-ahead log: a crash loses at most the unfinished step, and disk corruption only the
+affected frames. Compaction drops the vectors of posted steps, which the block store holds from then on.
 """
 
 import contextlib
@@ -11,7 +10,6 @@ import logging
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from types import TracebackType
 from typing import NamedTuple, Self
 
 import msgspec
@@ -28,15 +26,14 @@ _log = logging.getLogger(__name__)
 
 
 class InvalidJournalError(HydraError):
-    """A journal or a segment of one cannot be used."""
+    """A journal or journal segment is malformed or inconsistent."""
 
 
 class JournalEntry(msgspec.Struct, frozen=True, tag="step"):
-    """One committed step as its member saw it; all byte strings are the canonical forms that were signed.
+    """A committed step. All byte strings are the canonical encodings that were signed.
 
-    `contribution` is the vector as sent, little-endian float32, empty when this member sent none; `result` the
-    agreed gradient that was applied; `pre_digest` and `post_digest` those of the training state before and after.
-    Of a step that was posted both vectors may be empty.
+    `contribution` is this member's vector (little-endian float32, empty if none) and `result` the aggregated gradient;
+    both may be empty once posted. The digests are those of the training state before and after the step.
     """
 
     step: int
@@ -49,7 +46,7 @@ class JournalEntry(msgspec.Struct, frozen=True, tag="step"):
 
 
 class JournalView(msgspec.Struct, frozen=True, tag="view"):
-    """The change to view `number` in the log of the steps: without it the chain of records cannot be checked."""
+    """A view change, needed to verify the hash chain of step records."""
 
     number: int
     record: bytes
@@ -57,7 +54,7 @@ class JournalView(msgspec.Struct, frozen=True, tag="view"):
 
 
 class Posted(msgspec.Struct, frozen=True, tag="posted"):
-    """The steps first..last are on chain under `digest`, their segment in the store under `cid`."""
+    """Marks steps first..last as posted on chain under `digest`, with their segment stored under `cid`."""
 
     first: int
     last: int
@@ -65,18 +62,15 @@ class Posted(msgspec.Struct, frozen=True, tag="posted"):
     cid: str
 
 
-class Voided(msgspec.Struct, frozen=True, tag="voided"):
-    """A takeover made the steps from `first` on void: they come again, otherwise.
-
-    Where all began anew, from another first view, so are the `views`.
-    """
+class Rollback(msgspec.Struct, frozen=True, tag="voided"):
+    """Marks steps from `first` on as rolled back by a takeover; `views` also drops all views after a fresh start."""
 
     first: int
     views: bool = False
 
 
 class SegmentEntry(msgspec.Struct, frozen=True):
-    """A step in a segment: a journal entry without its vectors; `sent` says whether there was a contribution."""
+    """A journal entry without its vectors; `sent` is whether this member contributed."""
 
     step: int
     record: bytes
@@ -87,11 +81,11 @@ class SegmentEntry(msgspec.Struct, frozen=True):
 
 
 class SegmentDocument(msgspec.Struct, frozen=True):
-    """What a trainer uploads for a round; its hash is on chain.
+    """The document that a trainer uploads for a round. Its hash is posted on chain.
 
-    `views` are all changes of view that it knew, from the first. `results` and `contributions` are CIDs of files:
-    the agreed gradients of the entries, and what this trainer sent in those with `sent`, one after the other. The
-    latter is empty when it sent none. `checkpoint` is the final model's CID in the last segment, else empty.
+    `views` lists all known view changes. `results` is the CID of the entries' concatenated aggregated gradients, and
+    `contributions` that of this trainer's vectors for entries with `sent` (empty if there are none). `checkpoint` is
+    the final model's CID, set only in the last segment.
     """
 
     version: int
@@ -107,7 +101,7 @@ class SegmentDocument(msgspec.Struct, frozen=True):
 
 
 class Segment(NamedTuple):
-    """A segment's document and its SHA-256, which goes on chain."""
+    """An encoded segment document and its SHA-256, which is posted on chain."""
 
     first: int
     last: int
@@ -116,207 +110,194 @@ class Segment(NamedTuple):
 
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
-_notes = msgspec.msgpack.Decoder(JournalEntry | JournalView | Posted | Voided)
+_records = msgspec.msgpack.Decoder(JournalEntry | JournalView | Posted | Rollback)
 _segments = msgspec.msgpack.Decoder(SegmentDocument)
 
 
 class Journal:
-    """The journal at `path`, for one process and any of its threads.
-
-    Steps only rise; those missed while away are absent.
-    """
+    """A thread-safe, single-process journal. Step numbers increase, with gaps where the member was offline."""
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         self._path = path
         self._lock = threading.RLock()
-        self._places: dict[int, int] = {}
+        self._offsets: dict[int, int] = {}
         self._views: list[JournalView] = []
-        self._due: dict[int, int] = {}  # the steps that are to be posted, and the bytes of their vectors
-        self._spare = 0  # bytes of vectors that nobody needs any more
+        self._unposted: dict[int, int] = {}  # step -> size of its vectors in bytes
+        self._reclaimable_bytes = 0  # vectors that were posted or rolled back
         self._missed = -1
-        self._voided: list[Voided] = []  # since the file was last written anew
+        self._rollbacks: list[Rollback] = []  # since the last compaction
         self._load()
-        self._frames = WriteAheadLog(path)
+        self._wal = WriteAheadLog(path)
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:
-        self._frames.close()
+        self._wal.close()
 
     def sync(self) -> None:
-        """Waits until everything appended is on the disk itself."""
-        self._frames.sync()
+        """Flush all appended records to stable storage."""
+        self._wal.sync()
 
     @property
     def last(self) -> int:
-        """The newest step, there or missed; -1 when there is none."""
+        """The latest step, whether written or missed; -1 if there is none."""
         with self._lock:
-            return max(next(reversed(self._places), -1), self._missed)
+            return max(next(reversed(self._offsets), -1), self._missed)
 
     @property
     def last_view(self) -> int:
-        """The number of the newest view, 0 when there is none."""
+        """The latest view number; 0 if there is none."""
         with self._lock:
             return self._views[-1].number if self._views else 0
 
     def append_view(self, view: JournalView) -> None:
-        """Adds a change of view; numbers only rise."""
         with self._lock:
             if view.number <= self.last_view:
-                raise InvalidJournalError(
-                    f"view {view.number} comes after view {self.last_view}", expected="rising numbers"
-                )
-            self._frames.append(_encoder.encode(view))
+                raise InvalidJournalError(f"view numbers must increase, got {view.number} after {self.last_view}")
+            self._wal.append(_encoder.encode(view))
             self._views.append(view)
 
     def append(self, entry: JournalEntry) -> None:
-        """Adds the next committed step; earlier ones stay as they are, there or not."""
+        """Append a committed step. Steps up to `last` are only checked against the existing entry, if any."""
         with self._lock:
             if entry.step > self.last:
-                self._index(entry, self._frames.append(_encoder.encode(entry)))
-            elif entry.step in self._places and self.entry(entry.step).record != entry.record:
+                self._index(entry, self._wal.append(_encoder.encode(entry)))
+            elif entry.step in self._offsets and self.entry(entry.step).record != entry.record:
                 raise InvalidJournalError(
-                    f"step {entry.step} was committed with another record before",
+                    f"step {entry.step} was already committed with a different record",
                     remedy=f"this journal belongs to another run: move {self._path} away",
                 )
 
-    def miss(self, step: int) -> None:
-        """Counts a committed step that could not be added as the newest one, as long as this process lives."""
+    def mark_missed(self, step: int) -> None:
+        """Advance `last`, in memory only, to a committed step that could not be written."""
         with self._lock:
             self._missed = step
 
-    def void(self, first: int) -> None:
-        """Forgets the steps from `first` on; what comes in their place is posted anew."""
+    def roll_back(self, first: int) -> None:
+        """Roll back the steps from `first` on. Their replacements will be posted again."""
         with self._lock:
             if first <= self.last:
-                self._void(Voided(first))
+                self._append_rollback(Rollback(first))
 
-    def begin(self, first_view: bytes) -> None:
-        """Makes all void that is of a swarm with another first view: its state was lost, and all began anew."""
+    def reset_if_restarted(self, first_view: bytes) -> None:
+        """Discard all steps and views if the first view differs: the swarm lost its state and started over."""
         with self._lock:
             if self._views and self._views[0].number == 1 and self._views[0].record != first_view:
-                self._void(Voided(0, views=True))
+                self._append_rollback(Rollback(0, views=True))
 
-    def _void(self, note: Voided) -> None:
-        self._frames.append(_encoder.encode(note))
-        self._index(note, 0)
+    def _append_rollback(self, record: Rollback) -> None:
+        self._wal.append(_encoder.encode(record))
+        self._index(record, 0)
 
-    def _forget(self, first: int) -> None:
-        self._places = {step: place for step, place in self._places.items() if step < first}
+    def _truncate(self, first: int) -> None:
+        self._offsets = {step: offset for step, offset in self._offsets.items() if step < first}
         self._missed = min(self._missed, first - 1)
-        self._release(first, max(self._due, default=first))
+        self._release(first, max(self._unposted, default=first))
 
     def _release(self, first: int, last: int) -> None:
-        for step in [step for step in self._due if first <= step <= last]:
-            self._spare += self._due.pop(step)
+        for step in [step for step in self._unposted if first <= step <= last]:
+            self._reclaimable_bytes += self._unposted.pop(step)
 
     def mark_posted(self, posted: Posted) -> None:
-        """Remembers that a segment is on chain, so that a restart does not post it again. For one thread at a time."""
+        """Record that a segment is on chain, so that a restart does not repost it. Must not be called concurrently."""
         with self._lock:
             self._release(posted.first, posted.last)
-            # On a full disk the next start posts it again, and hears that the chain has it.
+            # If the disk is full, the next run reposts the segment and learns that it is already on chain.
             with contextlib.suppress(OSError):
-                self._frames.append(_encoder.encode(posted))
+                self._wal.append(_encoder.encode(posted))
                 self.sync()
-            worthwhile = 2 * self._spare > self._frames.size
-        if worthwhile:
-            self._shrink()
+            should_compact = 2 * self._reclaimable_bytes > self._wal.size
+        if should_compact:
+            self._compact()
 
-    def _shrink(self) -> None:
-        """Writes the file anew without the vectors that nobody needs; a kill leaves the old one or the new one."""
-        fresh = self._path.with_name(f"{self._path.name}.new")
+    def _compact(self) -> None:
+        """Atomically rewrite the file without the vectors that are no longer needed."""
+        temporary = self._path.with_name(f"{self._path.name}.new")
         try:
-            fresh.unlink(missing_ok=True)  # of a process that was killed here
-            with Journal(fresh) as journal:
-                self._voided = []
-                # Steps are added all the while, and only what they add is copied while they wait.
+            temporary.unlink(missing_ok=True)  # left over from a crash during compaction
+            with Journal(temporary) as journal:
+                self._rollbacks = []
+                # Copy the bulk without the lock, so that appends block only while the remainder is copied.
                 self._copy(journal)
                 journal.sync()
                 with self._lock:
-                    for note in self._voided:
-                        journal._void(note)
+                    for record in self._rollbacks:
+                        journal._append_rollback(record)
                     self._copy(journal)
                     journal.sync()
                     journal.close()
-                    self._become(journal)
+                    self._replace_with(journal)
             sync_directory(self._path.parent)
         except (OSError, InvalidJournalError) as error:
-            _log.warning("the journal %s stays as long as it is until the next post: %s", self._path, error)
+            _log.warning("failed to compact journal %s; retrying after the next post: %s", self._path, error)
         finally:
-            fresh.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
 
     def _copy(self, journal: "Journal") -> None:
-        """Adds to `journal` what it lacks and will be needed."""
+        """Copy the records that `journal` lacks, omitting the vectors of posted steps."""
         for view in self._views[len(journal._views) :]:
             journal.append_view(view)
-        nothing = memoryview(b"")
+        empty = memoryview(b"")
         for entry in self.entries(journal.last + 1, self.last):
-            due = entry.step in self._due
-            journal.append(entry if due else structs.replace(entry, contribution=nothing, result=nothing))
+            unposted = entry.step in self._unposted
+            journal.append(entry if unposted else structs.replace(entry, contribution=empty, result=empty))
 
-    def _become(self, journal: "Journal") -> None:
-        self._frames.close()  # Windows replaces no open file
+    def _replace_with(self, journal: "Journal") -> None:
+        self._wal.close()  # Windows cannot replace an open file
         try:
             journal._path.replace(self._path)
-            self._places, self._spare = journal._places, 0
+            self._offsets, self._reclaimable_bytes = journal._offsets, 0
         finally:
-            self._frames = WriteAheadLog(self._path)
+            self._wal = WriteAheadLog(self._path)
 
     def entry(self, step: int) -> JournalEntry:
-        """The entry of a step."""
         (entry,) = self.entries(step, step)
         return entry
 
     def entries(self, first: int, last: int) -> Iterator[JournalEntry]:
-        """Entries with first <= step <= last, rising."""
+        """Yield the entries with first <= step <= last in ascending order."""
         with self._lock:
-            places = [place for step, place in self._places.items() if first <= step <= last]
-            frames, file = self._frames, self._frames.open()
+            offsets = [offset for step, offset in self._offsets.items() if first <= step <= last]
+            wal, file = self._wal, self._wal.open()
         with file:
-            for place in places:
-                payload = frames.read(file, place)
-                entry = None if payload is None else _notes.decode(payload)
+            for offset in offsets:
+                payload = wal.read(file, offset)
+                entry = None if payload is None else _records.decode(payload)
                 if not isinstance(entry, JournalEntry):
-                    raise InvalidJournalError(f"the journal {self._path} was changed while it was in use")
+                    raise InvalidJournalError(f"journal {self._path} was modified while in use")
                 yield entry
 
     def unposted(self, round_steps: int, *, ended: bool = False) -> list[tuple[int, int]]:
-        """Ranges (first, last) of whole rounds with steps that are not on chain yet.
+        """Return the (first, last) unposted steps of each complete round.
 
-        Round r is the steps r x round_steps <= step < (r + 1) x round_steps. The round of the newest step counts
-        once its last step is there, or when the training has `ended`.
+        A step belongs to round `step // round_steps`. A partial last round is included only if training has `ended`.
         """
         with self._lock:
-            due = list(self._due)
-            whole = (self.last + 1) // round_steps
+            unposted = list(self._unposted)
+            complete = (self.last + 1) // round_steps
         rounds: dict[int, list[int]] = {}
-        for step in due:
+        for step in unposted:
             rounds.setdefault(step // round_steps, []).append(step)
-        return [(steps[0], steps[-1]) for number, steps in sorted(rounds.items()) if ended or number < whole]
+        return [(steps[0], steps[-1]) for number, steps in sorted(rounds.items()) if ended or number < complete]
 
     def results(self, first: int, last: int) -> Iterator[memoryview]:
-        """The file of the agreed gradients of first..last, one after the other: a round of them may not fit in memory.
-
-        All trainers that took part in the same steps have the same one.
-        """
+        """Stream the aggregated gradients of first..last, which are identical on all trainers and may exceed memory."""
         return (entry.result for entry in self.entries(first, last))
 
     def contributions(self, first: int, last: int) -> Iterator[memoryview]:
-        """The file of what this member sent in first..last; nothing if it sent nothing."""
+        """Stream this member's contributions to steps first..last."""
         return (entry.contribution for entry in self.entries(first, last) if entry.contribution)
 
     def segment(
         self, first: int, last: int, *, job: str, peer: str, results: str, contributions: str, checkpoint: str = ""
     ) -> Segment:
-        """The document of first..last; `results` and `contributions` are the CIDs of its files."""
-        entries = tuple(bare(entry) for entry in self.entries(first, last))
+        """Build the segment for steps first..last; `results` and `contributions` are the CIDs of its vector files."""
+        entries = tuple(to_segment_entry(entry) for entry in self.entries(first, last))
         with self._lock:
             views = tuple(self._views)
         document = _encoder.encode(
@@ -325,50 +306,48 @@ class Journal:
         return Segment(first, last, document, hashlib.sha256(document).digest())
 
     def _load(self) -> None:
-        damaged: list[int] = []
-        for place, payload in recover(self._path):
+        corrupt: list[int] = []
+        for offset, payload in recover(self._path):
             if payload is None:
-                damaged.append(self.last)
+                corrupt.append(self.last)
             else:
-                self._index(_notes.decode(payload), place)
-        if damaged:
+                self._index(_records.decode(payload), offset)
+        if corrupt:
             _log.warning(
-                "the journal %s is damaged in %d places, the first after step %d: what cannot be read is left out, and "
-                "steps in it that were not posted yet will not be paid. Check the disk",
+                "journal %s has %d corrupt regions, the first after step %d: unreadable records are skipped, and "
+                "unposted steps among them will not be paid. Check the disk",
                 self._path,
-                len(damaged),
-                damaged[0],
+                len(corrupt),
+                corrupt[0],
             )
 
-    def _index(self, note: JournalEntry | JournalView | Posted | Voided, place: int) -> None:
-        if isinstance(note, Posted):
-            self._release(note.first, note.last)
-        elif isinstance(note, JournalView):
-            self._views.append(note)
-        elif isinstance(note, Voided):
-            self._voided.append(note)
-            self._views = [] if note.views else self._views
-            self._forget(note.first)
+    def _index(self, record: JournalEntry | JournalView | Posted | Rollback, offset: int) -> None:
+        if isinstance(record, Posted):
+            self._release(record.first, record.last)
+        elif isinstance(record, JournalView):
+            self._views.append(record)
+        elif isinstance(record, Rollback):
+            self._rollbacks.append(record)
+            self._views = [] if record.views else self._views
+            self._truncate(record.first)
         else:
-            if note.step <= self.last:
-                self._forget(note.step)  # what said that these steps are void was damaged
-            self._places[note.step] = place
-            if size := memoryview(note.result).nbytes + memoryview(note.contribution).nbytes:
-                self._due[note.step] = size
+            if record.step <= self.last:
+                self._truncate(record.step)  # the rollback record was lost to corruption
+            self._offsets[record.step] = offset
+            if size := memoryview(record.result).nbytes + memoryview(record.contribution).nbytes:
+                self._unposted[record.step] = size
 
 
-def bare(entry: JournalEntry) -> SegmentEntry:
-    """What a segment's document says of an entry."""
+def to_segment_entry(entry: JournalEntry) -> SegmentEntry:
     return SegmentEntry(
         entry.step, entry.record, entry.certificate, bool(entry.contribution), entry.pre_digest, entry.post_digest
     )
 
 
 def read_segment(document: bytes, digest: bytes) -> SegmentDocument:
-    """Reads a segment's document fetched from the store; `digest` is what the chain says.
+    """Decode a segment document and check its on-chain `digest`, size limits and step order.
 
-    Checks the hash, the bounds and that the steps rise within first..last; records, signatures and the files are
-    the reader's to check.
+    The caller must verify the records, signatures and vector files.
     """
     if len(document) > MAX_SEGMENT:
         raise InvalidJournalError(f"a segment has {len(document):,} bytes", expected=f"at most {MAX_SEGMENT:,}")
@@ -377,7 +356,7 @@ def read_segment(document: bytes, digest: bytes) -> SegmentDocument:
     try:
         segment = _segments.decode(document)
     except msgspec.DecodeError as error:
-        raise InvalidJournalError(f"a segment cannot be read: {error}") from error
+        raise InvalidJournalError(f"cannot decode the segment: {error}") from error
     steps = [entry.step for entry in segment.entries]
     if (
         segment.version != 1
@@ -388,6 +367,6 @@ def read_segment(document: bytes, digest: bytes) -> SegmentDocument:
     ):
         raise InvalidJournalError(
             f"a segment of steps {segment.first} to {segment.last} is malformed",
-            expected=f"version 1, up to {MAX_ROUND_STEPS} rising steps within its range, a file for what was sent",
+            expected=f"version 1, up to {MAX_ROUND_STEPS} increasing steps in range, and a CID for any contributions",
         )
     return segment

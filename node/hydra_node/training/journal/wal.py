@@ -1,8 +1,7 @@
-"""A file of frames, `mark, length, crc32, payload`, that is only appended to and outlives kills and bad disks.
+"""An append-only write-ahead log of `marker, length, crc32, payload` frames that tolerates crashes and corruption.
 
-A frame is written in one call, so a killed process leaves at most a torn last one. The mark is drawn by chance for each
-file and begins all its frames: those after a damaged one are found by it, and nobody can have hidden a false one in a
-payload.
+Each frame is written in one call, so a crash leaves at most a torn last frame. Recovery finds the frames after a
+corrupt one by their sync marker, which is random per file so that a payload cannot contain a forged frame.
 """
 
 import logging
@@ -16,48 +15,47 @@ from pathlib import Path
 from typing import BinaryIO
 
 MAX_FRAME = 1 << 30
-_MARK_BYTES = 16
-_HEADER = struct.Struct(f">{_MARK_BYTES}sII")
+_MARKER_BYTES = 16
+_HEADER = struct.Struct(f">{_MARKER_BYTES}sII")
 
 _log = logging.getLogger(__name__)
 
 
 class WriteAheadLog:
-    """The frames at `path`, as `recover` left them. Not for several threads at once."""
+    """The log at `path`. Run `recover` before opening an existing file. Not thread-safe."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._file: BinaryIO = path.open("a+b", buffering=0)
         self._file.seek(0)
-        self._mark = self._file.read(_MARK_BYTES) or os.urandom(_MARK_BYTES)
+        self._marker = self._file.read(_MARKER_BYTES) or os.urandom(_MARKER_BYTES)
 
     def append(self, payload: bytes) -> int:
-        """Adds a frame; the place where it begins."""
-        place = self._file.seek(0, os.SEEK_END)
-        frame = memoryview(_HEADER.pack(self._mark, len(payload), _checksum(self._mark, payload)) + payload)
+        """Append a frame and return its offset."""
+        offset = self._file.seek(0, os.SEEK_END)
+        frame = memoryview(_HEADER.pack(self._marker, len(payload), _checksum(self._marker, payload)) + payload)
         try:
             while frame:
                 frame = frame[self._file.write(frame) :]
         except OSError:
-            self._file.truncate(place)  # half a frame would be taken for a damaged one
+            self._file.truncate(offset)  # a partial frame would look like corruption
             raise
-        return place
+        return offset
 
     def open(self) -> BinaryIO:
-        """The file for `read`."""
+        """Open a file handle for `read`."""
         return self._path.open("rb")
 
-    def read(self, file: BinaryIO, place: int) -> bytes | None:
-        """The payload of the frame at `place`; None if there is no whole one."""
-        return _read(file, place, self._mark)
+    def read(self, file: BinaryIO, offset: int) -> bytes | None:
+        """Return the payload of the frame at `offset`, or None if it is incomplete or corrupt."""
+        return _read(file, offset, self._marker)
 
     @property
     def size(self) -> int:
-        """The file's length in bytes."""
+        """File size in bytes."""
         return os.fstat(self._file.fileno()).st_size
 
     def sync(self) -> None:
-        """Waits until everything appended is on the disk itself."""
         os.fsync(self._file.fileno())
 
     def close(self) -> None:
@@ -65,71 +63,66 @@ class WriteAheadLog:
 
 
 def recover(path: Path) -> Iterator[tuple[int, bytes | None]]:
-    """The frames at `path` with their places, None for a damaged one. Then the file is fit to be appended to.
+    """Yield (offset, payload) for each frame, with None for a corrupt payload, then prepare the file for appending.
 
-    A torn last frame is cut off; a file in which nothing can be read is set aside.
+    A torn last frame is truncated. A completely unreadable file is quarantined.
     """
     if not path.exists() or not path.stat().st_size:
         return
     end = 0
     with path.open("rb") as file:
-        mark = file.read(_MARK_BYTES)
-        place = 0 if len(set(mark)) > 1 else -1  # zeros, where a disk lost the beginning, would be found everywhere
-        while place >= 0:
-            payload = _read(file, place, mark)
+        marker = file.read(_MARKER_BYTES)
+        offset = 0 if len(set(marker)) > 1 else -1  # a zeroed marker would match everywhere
+        while offset >= 0:
+            payload = _read(file, offset, marker)
             if payload is not None:
-                yield place, payload
-                place = end = file.tell()
+                yield offset, payload
+                offset = end = file.tell()
                 continue
-            following = _find(file, place + 1, mark)
-            if following >= 0 or not _is_torn(file, place, mark):
-                yield place, None
-            place = following
-        readable = end > 0 or _is_torn(file, 0, mark)
+            following = _find(file, offset + 1, marker)
+            if following >= 0 or not _is_torn(file, offset, marker):
+                yield offset, None
+            offset = following
+        readable = end > 0 or _is_torn(file, 0, marker)
     if readable:
         os.truncate(path, end)
     else:
-        _set_aside(path)
+        _quarantine(path)
 
 
-def _read(file: BinaryIO, place: int, mark: bytes) -> bytes | None:
-    file.seek(place)
+def _read(file: BinaryIO, offset: int, marker: bytes) -> bytes | None:
+    file.seek(offset)
     header = file.read(_HEADER.size)
     if len(header) < _HEADER.size:
         return None
-    begin, length, checksum = _HEADER.unpack(header)
-    payload = file.read(length) if begin == mark and length <= MAX_FRAME else b""
-    return payload if len(payload) == length and _checksum(mark, payload) == checksum else None
+    found_marker, length, checksum = _HEADER.unpack(header)
+    payload = file.read(length) if found_marker == marker and length <= MAX_FRAME else b""
+    return payload if len(payload) == length and _checksum(marker, payload) == checksum else None
 
 
-def _find(file: BinaryIO, start: int, mark: bytes) -> int:
-    """Where the next frame begins, -1 if there is none."""
+def _find(file: BinaryIO, start: int, marker: bytes) -> int:
+    """Return the offset of the next frame, or -1."""
     with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
-        return data.find(mark, start)
+        return data.find(marker, start)
 
 
-def _is_torn(file: BinaryIO, place: int, mark: bytes) -> bool:
-    """Whether the file ends within the frame at `place` or with it, as a killed process leaves it."""
+def _is_torn(file: BinaryIO, offset: int, marker: bytes) -> bool:
+    """Return whether the frame at `offset` reaches the end of the file, as after a crash during a write."""
     size = file.seek(0, os.SEEK_END)
-    file.seek(place)
+    file.seek(offset)
     header = file.read(_HEADER.size)
     if len(header) < _HEADER.size:
         return True
-    begin, length, _ = _HEADER.unpack(header)
-    return bool(begin == mark and place + _HEADER.size + length >= size)
+    found_marker, length, _ = _HEADER.unpack(header)
+    return bool(found_marker == marker and offset + _HEADER.size + length >= size)
 
 
-def _checksum(mark: bytes, payload: bytes) -> int:
-    # Of the mark, too: with a damaged one in the first frame, all others would be lost without a word.
-    return zlib.crc32(payload, zlib.crc32(mark))
+def _checksum(marker: bytes, payload: bytes) -> int:
+    # Covers the marker, or a corrupt first marker would silently discard all later frames.
+    return zlib.crc32(payload, zlib.crc32(marker))
 
 
-def _set_aside(path: Path) -> None:
-    aside = path.with_name(f"{path.name}.{time.time_ns()}.damaged")
-    path.replace(aside)
-    _log.warning(
-        "nothing in %s can be read: it is %s now, and steps in it that were not posted yet will not be paid. "
-        "Check the disk",
-        path,
-        aside,
-    )
+def _quarantine(path: Path) -> None:
+    target = path.with_name(f"{path.name}.{time.time_ns()}.damaged")
+    path.replace(target)
+    _log.warning("moved unreadable %s to %s; its unposted steps will not be paid. Check the disk", path, target)

@@ -1,7 +1,6 @@
-"""The models of a job, started from its seed alike on every machine.
+"""Model construction and bitwise reproducible initialization.
 
-No layer looks at more than one sample at a time (so no batch normalisation): the mean gradient of a batch must be the
-weighted mean of its shares' gradients.
+No layer may mix samples (as BatchNorm does): the global gradient must be the weighted mean of the local gradients.
 """
 
 import hashlib
@@ -14,7 +13,15 @@ import torch
 from torch import nn
 
 from hydra_node.errors import HydraError
-from hydra_node.training.config.model_config import CnnSpec, GptSpec, MlpSpec, PluginSpec, ResNetSpec, TextSpec, planes
+from hydra_node.training.config.model_config import (
+    CnnSpec,
+    GptSpec,
+    MlpSpec,
+    PluginSpec,
+    ResNetSpec,
+    TextSpec,
+    image_channels,
+)
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_node.training.models.dropout import Dropout
 from hydra_node.training.models.resnet import ResNet
@@ -25,13 +32,13 @@ _BLOCK = 65536
 
 
 class InvalidPluginError(HydraError):
-    """A model of an installed package that is not there or is not what the job says."""
+    """A model plug-in is not installed or does not match the spec."""
 
 
 def build(spec: TrainingSpec) -> nn.Module:
-    """The spec's model on the CPU: (samples, *shape) float32 -> logits of (samples, classes).
+    """Build the spec's model on the CPU; may raise InvalidPluginError.
 
-    A model of text that gives (samples, tokens, classes) predicts each next token. Raises InvalidPluginError.
+    It maps float32 (N, *shape) to logits (N, classes), or to next-token logits (N, length, classes).
     """
     match spec.model:
         case MlpSpec(hidden=hidden, dropout=rate):
@@ -41,46 +48,43 @@ def build(spec: TrainingSpec) -> nn.Module:
         case CnnSpec() as family:
             model = nn.Sequential(nn.Flatten(), *_convolutions(family, spec.shape), *_head(family, spec))
         case ResNetSpec() as family:
-            model = ResNet(family, planes(spec.shape), spec.classes)
+            model = ResNet(family, image_channels(spec.shape), spec.classes)
         case GptSpec() as family:
             model = Gpt(family, spec.shape[0], spec.classes)
         case TextSpec() as family:
             model = TextClassifier(family, spec.shape[0], spec.classes)
         case PluginSpec() as family:
             model = _plugin(family, spec)
-    for place, layer in enumerate(module for module in model.modules() if isinstance(module, Dropout)):
-        layer.place = place
-    _start(model, spec.seed)
+    for layer_index, layer in enumerate(module for module in model.modules() if isinstance(module, Dropout)):
+        layer.layer_index = layer_index
+    _initialize(model, spec.seed)
     return model
 
 
 def _dense(sizes: list[int], dropout: float) -> list[nn.Module]:
     layers: list[nn.Module] = []
-    for wide, narrow in itertools.pairwise(sizes):
-        layers += [_linear(wide, narrow), nn.ReLU(), *([Dropout(dropout)] if dropout else [])]
+    for fan_in, fan_out in itertools.pairwise(sizes):
+        layers += [_linear(fan_in, fan_out), nn.ReLU(), *([Dropout(dropout)] if dropout else [])]
     return layers[: -2 if dropout else -1]
 
 
-def _linear(wide: int, narrow: int) -> nn.Linear:
-    """A layer without the numbers that torch would draw for it: `_start` writes them all.
-
-    Not by `to_empty`, which first loads a library for symbolic mathematics: a second that a trainer comes back later.
-    """
-    layer = nn.Linear(wide, narrow, device="meta")
-    layer.weight = nn.Parameter(torch.empty(narrow, wide))
-    layer.bias = nn.Parameter(torch.empty(narrow))
+def _linear(fan_in: int, fan_out: int) -> nn.Linear:
+    """Create an uninitialized linear layer. Avoids `to_empty`, whose sympy import adds a second to each restart."""
+    layer = nn.Linear(fan_in, fan_out, device="meta")
+    layer.weight = nn.Parameter(torch.empty(fan_out, fan_in))
+    layer.bias = nn.Parameter(torch.empty(fan_out))
     return layer
 
 
 def _head(family: CnnSpec, spec: TrainingSpec) -> list[nn.Module]:
-    return _dense([family.flat(spec.shape), *family.hidden, spec.classes], family.dropout)
+    return _dense([family.flat_features(spec.shape), *family.hidden, spec.classes], family.dropout)
 
 
 def _convolutions(family: CnnSpec, shape: tuple[int, ...]) -> list[nn.Module]:
-    layers: list[nn.Module] = [nn.Unflatten(1, (planes(shape), *shape[-2:]))]
-    for inner, outer, halved in family.convolutions(shape):
-        layers += [nn.Conv2d(inner, outer, 3, padding=1), nn.ReLU()]
-        if halved:
+    layers: list[nn.Module] = [nn.Unflatten(1, (image_channels(shape), *shape[-2:]))]
+    for in_channels, out_channels, pooled in family.convolutions(shape):
+        layers += [nn.Conv2d(in_channels, out_channels, 3, padding=1), nn.ReLU()]
+        if pooled:
             layers.append(nn.MaxPool2d(2))
     return [*layers, nn.Flatten()]
 
@@ -91,7 +95,7 @@ def _plugin(family: PluginSpec, spec: TrainingSpec) -> nn.Module:
         raise InvalidPluginError(
             f"the model {family.name!r} of this job is not installed",
             expected=f"a package with the entry point {family.name!r} in the group {PLUGINS}",
-            remedy="install the package that the sponsor names",
+            remedy="install the package specified by the sponsor",
         )
     model = next(iter(found)).load()(family.settings, spec.shape, spec.classes)
     size = sum(parameter.numel() for parameter in model.parameters()) if isinstance(model, nn.Module) else 0
@@ -99,14 +103,13 @@ def _plugin(family: PluginSpec, spec: TrainingSpec) -> nn.Module:
         raise InvalidPluginError(
             f"the model {family.name!r} has {size:,} parameters", expected=f"{parameter_count(spec):,}"
         )
-    return model  # type: ignore[no-any-return]  # it is a module, or its size were 0
+    return model  # type: ignore[no-any-return]  # a non-module has size 0 and was rejected above
 
 
-def _start(model: nn.Module, seed: int) -> None:
-    """He-uniform weights, zero biases, ones for norms, drawn from the raw bits of a counter-based stream.
+def _initialize(model: nn.Module, seed: int) -> None:
+    """Initialize weights He-uniform (times the module's `start_scale`, if any), biases to 0 and norm weights to 1.
 
-    torch's own generators give other bits with other instruction sets; PCG64's raw words are the same on all. A module
-    with the attribute `start_scale` has its weights multiplied by it.
+    Uses raw PCG64 output because torch's generators vary with the instruction set.
     """
     digest = hashlib.sha256(b"hydra-init:" + seed.to_bytes(8, "big")).digest()
     stream = np.random.PCG64(int.from_bytes(digest, "big"))
@@ -117,8 +120,8 @@ def _start(model: nn.Module, seed: int) -> None:
                     parameter.fill_(float(name == "weight"))
                     continue
                 bound = np.float32(math.sqrt(6.0 / math.prod(parameter.shape[1:])) * getattr(module, "start_scale", 1))
-                # in blocks: memory that was never used costs more time than the numbers do
+                # Work in blocks: page faults on large temporaries cost more than generating the values.
                 for block in torch.split(parameter.view(-1), _BLOCK):
                     words = np.asarray(stream.random_raw(len(block)), dtype=np.uint64) >> np.uint64(40)
-                    numbers = (words.astype(np.float32) * np.float32(2.0**-23) - np.float32(1.0)) * bound
-                    block.copy_(torch.from_numpy(numbers))
+                    values = (words.astype(np.float32) * np.float32(2.0**-23) - np.float32(1.0)) * bound
+                    block.copy_(torch.from_numpy(values))

@@ -1,4 +1,4 @@
-"""Transformers with the norm before each part (Vaswani et al. 2017, Radford et al. 2019): two heads on one body."""
+"""Pre-norm transformers for language modeling and classification (Vaswani et al. 2017, Radford et al. 2019)."""
 
 import math
 
@@ -14,40 +14,38 @@ PADDING = 0
 
 
 class Gpt(nn.Module):
-    """(samples, length) tokens -> (samples, length, classes): logits of the token after each."""
+    """Causal language model: (N, length) token IDs -> (N, length, classes) next-token logits."""
 
     def __init__(self, spec: GptSpec, length: int, classes: int) -> None:
         super().__init__()
-        self.body = Body(spec, classes, length, causal=True)
+        self.body = Backbone(spec, classes, length, causal=True)
         self.head = nn.Linear(spec.width, classes)
 
     def forward(self, tokens: torch.Tensor) -> torch.Tensor:
-        """Logits."""
         logits: torch.Tensor = self.head(self.body(tokens.long(), None))
         return logits
 
 
 class TextClassifier(nn.Module):
-    """(samples, length) tokens -> (samples, classes); padding is not looked at."""
+    """Classifier with mean pooling over non-padding tokens: (N, length) token IDs -> (N, classes) logits."""
 
     def __init__(self, spec: TextSpec, length: int, classes: int) -> None:
         super().__init__()
-        self.body = Body(spec, spec.vocabulary, length, causal=False)
+        self.body = Backbone(spec, spec.vocabulary, length, causal=False)
         self.head = nn.Linear(spec.width, classes)
 
     def forward(self, tokens: torch.Tensor) -> torch.Tensor:
-        """Logits of the mean over the text."""
         tokens = tokens.long()
-        there = tokens != PADDING
-        # An empty text still has one token to look at.
-        there[:, 0] = True
-        values = self.body(tokens, there[:, None, None, :]) * there[:, :, None]
-        logits: torch.Tensor = self.head(values.sum(1) / there.sum(1, keepdim=True))
+        mask = tokens != PADDING
+        # Always attend to the first token, so that an empty text is not fully masked.
+        mask[:, 0] = True
+        values = self.body(tokens, mask[:, None, None, :]) * mask[:, :, None]
+        logits: torch.Tensor = self.head(values.sum(1) / mask.sum(1, keepdim=True))
         return logits
 
 
-class Body(nn.Module):
-    """Tokens and their places, `layers` blocks, a norm."""
+class Backbone(nn.Module):
+    """Token and position embeddings, transformer blocks and a final layer norm."""
 
     def __init__(self, spec: GptSpec | TextSpec, vocabulary: int, length: int, *, causal: bool) -> None:
         super().__init__()
@@ -59,7 +57,7 @@ class Body(nn.Module):
         self.norm = nn.LayerNorm(spec.width)
 
     def forward(self, tokens: torch.Tensor, mask: torch.Tensor | None) -> torch.Tensor:
-        """(samples, length) -> (samples, length, width); `mask` says which tokens may be looked at."""
+        """Map (N, length) to (N, length, width); `mask` is True for tokens that may be attended to."""
         values = self.tokens(tokens) + self.places.weight[: tokens.shape[1]]
         for block in self.blocks:
             values = block(values, mask)
@@ -68,7 +66,7 @@ class Body(nn.Module):
 
 
 class Block(nn.Module):
-    """Attention, then a layer four times as wide; each adds to what comes in."""
+    """Residual self-attention followed by a residual MLP with 4x expansion, on (N, length, width) inputs."""
 
     def __init__(self, width: int, heads: int, layers: int, dropout: float, *, causal: bool) -> None:
         super().__init__()
@@ -82,12 +80,11 @@ class Block(nn.Module):
         self.dropout = nn.ModuleList([Dropout(dropout), Dropout(dropout)])
 
     def forward(self, values: torch.Tensor, mask: torch.Tensor | None) -> torch.Tensor:
-        """(samples, length, width) -> the same."""
         samples, length, width = values.shape
-        mixed = self.queries(self.norms[0](values)).view(samples, length, 3, self.heads, width // self.heads)
-        query, key, value = mixed.permute(2, 0, 3, 1, 4)
-        seen = functional.scaled_dot_product_attention(query, key, value, mask, is_causal=self.causal)
-        values = values + self.dropout[0](self.attended(seen.transpose(1, 2).reshape(samples, length, width)))
+        qkv = self.queries(self.norms[0](values)).view(samples, length, 3, self.heads, width // self.heads)
+        query, key, value = qkv.permute(2, 0, 3, 1, 4)
+        attention = functional.scaled_dot_product_attention(query, key, value, mask, is_causal=self.causal)
+        values = values + self.dropout[0](self.attended(attention.transpose(1, 2).reshape(samples, length, width)))
         wide = functional.gelu(self.wide(self.norms[1](values)), approximate="tanh")
         result: torch.Tensor = values + self.dropout[1](self.narrow(wide))
         return result
@@ -95,11 +92,11 @@ class Block(nn.Module):
 
 def _embedding(count: int, width: int) -> nn.Embedding:
     embedding = nn.Embedding(count, width)
-    embedding.start_scale = EMBEDDING_SCALE  # type: ignore[assignment]  # read by models.build
+    embedding.start_scale = EMBEDDING_SCALE  # type: ignore[assignment]  # read by factory.build
     return embedding
 
 
 def _residual(linear: nn.Linear, layers: int) -> nn.Linear:
-    """Many of them add up: each begins smaller."""
-    linear.start_scale = 1 / math.sqrt(2 * layers)  # type: ignore[assignment]  # read by models.build
+    """Scale down the initialization of a residual projection, since the branches add up with depth."""
+    linear.start_scale = 1 / math.sqrt(2 * layers)  # type: ignore[assignment]  # read by factory.build
     return linear

@@ -1,7 +1,7 @@
-"""The steps of torch's own optimizers, with the same bits on every processor.
+"""Bitwise reproducible steps for `torch.optim` optimizers.
 
-torch's kernels fuse products with sums where the processor can, so that two machines with other instruction sets part
-after one step. Here `optimizers` does the arithmetic, and the torch optimizer keeps the settings and the state.
+torch uses fused multiply-add where available, so machines with different instruction sets diverge after one step. Here
+`optimizers` does the arithmetic, while the torch optimizer holds the hyperparameters and state.
 """
 
 from collections.abc import Callable
@@ -17,9 +17,9 @@ Update = Callable[[Vector, Vector, Group, dict[str, Any]], None]
 
 
 def step(optimizer: torch.optim.Optimizer) -> None:
-    """What `optimizer.step()` does, rounded alike everywhere for SGD and AdamW; another optimizer steps by itself."""
+    """Step SGD or AdamW reproducibly; fall back to `optimizer.step()` for other optimizers and unsupported options."""
     known = _UPDATES.get(type(optimizer))
-    if known is None or any(_unusual(group) for group in optimizer.param_groups):
+    if known is None or any(_has_unsupported_options(group) for group in optimizer.param_groups):
         optimizer.step()
         return
     slots, update = known
@@ -28,44 +28,27 @@ def step(optimizer: torch.optim.Optimizer) -> None:
             if parameter.grad is not None:
                 values, state = _array(parameter), optimizer.state[parameter]
                 for name in slots:
-                    # On the CPU, wherever the model is.
+                    # Optimizer state stays on the CPU regardless of the model's device.
                     state[name] = state[name].cpu() if name in state else torch.zeros(parameter.shape)
                 update(values, _array(parameter.grad), group, state)
                 if parameter.device.type != "cpu":
                     parameter.data.copy_(torch.from_numpy(values).view_as(parameter))
 
 
-def _unusual(group: Group) -> bool:
-    """Options that `optimizers` does not know."""
+def _has_unsupported_options(group: Group) -> bool:
     return bool(group.get("maximize") or group.get("amsgrad") or group.get("dampening") or group.get("differentiable"))
 
 
 def _sgd(values: Vector, gradient: Vector, group: Group, state: dict[str, Any]) -> None:
-    sgd_step(
-        values,
-        gradient,
-        _array(state["momentum_buffer"]),
-        rate=float(group["lr"]),
-        momentum=group["momentum"],
-        weight_decay=group["weight_decay"],
-        nesterov=group["nesterov"],
-    )
+    options = {name: group[name] for name in ("momentum", "weight_decay", "nesterov")}
+    sgd_step(values, gradient, _array(state["momentum_buffer"]), lr=float(group["lr"]), **options)
 
 
 def _adamw(values: Vector, gradient: Vector, group: Group, state: dict[str, Any]) -> None:
-    number = int(state.get("step", 0)) + 1
-    state["step"] = torch.tensor(float(number))
-    adamw_step(
-        values,
-        gradient,
-        _array(state["exp_avg"]),
-        _array(state["exp_avg_sq"]),
-        number=number,
-        rate=float(group["lr"]),
-        betas=tuple(group["betas"]),
-        eps=group["eps"],
-        weight_decay=group["weight_decay"],
-    )
+    state["step"] = torch.tensor(float(count := int(state.get("step", 0)) + 1))
+    moments = _array(state["exp_avg"]), _array(state["exp_avg_sq"])
+    options = {name: group[name] for name in ("betas", "eps", "weight_decay")}
+    adamw_step(values, gradient, *moments, step=count, lr=float(group["lr"]), **options)
 
 
 _UPDATES: dict[type[torch.optim.Optimizer], tuple[tuple[str, ...], Update]] = {
@@ -75,5 +58,5 @@ _UPDATES: dict[type[torch.optim.Optimizer], tuple[tuple[str, ...], Update]] = {
 
 
 def _array(tensor: torch.Tensor) -> Vector:
-    """The numbers of a tensor in one dimension: its own memory on the CPU, else a copy."""
+    """Return the flattened tensor: a view if it is on the CPU, otherwise a copy."""
     return np.asarray(tensor.detach().cpu().view(-1).numpy())

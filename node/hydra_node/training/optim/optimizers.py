@@ -1,10 +1,8 @@
-"""Optimizers whose result is the same bits on every processor.
+"""Optimizers that are bitwise reproducible across processors.
 
-Everything is float32 arithmetic in which each operation is rounded by itself: + - x / and square root are exact
-up to one IEEE rounding on any processor, so the order written here fixes the result. Nothing here is fused, and
-bias corrections come from repeated multiplication, because a library's `pow` is not the same everywhere. numpy
-rather than torch: its float kernels never fuse a product with a sum, and torch may take a square root from a
-vector library.
+IEEE 754 rounds each float32 +, -, *, / and square root correctly, so the order of operations fixes the result. Bias
+corrections use repeated multiplication because `pow` varies between libraries. NumPy is used because its kernels never
+fuse multiply-add, whereas torch's do and may take square roots from a vector math library.
 """
 
 from collections.abc import Iterator
@@ -21,43 +19,42 @@ BLOCK = 32_768
 
 
 class Optimizer(Protocol):
-    """Moves a flat parameter vector; its own vectors are `slots`, all of the parameters' length."""
+    """An optimizer over a flat parameter vector. `slots` holds its state, in vectors of the same length."""
 
     slots: dict[str, Vector]
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        """Applies the gradient of `step` (the first is 0) to `parameters` in place."""
-        ...
+        """Apply the gradient of `step` (zero-based) to `parameters` in place."""
 
 
 def build(spec: TrainingSpec, size: int) -> Optimizer:
-    """What moves the agreed state of `size` parameters, at rest."""
-    return inner(spec, size, 0) if spec.local is None else Outer(spec.local, size)
+    """Create the optimizer of the replicated state: the spec's optimizer, or the outer optimizer with DiLoCo."""
+    return build_inner(spec, size, 0) if spec.local is None else OuterOptimizer(spec.local, size)
 
 
-def inner(spec: TrainingSpec, size: int, first: int) -> Optimizer:
-    """The spec's own optimizer at rest, whose first update will be that of step `first`."""
+def build_inner(spec: TrainingSpec, size: int, first_step: int) -> Optimizer:
+    """Create the spec's optimizer with zeroed state, starting at `first_step`."""
     settings, steps = spec.optimizer, spec.steps * (spec.local.steps if spec.local else 1)
     if isinstance(settings, SgdSpec):
         return Sgd(settings, steps, size)
-    assert isinstance(settings, AdamWSpec), "no agreed state is moved by muon"
-    return AdamW(settings, steps, size, first)
+    assert isinstance(settings, AdamWSpec), "muon cannot update replicated state"
+    return AdamW(settings, steps, size, first_step)
 
 
-class Outer:
-    """SGD with Nesterov momentum on the way that members came by themselves."""
+class OuterOptimizer:
+    """DiLoCo's outer optimizer: SGD with Nesterov momentum on the pseudo-gradient."""
 
     def __init__(self, settings: LocalSteps, size: int) -> None:
         self.slots: dict[str, Vector] = {"velocity": np.zeros(size, np.float32)}
         self._settings = settings
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        rate, momentum = self._settings.lr, self._settings.momentum
-        sgd_step(parameters, gradient, self.slots["velocity"], rate=rate, momentum=momentum, nesterov=True)
+        lr, momentum = self._settings.lr, self._settings.momentum
+        sgd_step(parameters, gradient, self.slots["velocity"], lr=lr, momentum=momentum, nesterov=True)
 
 
 class Sgd:
-    """The job's SGD on one flat vector."""
+    """SGD with momentum on a flat vector."""
 
     def __init__(self, settings: SgdSpec, steps: int, size: int) -> None:
         self.slots: dict[str, Vector] = {"velocity": np.zeros(size, np.float32)}
@@ -65,36 +62,29 @@ class Sgd:
         self._steps = steps
 
     def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
-        settings = self._settings
-        rate = scheduled_rate(settings, step, self._steps)
-        sgd_step(
-            parameters,
-            gradient,
-            self.slots["velocity"],
-            rate=rate,
-            momentum=settings.momentum,
-            weight_decay=settings.weight_decay,
-        )
+        settings, velocity = self._settings, self.slots["velocity"]
+        lr = scheduled_lr(settings, step, self._steps)
+        sgd_step(parameters, gradient, velocity, lr=lr, momentum=settings.momentum, weight_decay=settings.weight_decay)
 
 
 class AdamW:
-    """The job's AdamW on one flat vector; its bias corrections count from step `first`."""
+    """AdamW on a flat vector. Bias correction counts from `first_step`."""
 
-    def __init__(self, settings: AdamWSpec, steps: int, size: int, first: int = 0) -> None:
-        self._first = first
+    def __init__(self, settings: AdamWSpec | MuonSpec, steps: int, size: int, first_step: int = 0) -> None:
+        self._first_step = first_step
         self.slots: dict[str, Vector] = {"mean": np.zeros(size, np.float32), "square": np.zeros(size, np.float32)}
         self._settings = settings
         self._steps = steps
 
-    def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
+    def update(self, step: int, parameters: Vector, gradient: Vector, part: slice = slice(None)) -> None:
         settings = self._settings
         adamw_step(
-            parameters,
-            gradient,
-            self.slots["mean"],
-            self.slots["square"],
-            number=step + 1 - self._first,
-            rate=scheduled_rate(settings, step, self._steps),
+            parameters[part],
+            gradient[part],
+            self.slots["mean"][part],
+            self.slots["square"][part],
+            step=step + 1 - self._first_step,
+            lr=scheduled_lr(settings, step, self._steps),
             betas=(settings.beta1, settings.beta2),
             eps=settings.eps,
             weight_decay=settings.weight_decay,
@@ -106,70 +96,64 @@ def sgd_step(
     gradient: Vector,
     velocity: Vector,
     *,
-    rate: float,
+    lr: float,
     momentum: float,
     weight_decay: float = 0.0,
     nesterov: bool = False,
 ) -> None:
-    """velocity = momentum x velocity + gradient; parameters -= rate x velocity, in place (Polyak 1964, as in torch).
-
-    With `nesterov` the parameters move along gradient + momentum x velocity (Sutskever et al. 2013).
-    """
+    """Apply `torch.optim.SGD`'s update in place (momentum: Polyak 1964; Nesterov: Sutskever et al. 2013)."""
     for part in _blocks(len(parameters)):
-        moved, speed, slope = parameters[part], velocity[part], gradient[part]
+        param, buffer, grad = parameters[part], velocity[part], gradient[part]
         if weight_decay:
-            slope = slope + moved * np.float32(weight_decay)
-        speed *= np.float32(momentum)
-        speed += slope
-        along = slope + speed * np.float32(momentum) if nesterov else speed
-        moved -= along * np.float32(rate)
+            grad = grad + param * np.float32(weight_decay)
+        buffer *= np.float32(momentum)
+        buffer += grad
+        direction = grad + buffer * np.float32(momentum) if nesterov else buffer
+        param -= direction * np.float32(lr)
 
 
 def adamw_step(
     parameters: Vector,
     gradient: Vector,
-    mean: Vector,
-    square: Vector,
+    exp_avg: Vector,
+    exp_avg_sq: Vector,
     *,
-    number: int,
-    rate: float,
+    step: int,
+    lr: float,
     betas: tuple[float, float],
     eps: float,
     weight_decay: float,
 ) -> None:
-    """The update `number` (the first is 1), in place.
-
-    Loshchilov and Hutter, Decoupled Weight Decay Regularization, 2019, algorithm 2.
-    """
-    first, second = betas
+    """Apply AdamW update `step` (one-based) in place (Loshchilov and Hutter 2019, algorithm 2)."""
+    beta1, beta2 = betas
     for part in _blocks(len(parameters)):
-        moved, average, power, slope = parameters[part], mean[part], square[part], gradient[part]
-        average *= np.float32(first)
-        average += slope * np.float32(1.0 - first)
-        power *= np.float32(second)
-        power += slope * slope * np.float32(1.0 - second)
-        root = np.sqrt(power * np.float32(1.0 / (1.0 - _power(second, number))))
-        root += np.float32(eps)
+        param, avg, avg_sq, grad = parameters[part], exp_avg[part], exp_avg_sq[part], gradient[part]
+        avg *= np.float32(beta1)
+        avg += grad * np.float32(1.0 - beta1)
+        avg_sq *= np.float32(beta2)
+        avg_sq += grad * grad * np.float32(1.0 - beta2)
+        denom = np.sqrt(avg_sq * np.float32(1.0 / (1.0 - _power(beta2, step))))
+        denom += np.float32(eps)
         if weight_decay:
-            moved *= np.float32(1.0 - rate * weight_decay)
-        moved -= average * np.float32(rate / (1.0 - _power(first, number))) / root
+            param *= np.float32(1.0 - lr * weight_decay)
+        param -= avg * np.float32(lr / (1.0 - _power(beta1, step))) / denom
 
 
 def _blocks(size: int) -> Iterator[slice]:
-    """Pieces that stay in the processor's cache while all operations pass over them."""
+    """Return slices small enough to stay in the CPU cache for a whole update."""
     return (slice(start, start + BLOCK) for start in range(0, size, BLOCK))
 
 
-def scheduled_rate(settings: SgdSpec | AdamWSpec | MuonSpec, step: int, steps: int) -> float:
-    """The learning rate of `step` in a job of so many `steps`."""
-    rate = settings.lr * min(1.0, (step + 1) / (settings.warmup + 1))
+def scheduled_lr(settings: SgdSpec | AdamWSpec | MuonSpec, step: int, steps: int) -> float:
+    """Return the learning rate at `step` out of `steps`."""
+    lr = settings.lr * min(1.0, (step + 1) / (settings.warmup + 1))
     if settings.schedule == "linear":
-        rate *= max(0, steps - step) / steps
-    return rate
+        lr *= max(0, steps - step) / steps
+    return lr
 
 
 def _power(base: float, exponent: int) -> float:
-    """base ** exponent by squaring: multiplications only, so the same bits everywhere."""
+    """Return base ** exponent by repeated squaring, which is bitwise reproducible."""
     result, square = 1.0, base
     while exponent:
         if exponent & 1:

@@ -1,4 +1,4 @@
-"""A person's own loop as a workload: what happens to the model when the loop is stopped at a bad moment."""
+"""LoopWorkload's behavior when the training loop is interrupted mid-step."""
 
 import asyncio
 from types import SimpleNamespace
@@ -11,7 +11,7 @@ from hydra_node.training.api.loop import LoopWorkload, TrainingInterruptedError
 from hydra_node.training.api.replica import Replica
 
 
-async def test_a_step_that_was_interrupted_leaves_no_state_to_keep(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_interrupted_step_cannot_be_checkpointed(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = Replica(torch.optim.SGD(torch.nn.Linear(2, 1).parameters(), lr=0.1))
     workload = LoopWorkload(replica, "equal", 4)
 
@@ -23,11 +23,11 @@ async def test_a_step_that_was_interrupted_leaves_no_state_to_keep(monkeypatch: 
     applying = asyncio.ensure_future(workload.apply(start))
     await asyncio.sleep(0)
     with pytest.raises(KeyboardInterrupt):
-        workload.next_share()
+        workload.next_local_batch()
     applying.cancel()
     copying = asyncio.ensure_future(workload.state())
     await asyncio.sleep(0)
     workload.end()
-    assert workload.next_share() is None
+    assert workload.next_local_batch() is None
     with pytest.raises(TrainingInterruptedError):
         await copying

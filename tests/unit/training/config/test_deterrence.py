@@ -1,4 +1,4 @@
-"""Terms under which cheating does not pay, and the table that says so."""
+"""Deterrence formulas and their table in the threat model."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.paths import ROOT
 PAGE = ROOT / "docs/explanation/threat-model.md"
 
 
-def test_the_table_in_the_threat_model_is_what_the_formulas_give() -> None:
+def test_threat_model_table_matches_formulas() -> None:
     for rate in (0.01, 0.02, 0.04, 0.1, 0.3):
         penalty = (1 - rate) / rate
         caught = deterrence.contributions_until_caught(rate)
@@ -21,7 +21,7 @@ def test_the_table_in_the_threat_model_is_what_the_formulas_give() -> None:
 
 
 @pytest.mark.parametrize("false_per_round", [1, 3, 10])
-def test_no_way_to_spread_false_work_gains_more_than_the_formula_says(false_per_round: int) -> None:
+def test_expected_profit_bounds_any_cheating_frequency(false_per_round: int) -> None:
     rate, penalty, rng = 0.1, 9.0, np.random.default_rng(1)
     undrawn_rounds = rng.geometric(1 - (1 - rate) ** false_per_round, 20_000) - 1
     profit = undrawn_rounds.mean() * false_per_round - penalty
@@ -29,8 +29,8 @@ def test_no_way_to_spread_false_work_gains_more_than_the_formula_says(false_per_
     assert deterrence.expected_profit(1, penalty, rate) == pytest.approx(0)
 
 
-def test_terms_that_do_not_deter_are_refused() -> None:
+def test_rejects_terms_that_make_cheating_profitable() -> None:
     deterrence.check(rate_per_sample=15, global_batch=128, penalty=100_000, audit_rate=0.02)  # as `job create` does
-    with pytest.raises(deterrence.InsufficientDeterrenceError, match="false work pays"):
+    with pytest.raises(deterrence.InsufficientDeterrenceError, match="cheating is profitable"):
         deterrence.check(rate_per_sample=2, global_batch=128, penalty=2000, audit_rate=0.04)
     deterrence.check(rate_per_sample=2, global_batch=128, penalty=0, audit_rate=0.0)

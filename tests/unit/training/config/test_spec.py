@@ -1,4 +1,4 @@
-"""A spec has one form of bytes and one hash, and a bad one is named in one line."""
+"""Canonical encoding, hashing and validation of training specs."""
 
 import json
 import re
@@ -15,7 +15,7 @@ def fields() -> dict:
     return digits_spec("bafyexample", seed=1).model_dump(mode="json")
 
 
-def test_the_same_job_has_the_same_bytes_whoever_writes_it(fields: dict) -> None:
+def test_canonical_encoding_ignores_key_order_and_whitespace(fields: dict) -> None:
     spec = digits_spec("bafyexample", seed=1)
     shuffled = json.dumps(dict(reversed(fields.items())), indent=4).encode()
     assert parse(shuffled) == spec
@@ -23,9 +23,9 @@ def test_the_same_job_has_the_same_bytes_whoever_writes_it(fields: dict) -> None
     assert parse_published(spec.canonical_bytes(), spec.digest()) == spec
 
 
-def test_epochs_become_steps_of_what_is_trained_on(fields: dict) -> None:
+def test_epochs_convert_to_steps_over_the_training_split(fields: dict) -> None:
     steps = fields.pop("steps")
-    document = json.dumps(fields | {"epochs": 2.5, "held_out": 0.2, "global_batch": 64}).encode()
+    document = json.dumps(fields | {"epochs": 2.5, "validation_split": 0.2, "global_batch": 64}).encode()
     spec = parse_draft(document, {"bafyexample": 1000}.__getitem__)
     assert spec.steps == 32  # 2.5 x 800 samples are 31.25 batches
     assert parse_published(spec.canonical_bytes(), spec.digest()) == spec
@@ -35,17 +35,17 @@ def test_epochs_become_steps_of_what_is_trained_on(fields: dict) -> None:
             parse_draft(json.dumps(fields | {"epochs": epochs}).encode(), lambda _: 1000)
 
 
-def test_another_seed_is_another_job() -> None:
+def test_seed_changes_the_digest() -> None:
     assert digits_spec("bafyexample", seed=1).digest() != digits_spec("bafyexample", seed=2).digest()
 
 
-def test_a_spec_that_the_chain_does_not_name_is_refused() -> None:
+def test_rejects_hash_mismatch() -> None:
     spec = digits_spec("bafyexample", seed=1)
-    with pytest.raises(InvalidSpecError, match="not the one that the chain names"):
+    with pytest.raises(InvalidSpecError, match="does not match the on-chain hash"):
         parse_published(spec.canonical_bytes(), digits_spec("bafyexample", seed=2).digest())
 
 
-def test_bytes_that_hash_right_but_are_not_canonical_are_refused() -> None:
+def test_rejects_non_canonical_encoding_with_matching_hash() -> None:
     import hashlib
 
     document = json.dumps(digits_spec("bafyexample", seed=1).model_dump(mode="json"), indent=1).encode()
@@ -79,42 +79,40 @@ def test_bytes_that_hash_right_but_are_not_canonical_are_refused() -> None:
         ),
     ],
 )
-def test_a_bad_field_is_named_in_one_line(fields: dict, change: dict, named: str) -> None:
+def test_invalid_field_is_reported_in_one_line(fields: dict, change: dict, named: str) -> None:
     with pytest.raises(InvalidSpecError, match=named) as caught:
         make(**(fields | change))
     assert "\n" not in str(caught.value)
 
 
 @pytest.mark.parametrize(
-    ("wrong", "right", "told"),
+    ("wrong", "right", "message"),
     [
-        ("stepps", "steps", "stepps: there is no such field; did you mean steps?"),
-        ("min_trainer", "min_trainers", "min_trainer: there is no such field; did you mean min_trainers?"),
-        ("xyz", "steps", "xyz: there is no such field (and 1 more)"),
+        ("stepps", "steps", "stepps: unknown field; did you mean steps?"),
+        ("min_trainer", "min_trainers", "min_trainer: unknown field; did you mean min_trainers?"),
+        ("xyz", "steps", "xyz: unknown field (and 1 more)"),
     ],
 )
-def test_a_misspelt_field_is_named_before_the_one_that_is_missing(
-    fields: dict, wrong: str, right: str, told: str
-) -> None:
+def test_misspelled_field_is_reported_before_missing_field(fields: dict, wrong: str, right: str, message: str) -> None:
     fields[wrong] = fields.pop(right)
     with pytest.raises(InvalidSpecError) as caught:
         parse(json.dumps(fields).encode())
-    assert told in str(caught.value)
+    assert message in str(caught.value)
 
 
 @pytest.mark.parametrize("document", [b"", b"{", b"[]", b"\xff\xfe", b"{" * 70_000])
-def test_bytes_that_are_no_spec_are_refused(document: bytes) -> None:
+def test_rejects_malformed_document(document: bytes) -> None:
     with pytest.raises(InvalidSpecError):
         parse(document)
 
 
-def test_a_spec_cannot_be_changed() -> None:
+def test_spec_is_immutable() -> None:
     spec: TrainingSpec = digits_spec("bafyexample", seed=1)
     with pytest.raises(ValueError, match="frozen"):
         spec.steps = 3  # type: ignore[misc]  # the point of the test
 
 
-def test_the_example_in_the_documentation_is_a_spec() -> None:
+def test_documented_example_is_valid() -> None:
     page = ROOT / "docs/reference/training.md"
     (example,) = re.findall(r"```json\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
     assert parse(example.encode()).steps == 300

@@ -1,4 +1,4 @@
-"""The demo's job learns digits."""
+"""The digits preset converges."""
 
 import numpy as np
 import pytest
@@ -11,11 +11,11 @@ from hydra_node.training.engine.baseline import train_single
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
-def test_nine_hundred_digits_are_enough(seed: int) -> None:
+def test_reaches_target_accuracy_with_900_samples(seed: int) -> None:
     digits = load_digits()
-    places = np.random.default_rng(seed).permutation(len(digits.target))
+    indices = np.random.default_rng(seed).permutation(len(digits.target))
     spec = digits_spec("x", seed=seed, scale=1 / 16)
-    train, test = places[:900], places[900:]
+    train, test = indices[:900], indices[900:]
     result = train_single(
         spec,
         samples.for_spec(spec, digits.images[train], digits.target[train]),

@@ -1,4 +1,4 @@
-"""Gradients, state and the exactness of shares."""
+"""Gradient computation, training state and checkpoints."""
 
 from pathlib import Path
 
@@ -24,19 +24,19 @@ MLP = SPEC.model_copy(update={"model": MlpSpec(family="mlp", hidden=(32, 16))})
 BIG = SPEC.model_copy(update={"shape": (1, 28, 28), "model": CnnSpec(family="cnn", channels=(8, 16, 16), hidden=(32,))})
 
 
-def some(spec: TrainingSpec, count: int) -> samples.Samples:
+def random_samples(spec: TrainingSpec, count: int) -> samples.Samples:
     random = np.random.default_rng(count)
     return samples.for_spec(spec, random.uniform(0, 16, (count, *spec.shape)), random.integers(0, 10, count))
 
 
 @pytest.mark.parametrize("spec", [SPEC, MLP, BIG])
-def test_models_take_their_shape_and_have_the_counted_parameters(spec: TrainingSpec) -> None:
+def test_output_shape_and_parameter_count(spec: TrainingSpec) -> None:
     model = FlatModel(factory.build(spec))
     assert model.size == parameter_count(spec)
-    assert model.module(torch.from_numpy(some(spec, 5).features)).shape == (5, 10)
+    assert model.module(torch.from_numpy(random_samples(spec, 5).features)).shape == (5, 10)
 
 
-def test_the_start_depends_on_the_seed_alone() -> None:
+def test_initialization_depends_only_on_the_spec_seed() -> None:
     torch.manual_seed(1)
     first = FlatModel(factory.build(SPEC)).vector()
     torch.manual_seed(2)
@@ -47,62 +47,62 @@ def test_the_start_depends_on_the_seed_alone() -> None:
 
 @settings(max_examples=20, deadline=None)
 @given(st.lists(st.integers(1, 40), min_size=1, max_size=5))
-def test_the_weighted_mean_of_any_shares_is_the_gradient_of_the_batch(shares: list[int]) -> None:
-    order, data = Sampler(5, 150), some(SPEC, 150)
+def test_weighted_mean_of_local_gradients_is_the_global_gradient(sizes: list[int]) -> None:
+    sampler, data = Sampler(5, 150), random_samples(SPEC, 150)
     model = FlatModel(factory.build(SPEC))
     parameters = model.vector()
-    whole = gradient(model, parameters, data.take(order.indices(0, sum(shares))))
+    whole = gradient(model, parameters, data.take(sampler.indices(0, sum(sizes))))
     mean, start = np.zeros(model.size), 0
-    for share in shares:
-        part = gradient(model, parameters, data.take(order.indices(start, start + share)))
-        mean += part.vector.astype(np.float64) * share / sum(shares)
-        start += share
+    for size in sizes:
+        part = gradient(model, parameters, data.take(sampler.indices(start, start + size)))
+        mean += part.vector.astype(np.float64) * size / sum(sizes)
+        start += size
     assert np.linalg.norm(mean - whole.vector) <= 1e-6 * np.linalg.norm(whole.vector)
 
 
-def test_chunks_do_not_change_the_gradient() -> None:
-    model, data = FlatModel(factory.build(SPEC)), some(SPEC, 100)
+def test_micro_batch_size_does_not_change_the_gradient() -> None:
+    model, data = FlatModel(factory.build(SPEC)), random_samples(SPEC, 100)
     whole = gradient(model, model.vector(), data)
-    parts = gradient(FlatModel(factory.build(SPEC), chunk=7), model.vector(), data)
-    # Only the order of float32 sums may differ, and that differs by processor: as a vector, not number by number.
+    parts = gradient(FlatModel(factory.build(SPEC), micro_batch_size=7), model.vector(), data)
+    # The float32 summation order varies by processor, so compare norms instead of elements.
     assert np.linalg.norm(parts.vector - whole.vector) <= 1e-6 * np.linalg.norm(whole.vector)
     assert parts.loss == pytest.approx(whole.loss, rel=1e-5)
 
 
-def test_no_samples_have_no_gradient() -> None:
+def test_empty_batch_has_zero_gradient() -> None:
     model = FlatModel(factory.build(SPEC))
-    nothing = some(SPEC, 4).take(np.zeros(0, np.int64))
+    nothing = random_samples(SPEC, 4).take(np.zeros(0, np.int64))
     assert not gradient(model, model.vector(), nothing).vector.any()
 
 
-def test_a_vector_of_another_model_is_refused() -> None:
+def test_rejects_vector_of_wrong_size() -> None:
     with pytest.raises(InvalidVectorError):
         FlatModel(factory.build(SPEC)).load(np.zeros(3, np.float32))
 
 
 def trained() -> TrainState:
     state = TrainState.start(SPEC)
-    planned = state.ledger.plan({"a": 100, "b": 28})
-    vector = FlatModel(factory.build(SPEC)).gradient(some(SPEC, 20)).vector
-    state.apply(vector, state.ledger.after(planned, {"a"}, 128))
+    planned = state.sampler_state.plan({"a": 100, "b": 28})
+    vector = FlatModel(factory.build(SPEC)).gradient(random_samples(SPEC, 20)).vector
+    state.apply(vector, state.sampler_state.after(planned, {"a"}, 128))
     return state
 
 
-def test_a_state_survives_its_bytes() -> None:
+def test_state_serialization_round_trip() -> None:
     state = trained()
     again = TrainState.from_bytes(SPEC, state.to_bytes())
-    assert (again.step, again.ledger) == (state.step, state.ledger)
+    assert (again.step, again.sampler_state) == (state.step, state.sampler_state)
     assert again.digest() == state.digest()
     assert again.to_bytes() == state.to_bytes()
     vector = np.ones_like(state.parameters)
     for one in (state, again):
-        one.apply(vector, one.ledger)
+        one.apply(vector, one.sampler_state)
     assert again.digest() == state.digest()
 
 
-def test_a_digest_sees_every_part() -> None:
+def test_digest_covers_all_state() -> None:
     digests = {TrainState.start(SPEC).digest(), trained().digest()}
-    for change in ("parameters", "optimizer", "step", "ledger"):
+    for change in ("parameters", "optimizer", "step", "sampler_state"):
         state = trained()
         if change == "parameters":
             state.parameters[7] += 1
@@ -111,13 +111,13 @@ def test_a_digest_sees_every_part() -> None:
         elif change == "step":
             state.step += 1
         else:
-            state.ledger = state.ledger.closed()
+            state.sampler_state = state.sampler_state.closed()
         digests.add(state.digest())
     assert len(digests) == 6
 
 
 @pytest.mark.parametrize("damage", ["empty", "torn", "other model", "no header"])
-def test_bytes_that_are_no_state_of_this_job_are_refused(damage: str) -> None:
+def test_rejects_invalid_serialized_state(damage: str) -> None:
     data = {
         "empty": b"",
         "torn": trained().to_bytes()[:-9],
@@ -128,7 +128,7 @@ def test_bytes_that_are_no_state_of_this_job_are_refused(damage: str) -> None:
         TrainState.from_bytes(SPEC, data)
 
 
-def test_a_checkpoint_is_the_same_bytes_and_loads_again() -> None:
+def test_checkpoint_is_deterministic_and_loadable() -> None:
     parameters = trained().parameters
     data = checkpoint(SPEC, parameters, 1)
     assert data == checkpoint(SPEC, parameters, 1)
@@ -137,20 +137,20 @@ def test_a_checkpoint_is_the_same_bytes_and_loads_again() -> None:
         read_checkpoint(MLP, data)
 
 
-def test_an_exported_model_predicts_without_the_rest(tmp_path: Path) -> None:
-    parameters, given = trained().parameters, some(SPEC, 20)
+def test_exported_model_is_self_contained(tmp_path: Path) -> None:
+    parameters, given = trained().parameters, random_samples(SPEC, 20)
     file = tmp_path / "model.safetensors"
     file.write_bytes(checkpoint(SPEC, parameters, 1))
     with torch.no_grad():
-        right = load_exported(file)(torch.from_numpy(given.features)).argmax(dim=1).numpy() == given.labels
-    assert right.mean() == accuracy(SPEC, parameters, given)
+        correct = load_exported(file)(torch.from_numpy(given.features)).argmax(dim=1).numpy() == given.labels
+    assert correct.mean() == accuracy(SPEC, parameters, given)
     file.write_bytes(save({"weights": np.zeros(3, np.float32)}, {}))
-    with pytest.raises(InvalidStateError, match=r"model\.safetensors does not say which model it holds"):
+    with pytest.raises(InvalidStateError, match=r"model\.safetensors has no training spec"):
         load_exported(file)
 
 
-def test_accuracy_counts_the_right_ones() -> None:
-    data = some(SPEC, 50)
+def test_accuracy_is_the_fraction_of_correct_predictions() -> None:
+    data = random_samples(SPEC, 50)
     parameters = np.zeros(parameter_count(SPEC), np.float32)
     assert accuracy(SPEC, parameters, data) == pytest.approx((data.labels == 0).mean())
 
@@ -166,6 +166,6 @@ def test_accuracy_counts_the_right_ones() -> None:
         (np.zeros((2, 8, 8)), np.array([-1, 0])),
     ],
 )
-def test_samples_that_do_not_fit_the_job_are_refused(features: np.ndarray, labels: np.ndarray) -> None:
+def test_rejects_samples_that_do_not_match_the_spec(features: np.ndarray, labels: np.ndarray) -> None:
     with pytest.raises(samples.InvalidSamplesError):
         samples.for_spec(SPEC, features, labels)

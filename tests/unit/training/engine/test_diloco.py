@@ -1,4 +1,4 @@
-"""Members that agree only once in many steps."""
+"""DiLoCo's inner and outer steps."""
 
 import numpy as np
 import pytest
@@ -11,7 +11,7 @@ from hydra_node.training.config.spec import AdamWSpec, InvalidSpecError, LocalSt
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import for_spec
 from hydra_node.training.engine.compute import FlatModel, gradient
-from hydra_node.training.engine.diloco import outer_gradient
+from hydra_node.training.engine.diloco import pseudo_gradient
 from hydra_node.training.engine.evaluate import accuracy
 from hydra_node.training.engine.workload import TrainingWorkload
 from hydra_node.training.optim import optimizers
@@ -26,32 +26,32 @@ TEST = for_spec(SPEC, DIGITS.images[900:], DIGITS.target[900:])
 
 
 @pytest.mark.parametrize("optimizer", [SPEC.optimizer, MuonSpec(name="muon", lr=1e-2, schedule="linear")])
-async def test_members_end_alike_and_have_learned(optimizer: AdamWSpec | MuonSpec) -> None:
+async def test_replicas_stay_identical_and_converge(optimizer: AdamWSpec | MuonSpec) -> None:
     spec = SPEC.model_copy(update={"optimizer": optimizer})
     with TrainingWorkload(spec, SAMPLES, "a") as one, TrainingWorkload(spec, SAMPLES, "b") as other:
-        told: dict[str, Telemetry] = {}
+        telemetry: dict[str, Telemetry] = {}
         for step in range(spec.steps):
-            assert len(await one_step(step, {"a": one, "b": other}, told)) == 1
-        # 120 steps of each member, of which the others heard 6 times.
+            assert len(await one_step(step, {"a": one, "b": other}, telemetry)) == 1
+        # 120 inner steps per member, in 6 outer steps.
         assert accuracy(spec, one.training.parameters, TEST) > 0.85
 
 
-def test_alone_with_a_plain_outer_step_it_is_the_inner_optimizer() -> None:
+def test_single_member_with_identity_outer_step_matches_the_inner_optimizer() -> None:
     local = LocalSteps(steps=5, lr=1.0, momentum=0.0)
     spec = SPEC.model_copy(update={"optimizer": SgdSpec(name="sgd", lr=0.1, momentum=0.5), "local": local})
-    model, order = FlatModel.of(spec), Sampler(1, len(SAMPLES))
+    model, sampler = FlatModel.of(spec), Sampler(1, len(SAMPLES))
     start = model.vector()
     together = start.copy()
-    came = outer_gradient(spec, local, model, start, SAMPLES.drawn(order, [(0, 100)]), step=0)
-    optimizers.build(spec, model.size).update(0, together, came.vector)
+    delta = pseudo_gradient(spec, local, model, start, SAMPLES.draw(sampler, [(0, 100)]), step=0)
+    optimizers.build(spec, model.size).update(0, together, delta.vector)
 
     plain = start.copy()
-    inner = optimizers.inner(spec, model.size, 0)
+    inner = optimizers.build_inner(spec, model.size, 0)
     for step in range(5):
-        inner.update(step, plain, gradient(model, plain, SAMPLES.drawn(order, [(20 * step, 20 * step + 20)])).vector)
+        inner.update(step, plain, gradient(model, plain, SAMPLES.draw(sampler, [(20 * step, 20 * step + 20)])).vector)
     assert np.linalg.norm(together - plain) <= 1e-6 * np.linalg.norm(plain)
 
 
-def test_it_is_not_for_strangers() -> None:
+def test_rejects_nonzero_audit_rate() -> None:
     with pytest.raises(InvalidSpecError, match="cannot be audited"):
         make(**(SPEC.model_dump() | {"audit_rate": 0.1}))

@@ -1,4 +1,4 @@
-"""The state on a trainer's disk."""
+"""Local checkpoints."""
 
 from pathlib import Path
 from typing import Any
@@ -7,12 +7,12 @@ from hydra_node.training.engine.local_checkpoint import LocalCheckpoint
 
 
 class Collective:
-    async def kept(self) -> tuple[memoryview, ...]:
+    async def checkpoint(self) -> tuple[memoryview, ...]:
         return memoryview(b"proof"), memoryview(b"state")
 
 
-async def test_a_disk_that_takes_no_state_is_not_tried_more_often_than_one_that_does(tmp_path: Path) -> None:
-    """`save` tells how large the state is, by which the next one is put off."""
+async def test_save_returns_the_size_even_if_the_write_fails(tmp_path: Path) -> None:
+    """The size sets the checkpoint interval, so a failing disk must not be retried more often than a healthy one."""
     collective: Any = Collective()
     there, full = LocalCheckpoint(tmp_path / "state"), LocalCheckpoint(tmp_path / "missing" / "state")
     assert await there.save(collective) == await full.save(collective) == len(b"proofstate")

@@ -1,4 +1,4 @@
-"""Muon moves hidden layers as torch's does, and everything else as AdamW."""
+"""Muon matches `torch.optim.Muon` on hidden layers and AdamW on all other parameters."""
 
 import numpy as np
 import pytest
@@ -8,7 +8,7 @@ from hydra_node.training.config.model_config import MlpSpec
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import AdamWSpec, InvalidSpecError, LocalSteps, MuonSpec, make
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.muon import Muon, hidden_layers, orthogonal
+from hydra_node.training.engine.muon import Muon, hidden_layers, orthogonalize
 from hydra_node.training.optim import optimizers
 
 MUON = MuonSpec(name="muon", lr=1e-2, weight_decay=0.1)
@@ -18,17 +18,17 @@ SPEC = digits_spec("x", seed=3, audit_rate=0).model_copy(
 
 
 @pytest.mark.parametrize("shape", [(40, 20), (20, 40), (30, 30)])
-def test_what_it_makes_of_a_matrix_is_nearly_orthogonal(shape: tuple[int, int]) -> None:
+def test_newton_schulz_output_is_nearly_orthogonal(shape: tuple[int, int]) -> None:
     matrix = torch.randn(shape, generator=torch.Generator().manual_seed(1))
-    values = torch.linalg.svdvals(orthogonal(matrix))
-    # as wide as the coefficients leave it; the smallest of a square matrix may be near 0
+    values = torch.linalg.svdvals(orthogonalize(matrix))
+    # The coefficients leave this spread; a square matrix's smallest singular value may stay near 0.
     assert float(values.max()) < 1.3 and float(values.median()) > 0.6
 
 
-def test_it_is_what_torch_has_for_hidden_layers_and_adamw_for_the_rest() -> None:
+def test_matches_torch_muon_and_adamw() -> None:
     model = FlatModel.of(SPEC)
     hidden = hidden_layers(model.module)
-    assert [tuple(shape) for _, shape in hidden] == [(48, 64), (32, 48)], "the output layer is no hidden one"
+    assert [tuple(shape) for _, shape in hidden] == [(48, 64), (32, 48)], "the output layer must be excluded"
     ours, adamw = model.vector(), model.vector()
     theirs = [torch.nn.Parameter(torch.from_numpy(ours[part].copy()).view(shape)) for part, shape in hidden]
     torchs = torch.optim.Muon(theirs, lr=MUON.lr, weight_decay=MUON.weight_decay, adjust_lr_fn="match_rms_adamw")
@@ -46,13 +46,13 @@ def test_it_is_what_torch_has_for_hidden_layers_and_adamw_for_the_rest() -> None
     others = np.ones(model.size, bool)
     for parameter, (part, _) in zip(theirs, hidden, strict=True):
         others[part] = False
-        came = parameter.detach().reshape(-1).numpy() - start[part]
+        delta = parameter.detach().reshape(-1).numpy() - start[part]
         # torch multiplies in bfloat16
-        assert np.linalg.norm(ours[part] - start[part] - came) < 0.03 * np.linalg.norm(came)
+        assert np.linalg.norm(ours[part] - start[part] - delta) < 0.03 * np.linalg.norm(delta)
     np.testing.assert_array_equal(ours[others], adamw[others])
 
 
-def test_members_could_not_agree_on_each_of_its_steps() -> None:
+def test_requires_local_steps() -> None:
     assert make(**SPEC.model_dump()).optimizer == MUON
-    with pytest.raises(InvalidSpecError, match=r"^bad training spec: muon multiplies .* use it with local steps"):
+    with pytest.raises(InvalidSpecError, match=r"^invalid training spec: muon is not .* use it with local steps"):
         make(**(SPEC.model_dump() | {"local": None}))

@@ -1,15 +1,15 @@
-"""Members can tell from the log alone what a trainer could not apply."""
+"""Invalid plans are detectable from the log alone."""
 
 import pytest
 
-from hydra_node.training.api.loop import START, Start
+from hydra_node.training.api.loop import BROADCAST_RANGES, InitialPlanValidator
 from hydra_node.training.data.sampler_state import InvalidPlanError
-from hydra_node.training.engine.planner import Queue
+from hydra_node.training.engine.planner import SamplerPlanValidator
 
-QUEUE = Queue(size=10, ahead=8)
+QUEUE = SamplerPlanValidator(size=10, lookahead=8)
 
 
-def test_what_was_given_out_is_not_given_out_again() -> None:
+def test_assigned_positions_cannot_be_reassigned() -> None:
     then = QUEUE.after({"a": ((0, 4),), "b": ((4, 8),)}, ("a", "b"))
     assert then.size == QUEUE.size
     then.after({"a": ((8, 16),)}, ())
@@ -18,8 +18,8 @@ def test_what_was_given_out_is_not_given_out_again() -> None:
             then.after({"a": ranges}, ())
 
 
-def test_no_samples_are_given_out_before_the_start() -> None:
-    start = Start(10, QUEUE)
-    assert start.after({"a": START, "b": ()}, ("a", "b")) is QUEUE
+def test_step_zero_assigns_no_samples() -> None:
+    start = InitialPlanValidator(10, QUEUE)
+    assert start.after({"a": BROADCAST_RANGES, "b": ()}, ("a", "b")) is QUEUE
     with pytest.raises(InvalidPlanError):
         start.after({"a": ((0, 8),)}, ())

@@ -1,4 +1,4 @@
-"""What is written here is what the safetensors library reads, and the other way round."""
+"""Interoperability with the safetensors library, and rejection of malformed input."""
 
 import numpy as np
 import pytest
@@ -17,20 +17,20 @@ TENSORS = {
 
 
 def same(found: dict[str, np.ndarray]) -> bool:
-    """Whether these are `TENSORS`."""
+    """Return whether `found` equals `TENSORS`."""
     return set(found) == set(TENSORS) and all(
         found[name].dtype == tensor.dtype and np.array_equal(found[name], tensor) for name, tensor in TENSORS.items()
     )
 
 
-def test_the_library_reads_what_is_written_here() -> None:
+def test_library_reads_saved_tensors() -> None:
     data = bytes(save(TENSORS, {"hydra": '{"step": 3} é'}))
     assert same(library.load(data))
     assert load(data)[1] == {"hydra": '{"step": 3} é'}
 
 
 @pytest.mark.parametrize("shift", [0, 1, 8])
-def test_what_the_library_writes_is_read_here_wherever_it_lies(shift: int) -> None:
+def test_loads_library_output_at_any_alignment(shift: int) -> None:
     written = library.save({name: tensor.copy(order="C") for name, tensor in TENSORS.items()}, {"a": "b"})
     for data in (b"." * shift + written, bytearray(b"." * shift + written)):
         found, metadata = load(memoryview(data)[shift:])
@@ -40,7 +40,7 @@ def test_what_the_library_writes_is_read_here_wherever_it_lies(shift: int) -> No
             tensor[...] = 0
 
 
-def test_tensors_are_used_where_they_arrived() -> None:
+def test_load_is_zero_copy() -> None:
     data = save({"weights": np.ones(4, np.float32)}, {})
     found, _ = load(data)
     found["weights"][:] = 3
@@ -60,26 +60,26 @@ def test_tensors_are_used_where_they_arrived() -> None:
         "7",
     ],
 )
-def test_a_header_that_does_not_fit_the_bytes_is_refused(entry: str) -> None:
+def test_rejects_header_inconsistent_with_data(entry: str) -> None:
     text = f'{{"x":{entry}}}'.encode()
     with pytest.raises(InvalidTensorsError):
         load(len(text).to_bytes(8, "little") + text + bytes(12))
 
 
-def test_two_tensors_never_share_their_bytes() -> None:
+def test_rejects_overlapping_tensors() -> None:
     entry = '{"dtype":"F32","shape":[3],"data_offsets":[0,12]}'
     text = f'{{"mean":{entry},"variance":{entry}}}'.encode()
     with pytest.raises(InvalidTensorsError, match="two tensors"):
         load(len(text).to_bytes(8, "little") + text + bytes(12))
 
 
-def test_bytes_that_are_no_tensors_are_refused() -> None:
+def test_rejects_garbage() -> None:
     for data in (b"", b"nonsense", b"\xff" * 40, bytes(8)):
         with pytest.raises(InvalidTensorsError):
             load(data)
 
 
-def test_what_is_written_is_a_copy() -> None:
+def test_save_copies_the_tensors() -> None:
     weights = np.ones(4, np.float32)
     data = save({"weights": weights}, {})
     weights[:] = 0

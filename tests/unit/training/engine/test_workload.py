@@ -1,4 +1,4 @@
-"""A swarm of workloads trains as one process does, whoever is missing, late or false."""
+"""TrainingWorkload matches single-process training and handles missing, late and adversarial members."""
 
 import asyncio
 import errno
@@ -55,42 +55,46 @@ def make() -> Iterator[Make]:
         yield lambda me, **more: stack.enter_context(TrainingWorkload(SPEC, SAMPLES, me, **more))
 
 
-async def test_a_swarm_with_unequal_shares_ends_where_one_process_does(make: Make) -> None:
+async def test_unequal_local_batches_match_single_process_training(make: Make) -> None:
     peers = {name: make(name) for name in "abc"}
-    told: dict[str, Telemetry] = {}
+    telemetry: dict[str, Telemetry] = {}
     for step in range(SPEC.steps):
-        # What the leader hears decides the shares: one machine says that it needs four times as long.
+        # Telemetry determines the local batch sizes: c reports being four times slower.
         speeds = {"a": 1.0, "b": 1.0, "c": 4.0}
-        told = {name: Telemetry(20, 0.02 * speed, 0.0) for name, speed in speeds.items()} if told else told
-        digests = await one_step(step, peers, told)
+        telemetry = (
+            {name: Telemetry(20, 0.02 * speed, 0.0) for name, speed in speeds.items()} if telemetry else telemetry
+        )
+        digests = await one_step(step, peers, telemetry)
         assert len(digests) == 1, "members differ"
     alone = train_single(SPEC, SAMPLES, TEST)
     together = peers["a"].training.parameters
     assert np.linalg.norm(together - alone.parameters) <= 1e-4 * np.linalg.norm(alone.parameters)
-    ledger = peers["a"].training.ledger
-    assert ledger.counted() == ((0, SPEC.steps * SPEC.global_batch),)
-    assert ledger.credited["c"] < ledger.credited["a"] / 2
+    sampler_state = peers["a"].training.sampler_state
+    assert sampler_state.counted() == ((0, SPEC.steps * SPEC.global_batch),)
+    assert sampler_state.credited["c"] < sampler_state.credited["a"] / 2
 
 
-async def test_what_a_dead_member_left_is_trained_by_the_others(make: Make) -> None:
+async def test_samples_of_a_failed_member_are_reassigned(make: Make) -> None:
     peers = {name: make(name) for name in "abc"}
-    told: dict[str, Telemetry] = {}
-    await one_step(0, peers, told, missing="c")
-    assert [(retry.start, retry.stop, retry.peer) for retry in peers["a"].training.ledger.retries] == [(40, 60, "c")]
+    telemetry: dict[str, Telemetry] = {}
+    await one_step(0, peers, telemetry, missing="c")
+    assert [(retry.start, retry.stop, retry.peer) for retry in peers["a"].training.sampler_state.retries] == [
+        (40, 60, "c")
+    ]
     del peers["c"]
     for step in range(1, 4):
-        assert len(await one_step(step, peers, told)) == 1
-    ledger = peers["a"].training.ledger
-    assert not ledger.retries
-    assert not ledger.skipped
-    assert ledger.counted() == ((0, ledger.cursor),)
+        assert len(await one_step(step, peers, telemetry)) == 1
+    sampler_state = peers["a"].training.sampler_state
+    assert not sampler_state.retries
+    assert not sampler_state.skipped
+    assert sampler_state.counted() == ((0, sampler_state.cursor),)
 
 
-async def test_a_returning_member_goes_on_from_anothers_state(make: Make) -> None:
+async def test_joining_member_resumes_from_a_peers_state(make: Make) -> None:
     peers = {name: make(name) for name in "ab"}
-    told: dict[str, Telemetry] = {}
+    telemetry: dict[str, Telemetry] = {}
     for step in range(3):
-        await one_step(step, peers, told)
+        await one_step(step, peers, telemetry)
     newcomer = make("c")
     step, state = await peers["a"].state()
     assert await newcomer.restore(step, state) == peers["a"].training.digest()
@@ -104,10 +108,10 @@ async def test_a_returning_member_goes_on_from_anothers_state(make: Make) -> Non
     plain = torch.cat([part.reshape(-1) for part in torch.autograd.grad(loss, list(flat.module.parameters()))]).numpy()
     assert np.linalg.norm(ours - plain) <= 1e-6 * np.linalg.norm(plain)
     peers["c"] = newcomer
-    assert len(await one_step(3, peers, told)) == 1
+    assert len(await one_step(3, peers, telemetry)) == 1
 
 
-async def test_a_false_or_foreign_state_is_refused_and_changes_nothing(make: Make) -> None:
+async def test_invalid_state_is_rejected_without_side_effects(make: Make) -> None:
     one, other = make("a"), make("b")
     await one_step(0, {"a": one}, {})
     before = other.training.digest()
@@ -118,12 +122,12 @@ async def test_a_false_or_foreign_state_is_refused_and_changes_nothing(make: Mak
     assert other.training.digest() == before
 
 
-async def test_a_journal_holds_what_an_auditor_needs(make: Make, tmp_path: Path) -> None:
+async def test_journal_suffices_to_recompute_a_contribution(make: Make, tmp_path: Path) -> None:
     with Journal(tmp_path / "journal") as journal:
         peers = {"a": make("a", journal=journal), "b": make("b")}
-        told: dict[str, Telemetry] = {}
+        telemetry: dict[str, Telemetry] = {}
         for step in range(3):
-            await one_step(step, peers, told, missing="a" if step == 1 else "")
+            await one_step(step, peers, telemetry, missing="a" if step == 1 else "")
         entries = list(journal.entries(0, 2))
     assert [entry.step for entry in entries] == [0, 1, 2]
     assert entries[1].contribution == b""
@@ -137,7 +141,7 @@ async def test_a_journal_holds_what_an_auditor_needs(make: Make, tmp_path: Path)
     np.testing.assert_allclose(repeated.vector, sent, atol=1e-6)
 
 
-async def test_positions_that_are_not_due_are_not_trained_on(make: Make) -> None:
+async def test_rejects_positions_that_are_not_pending(make: Make) -> None:
     workload = make("a")
     for ranges in (((60, 70),), ((-1, 3),), ((5, 5),)):
         with pytest.raises(InvalidPlanError):
@@ -147,13 +151,13 @@ async def test_positions_that_are_not_due_are_not_trained_on(make: Make) -> None
         await workload.contribute(1, ((0, 10),))
 
 
-async def test_no_ranges_are_a_zero_contribution(make: Make) -> None:
+async def test_empty_local_batch_gives_a_zero_contribution(make: Make) -> None:
     contribution = await make("a").contribute(0, ())
     assert contribution.samples == 0
     assert not contribution.vector.any()
 
 
-async def test_steps_come_in_order_and_once(make: Make) -> None:
+async def test_rejects_out_of_order_and_repeated_steps(make: Make) -> None:
     workload = make("a")
     with pytest.raises(StepMismatchError):
         await workload.contribute(1, ((0, 10),))
@@ -164,24 +168,24 @@ async def test_steps_come_in_order_and_once(make: Make) -> None:
         await workload.apply(step)
 
 
-async def test_a_false_gradient_points_the_other_way(make: Make) -> None:
-    honest, false = make("a"), make("b", manner=WorkerOptions(adversary=Adversary.parse("sign-flip@1")))
-    before = [await workload.contribute(0, ((0, 30),)) for workload in (honest, false)]
+async def test_sign_flip_adversary_negates_the_gradient(make: Make) -> None:
+    honest, adversarial = make("a"), make("b", options=WorkerOptions(adversary=Adversary.parse("sign-flip@1")))
+    before = [await workload.contribute(0, ((0, 30),)) for workload in (honest, adversarial)]
     assert (before[0].vector == before[1].vector).all()
-    await one_step(0, {"a": honest, "b": false}, {})
-    after = [await workload.contribute(1, ((60, 90),)) for workload in (honest, false)]
+    await one_step(0, {"a": honest, "b": adversarial}, {})
+    after = [await workload.contribute(1, ((60, 90),)) for workload in (honest, adversarial)]
     assert (after[0].vector == -after[1].vector).all()
 
 
-def test_a_limited_member_rests_so_that_it_is_busy_for_its_part_of_the_time() -> None:
+def test_cpu_limit_sets_the_duty_cycle() -> None:
     assert WorkerOptions(cpu_limit=1 / 3).pause_after(2.0) == pytest.approx(4.0)
     assert WorkerOptions(cpu_limit=0.5).pause_after(2.0) == pytest.approx(2.0)
     assert WorkerOptions().pause_after(2.0) == 0.0
 
 
-async def test_rest_counts_as_time_that_a_share_takes(make: Make) -> None:
+async def test_throttling_counts_as_compute_time(make: Make) -> None:
     busy = await make("a").contribute(0, ((0, 60),))
-    limited = await make("b", manner=WorkerOptions(cpu_limit=0.01)).contribute(0, ((0, 60),))
+    limited = await make("b", options=WorkerOptions(cpu_limit=0.01)).contribute(0, ((0, 60),))
     assert limited.telemetry.compute_seconds > busy.telemetry.compute_seconds
     assert limited.telemetry.samples == 60
 
@@ -196,7 +200,7 @@ async def test_each_step_is_reported(make: Make) -> None:
     assert report.digest == peers["b"].training.digest()
 
 
-async def test_a_full_disk_costs_steps_of_the_journal_and_not_the_training(
+async def test_training_continues_when_the_journal_disk_is_full(
     make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def full(*_: object) -> int:
@@ -209,13 +213,13 @@ async def test_a_full_disk_costs_steps_of_the_journal_and_not_the_training(
             patch.setattr(WriteAheadLog, "append", full)
             for step in (1, 2):
                 assert len(await one_step(step, peers, {})) == 1
-            assert journal.last == 2, "whoever waits for the last step would wait for ever"
+            assert journal.last == 2, "waiting for the last step would hang"
         await one_step(3, peers, {})
         assert [entry.step for entry in journal.entries(0, 9)] == [0, 3]
     assert caplog.text.count("not paid") == 1
 
 
-async def test_a_swarm_that_lost_its_state_begins_anew_with_the_journals_it_has(make: Make, tmp_path: Path) -> None:
+async def test_journal_is_reset_when_the_swarm_starts_over(make: Make, tmp_path: Path) -> None:
     journalled = []
     for run in (1, 2):
         first = records.genesis(b"test", ("a", "b"), (run, run), 0)
@@ -232,7 +236,7 @@ async def test_a_swarm_that_lost_its_state_begins_anew_with_the_journals_it_has(
     assert journalled == [[0, 1], [0]]
 
 
-async def test_a_cancelled_step_ends_whole(make: Make, tmp_path: Path) -> None:
+async def test_canceled_step_is_atomic(make: Make, tmp_path: Path) -> None:
     with Journal(tmp_path / "journal") as journal:
         workload = make("a", journal=journal)
         ranges = workload.plan(0, ("a",), {})
@@ -243,13 +247,11 @@ async def test_a_cancelled_step_ends_whole(make: Make, tmp_path: Path) -> None:
         with pytest.raises(asyncio.CancelledError):
             await task
         workload.__exit__(None, None, None)
-        assert journal.last == workload.training.step - 1, "journal and state tell different stories"
+        assert journal.last == workload.training.step - 1, "journal and state are inconsistent"
 
 
-async def test_a_state_is_copied_before_or_after_a_step_never_within(
-    make: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Whoever leaves in the middle of a step keeps its state while that still ends."""
+async def test_state_is_never_copied_mid_step(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A member that leaves mid-step saves its state while the step is still finishing."""
     workload = make("a")
     copied_within, half = threading.Event(), threading.Event()
     kind = type(workload.training.optimizer)
@@ -271,22 +273,22 @@ async def test_a_state_is_copied_before_or_after_a_step_never_within(
     copied_within.set()
     copied = TrainState.from_bytes(SPEC, state)
     assert copied.step == step == 1
-    assert copied.ledger.cursor == 60
+    assert copied.sampler_state.cursor == 60
 
 
 @pytest.mark.parametrize("limit", [0.0, -1.0, 1.1, float("nan")])
-def test_a_limit_that_is_none_is_refused(limit: float) -> None:
+def test_rejects_invalid_cpu_limit(limit: float) -> None:
     with pytest.raises(InvalidLimitError):
         WorkerOptions(cpu_limit=limit)
 
 
 @pytest.mark.parametrize("text", ["", "sign-flip", "sign-flip@-1", "noise@3"])
-def test_an_unknown_way_of_cheating_is_refused(text: str) -> None:
+def test_rejects_unknown_adversary(text: str) -> None:
     with pytest.raises(UnknownAdversaryError, match="KIND@STEP"):
         Adversary.parse(text)
 
 
-def test_plans_do_not_depend_on_hearsay_alone(make: Make) -> None:
+def test_plan_tolerates_invalid_telemetry(make: Make) -> None:
     lies: dict[str, Any] = {"a": Telemetry(5, float("nan")), "b": Telemetry(2**40, 1e-300), "c": Telemetry(-3, 1.0)}
     planned = make("a").plan(0, ("a", "b", "c"), lies)
     assert sum(stop - start for ranges in planned.values() for start, stop in ranges) == SPEC.global_batch

@@ -1,4 +1,4 @@
-"""The journal survives a kill at any byte, and its segments say what they hold."""
+"""Journal crash recovery, compaction and segments."""
 
 import hashlib
 import re
@@ -25,8 +25,8 @@ from hydra_node.training.journal.journal import (
     Segment,
     SegmentDocument,
     SegmentEntry,
-    bare,
     read_segment,
+    to_segment_entry,
 )
 from hydra_node.training.journal.wal import WriteAheadLog
 
@@ -47,7 +47,7 @@ def filled(path: Path, count: int) -> None:
             journal.append(entry(step))
 
 
-def test_steps_are_read_back_by_another_process(tmp_path: Path) -> None:
+def test_entries_persist_across_reopen(tmp_path: Path) -> None:
     filled(tmp_path / "journal", 5)
     with Journal(tmp_path / "journal") as journal:
         assert journal.last == 4
@@ -84,7 +84,7 @@ def test_a_kill_in_the_first_frame_leaves_an_empty_journal(tmp_path: Path, caplo
     assert caplog.text == ""
 
 
-def test_a_full_disk_loses_only_the_step_it_met(tmp_path: Path) -> None:
+def test_full_disk_loses_only_the_failed_append(tmp_path: Path) -> None:
     resource = pytest.importorskip("resource")
     filled(tmp_path / "journal", 3)
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -101,7 +101,7 @@ def test_a_full_disk_loses_only_the_step_it_met(tmp_path: Path) -> None:
         assert list(journal.entries(0, 9)) == [entry(step) for step in range(5)]
 
 
-def test_a_damaged_tail_is_dropped(tmp_path: Path) -> None:
+def test_corrupt_tail_is_dropped(tmp_path: Path) -> None:
     filled(tmp_path / "journal", 3)
     data = bytearray((tmp_path / "journal").read_bytes())
     data[-1] ^= 1
@@ -110,13 +110,13 @@ def test_a_damaged_tail_is_dropped(tmp_path: Path) -> None:
         assert journal.last == 1
 
 
-def test_a_damaged_frame_costs_no_other(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_corrupt_frame_does_not_affect_other_frames(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     filled(tmp_path / "journal", 9)
     whole = (tmp_path / "journal").read_bytes()
     frames = [whole.index(b"record%d" % step) for step in range(9)]
-    for place in range(frames[4], frames[5]):
+    for offset in range(frames[4], frames[5]):
         data = bytearray(whole)
-        data[place] ^= 1
+        data[offset] ^= 1
         (tmp_path / "journal").write_bytes(data)
         caplog.clear()
         with Journal(tmp_path / "journal") as journal:
@@ -131,7 +131,9 @@ def test_a_damaged_frame_costs_no_other(tmp_path: Path, caplog: pytest.LogCaptur
 
 
 @pytest.mark.parametrize("zeros", [range(400, 1000), range(1500, 10_000)], ids=["in the middle", "at the end"])
-def test_what_a_broken_disk_left_is_kept(tmp_path: Path, caplog: pytest.LogCaptureFixture, zeros: range) -> None:
+def test_frames_outside_a_zeroed_region_are_recovered(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, zeros: range
+) -> None:
     filled(tmp_path / "journal", 9)
     data = bytearray((tmp_path / "journal").read_bytes())
     starts = [found.start() for found in re.finditer(re.escape(data[:16]), data)]
@@ -146,7 +148,7 @@ def test_what_a_broken_disk_left_is_kept(tmp_path: Path, caplog: pytest.LogCaptu
     assert "will not be paid" in caplog.text
 
 
-def test_a_vector_cannot_pass_for_a_frame(tmp_path: Path) -> None:
+def test_payload_cannot_forge_a_frame(tmp_path: Path) -> None:
     filled(tmp_path / "other", 9)
     hidden = (tmp_path / "other").read_bytes()
     with Journal(tmp_path / "journal") as journal:
@@ -159,9 +161,7 @@ def test_a_vector_cannot_pass_for_a_frame(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("lost", [1, 4096], ids=["a byte", "all"])
-def test_a_journal_that_cannot_be_read_is_set_aside(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, lost: int
-) -> None:
+def test_unreadable_journal_is_quarantined(tmp_path: Path, caplog: pytest.LogCaptureFixture, lost: int) -> None:
     filled(tmp_path / "journal", 3)
     data = (tmp_path / "journal").read_bytes()
     damaged = bytes(len(data[:lost])) + data[lost:]
@@ -169,24 +169,24 @@ def test_a_journal_that_cannot_be_read_is_set_aside(
     with Journal(tmp_path / "journal") as journal:
         assert journal.last == -1
         journal.append(entry(3))
-    (aside,) = tmp_path.glob("*.damaged")
-    assert aside.read_bytes() == damaged
-    assert str(aside) in caplog.text
+    (quarantined,) = tmp_path.glob("*.damaged")
+    assert quarantined.read_bytes() == damaged
+    assert str(quarantined) in caplog.text
     with Journal(tmp_path / "journal") as journal:
         assert journal.last == 3
 
 
-def test_the_same_step_again_is_no_second_entry_and_another_record_is_refused(tmp_path: Path) -> None:
+def test_append_is_idempotent_and_rejects_a_conflicting_record(tmp_path: Path) -> None:
     filled(tmp_path / "journal", 3)
     size = (tmp_path / "journal").stat().st_size
     with Journal(tmp_path / "journal") as journal:
         journal.append(entry(1))
         assert (tmp_path / "journal").stat().st_size == size
-        with pytest.raises(InvalidJournalError, match="another record"):
+        with pytest.raises(InvalidJournalError, match="different record"):
             journal.append(JournalEntry(1, b"other", b"", b"", b"", b"", b""))
 
 
-def test_whole_rounds_are_due_until_they_are_posted(tmp_path: Path) -> None:
+def test_complete_rounds_are_pending_until_posted(tmp_path: Path) -> None:
     with Journal(tmp_path / "journal") as journal:
         for step in [0, 1, 2, 3, 6, 7, 8]:
             journal.append(entry(step))
@@ -201,7 +201,7 @@ def vectors(step: int) -> JournalEntry:
     return JournalEntry(step, b"record%d" % step, b"", b"s" * 5000, b"r" * 5000, bytes(32), bytes(32))
 
 
-def test_posted_vectors_leave_the_disk(tmp_path: Path) -> None:
+def test_compaction_drops_posted_vectors(tmp_path: Path) -> None:
     with Journal(tmp_path / "journal") as journal:
         journal.append_view(JournalView(1, b"first", b"all"))
         for step in range(102):
@@ -216,7 +216,7 @@ def test_posted_vectors_leave_the_disk(tmp_path: Path) -> None:
         assert journal.last_view == 1
 
 
-def test_a_kill_while_posted_vectors_leave_loses_nothing(tmp_path: Path) -> None:
+def test_crash_during_compaction_loses_nothing(tmp_path: Path) -> None:
     left: list[Path] = []
 
     def killed_before(owner: type, name: str, patch: pytest.MonkeyPatch) -> None:
@@ -252,20 +252,18 @@ def test_a_kill_while_posted_vectors_leave_loses_nothing(tmp_path: Path) -> None
         assert [path.name for path in folder.iterdir()] == ["journal"]
 
 
-def test_steps_that_come_or_are_void_while_posted_vectors_leave(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_append_and_rollback_during_compaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     other = msgspec.structs.replace(vectors(5), record=b"other")
     with Journal(tmp_path / "journal") as journal:
         for step in range(7):
             journal.append(vectors(step))
 
-        def meanwhile(frames: WriteAheadLog) -> None:
+        def concurrent_write(frames: WriteAheadLog) -> None:
             if frames._path.suffix == ".new" and journal.last == 6:
-                journal.void(5)
+                journal.roll_back(5)
                 journal.append(other)
 
-        monkeypatch.setattr(WriteAheadLog, "sync", meanwhile)
+        monkeypatch.setattr(WriteAheadLog, "sync", concurrent_write)
         journal.mark_posted(Posted(0, 3, bytes(32), "cid"))
         journal.append(vectors(6))
     with Journal(tmp_path / "journal") as journal:
@@ -273,33 +271,33 @@ def test_steps_that_come_or_are_void_while_posted_vectors_leave(
         assert journal.unposted(4, ended=True) == [(4, 6)]
 
 
-def test_all_begin_anew_while_posted_vectors_leave(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reset_during_compaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Journal(tmp_path / "journal") as journal:
         for number in (1, 2):
             journal.append_view(JournalView(number, b"old %d" % number, b"all"))
         for step in range(7):
             journal.append(vectors(step))
 
-        def meanwhile(frames: WriteAheadLog) -> None:
+        def concurrent_write(frames: WriteAheadLog) -> None:
             if frames._path.suffix == ".new" and journal.last == 6:
-                journal.begin(b"new 1")
+                journal.reset_if_restarted(b"new 1")
                 journal.append_view(JournalView(1, b"new 1", b"all"))
                 journal.append(vectors(0))
 
-        monkeypatch.setattr(WriteAheadLog, "sync", meanwhile)
+        monkeypatch.setattr(WriteAheadLog, "sync", concurrent_write)
         journal.mark_posted(Posted(0, 5, bytes(32), "cid"))
     with Journal(tmp_path / "journal") as journal:
         assert read_segment(*segment_of(journal, 0, 0)[2:]).views == (JournalView(1, b"new 1", b"all"),)
         assert list(journal.entries(0, 9)) == [vectors(0)]
 
 
-def test_a_segment_is_read_as_it_was_written(tmp_path: Path) -> None:
+def test_segment_round_trip(tmp_path: Path) -> None:
     filled(tmp_path / "journal", 6)
     with Journal(tmp_path / "journal") as journal:
         segment = segment_of(journal, 2, 4, "bafy")
         assert segment_of(journal, 2, 4, "bafy") == segment
     document = read_segment(segment.document, segment.digest)
-    assert document.entries == (bare(entry(2)), bare(entry(3)), bare(entry(4)))
+    assert document.entries == (to_segment_entry(entry(2)), to_segment_entry(entry(3)), to_segment_entry(entry(4)))
     assert (document.job, document.peer, document.checkpoint) == ("7", "12D3", "bafy")
     assert (document.results, document.contributions) == ("bafyresults", "bafysent")
 
@@ -315,7 +313,7 @@ def test_vectors_are_in_the_files_and_not_in_the_document(tmp_path: Path) -> Non
     assert sent == [False, True, True], "it sent nothing in step 0"
 
 
-def test_whoever_took_part_in_the_same_steps_has_the_same_results(tmp_path: Path) -> None:
+def test_results_are_identical_across_trainers(tmp_path: Path) -> None:
     filled(tmp_path / "one", 3)
     with Journal(tmp_path / "other") as journal:
         for step in range(3):
@@ -325,18 +323,18 @@ def test_whoever_took_part_in_the_same_steps_has_the_same_results(tmp_path: Path
         assert list(journal.results(0, 2)) == other
 
 
-def test_a_segment_that_is_not_the_one_on_chain_is_refused(tmp_path: Path) -> None:
+def test_rejects_segment_with_wrong_digest_or_encoding(tmp_path: Path) -> None:
     filled(tmp_path / "journal", 2)
     with Journal(tmp_path / "journal") as journal:
         segment = segment_of(journal, 0, 1)
     with pytest.raises(InvalidJournalError, match="does not hash"):
         read_segment(segment.document[:-1] + b"\0", segment.digest)
     noise = b"not a segment"
-    with pytest.raises(InvalidJournalError, match="cannot be read"):
+    with pytest.raises(InvalidJournalError, match="cannot decode"):
         read_segment(noise, hashlib.sha256(noise).digest())
 
 
-def test_the_longest_round_of_the_largest_swarm_can_be_read() -> None:
+def test_maximum_round_of_maximum_swarm_fits_in_a_segment() -> None:
     members = tuple(f"12D3KooW{number:044}" for number in range(Options().max_members))
     each = len(members)
     step = StepRecord(
@@ -353,7 +351,7 @@ def test_the_longest_round_of_the_largest_swarm_can_be_read() -> None:
     assert read_segment(document, hashlib.sha256(document).digest()).entries == entries
 
 
-def test_a_segment_that_is_too_large_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejects_oversized_segment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hydra_node.training.journal.journal.MAX_SEGMENT", 99)
     with pytest.raises(InvalidJournalError, match="100 bytes"):
         read_segment(bytes(100), hashlib.sha256(bytes(100)).digest())
@@ -362,24 +360,24 @@ def test_a_segment_that_is_too_large_says_so(monkeypatch: pytest.MonkeyPatch) ->
 @pytest.mark.parametrize(
     "document",
     [
-        SegmentDocument(1, "7", "12D3", 5, 6, (), (bare(entry(1)),), "bafyresults", "bafysent"),
-        SegmentDocument(1, "7", "12D3", 0, 6, (), (bare(entry(1)),), "bafyresults", ""),
-        SegmentDocument(1, "7", "12D3", 0, 6, (), (bare(entry(0)),), "bafyresults", "bafysent"),
-        SegmentDocument(2, "7", "12D3", 0, 6, (), (bare(entry(1)),), "bafyresults", "bafysent"),
+        SegmentDocument(1, "7", "12D3", 5, 6, (), (to_segment_entry(entry(1)),), "bafyresults", "bafysent"),
+        SegmentDocument(1, "7", "12D3", 0, 6, (), (to_segment_entry(entry(1)),), "bafyresults", ""),
+        SegmentDocument(1, "7", "12D3", 0, 6, (), (to_segment_entry(entry(0)),), "bafyresults", "bafysent"),
+        SegmentDocument(2, "7", "12D3", 0, 6, (), (to_segment_entry(entry(1)),), "bafyresults", "bafysent"),
     ],
     ids=["a step outside its range", "no file for what was sent", "a file though nothing was sent", "another version"],
 )
-def test_a_malformed_segment_is_refused(document: SegmentDocument) -> None:
+def test_rejects_malformed_segment(document: SegmentDocument) -> None:
     encoded = msgspec.msgpack.encode(document)
     with pytest.raises(InvalidJournalError, match="malformed"):
         read_segment(encoded, hashlib.sha256(encoded).digest())
 
 
-def test_void_steps_come_again_and_are_posted_anew(tmp_path: Path) -> None:
+def test_rolled_back_steps_are_replaced_and_reposted(tmp_path: Path) -> None:
     filled(tmp_path / "journal", 6)
     with Journal(tmp_path / "journal") as journal:
         journal.mark_posted(Posted(0, 3, bytes(32), "cid"))
-        journal.void(2)
+        journal.roll_back(2)
         assert (journal.last, journal.unposted(2)) == (1, [])
     other = msgspec.structs.replace(entry(2), record=b"other")
     with Journal(tmp_path / "journal") as journal:
@@ -390,7 +388,7 @@ def test_void_steps_come_again_and_are_posted_anew(tmp_path: Path) -> None:
         assert list(journal.entries(0, 9)) == [entry(0), entry(1), other, entry(3)]
 
 
-def test_changes_of_view_travel_with_every_segment(tmp_path: Path) -> None:
+def test_segments_include_all_view_changes(tmp_path: Path) -> None:
     views = [JournalView(1, b"first", b"all"), JournalView(3, b"second", b"most")]
     with Journal(tmp_path / "journal") as journal:
         journal.append_view(views[0])
@@ -398,7 +396,7 @@ def test_changes_of_view_travel_with_every_segment(tmp_path: Path) -> None:
         journal.append_view(views[1])
     with Journal(tmp_path / "journal") as journal:
         assert journal.last_view == 3
-        with pytest.raises(InvalidJournalError, match="rising numbers"):
+        with pytest.raises(InvalidJournalError, match="view numbers must increase"):
             journal.append_view(views[1])
         segment = segment_of(journal, 1, 1)
     assert list(read_segment(segment.document, segment.digest).views) == views

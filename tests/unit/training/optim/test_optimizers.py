@@ -1,4 +1,4 @@
-"""Optimizers agree with torch's closely, and with themselves on other processors to the last bit."""
+"""Optimizers match torch within tolerance and are bitwise reproducible across instruction sets."""
 
 import os
 import subprocess
@@ -21,7 +21,7 @@ def spec(optimizer: SgdSpec | AdamWSpec) -> TrainingSpec:
 
 
 @pytest.mark.parametrize("settings", [SGD, ADAMW])
-def test_it_is_the_algorithm_that_torch_has(settings: SgdSpec | AdamWSpec) -> None:
+def test_matches_torch_optim(settings: SgdSpec | AdamWSpec) -> None:
     random = np.random.default_rng(0)
     parameters = random.normal(size=50).astype(np.float32)
     tensor = torch.from_numpy(parameters.copy()).requires_grad_()
@@ -52,7 +52,7 @@ def test_a_linear_schedule_ends_at_zero() -> None:
     assert moves == [1.0, 0.75, 0.5, 0.25, 0.0]
 
 
-def test_the_gradient_is_left_as_it_was() -> None:
+def test_update_does_not_modify_the_gradient() -> None:
     gradient = np.ones(3, np.float32)
     for settings in (SGD, ADAMW):
         optimizers.build(spec(settings), 3).update(0, np.ones(3, np.float32), gradient)
@@ -71,7 +71,7 @@ digest = hashlib.sha256()
 for settings in (SgdSpec(name="sgd", lr=.03, momentum=.9, weight_decay=1e-3),
                  AdamWSpec(name="adamw", lr=3e-3, weight_decay=1e-2, schedule="linear")):
     spec = base.model_copy(update={"optimizer": settings})
-    parameters = FlatModel(models.build(spec)).vector()
+    parameters = FlatModel(factory.build(spec)).vector()
     digest.update(parameters.tobytes())
     optimizer = optimizers.build(spec, len(parameters))
     words = np.random.PCG64(4)
@@ -85,7 +85,7 @@ print(digest.hexdigest())
 
 
 @pytest.mark.slow
-def test_start_and_steps_are_the_same_bits_on_every_kind_of_processor() -> None:
+def test_initialization_and_updates_are_bitwise_identical_across_instruction_sets() -> None:
     kinds = [
         {"ATEN_CPU_CAPABILITY": "default", "NPY_DISABLE_CPU_FEATURES": "X86_V4 X86_V3 AVX512F AVX2 FMA3"},
         {"ATEN_CPU_CAPABILITY": "avx2", "OMP_NUM_THREADS": "2"},
