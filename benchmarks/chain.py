@@ -1,7 +1,7 @@
-"""How many token transfers a second the local chains take: `python -m benchmarks.chain [--json PATH]`.
+"""Token transfer throughput of the local chains: `python -m benchmarks.chain [--json PATH]`.
 
-Four client processes sign and send ERC-20 transfers with explicit gas, all at once, to a chain that makes one block a
-second, and the clock stops when the last receipt is there. The contenders take turns, each round on a fresh chain.
+Four client processes concurrently sign and send ERC-20 transfers with explicit gas to a chain with one-second blocks.
+Timing ends at the last receipt. Contenders are interleaved, and each round uses a fresh chain.
 """
 
 from __future__ import annotations
@@ -22,8 +22,7 @@ import requests
 from eth_account import Account
 from eth_utils.address import to_checksum_address
 
-from benchmarks import result
-from hydra_node.chain.abi import artifacts
+from benchmarks.support import result
 from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.contracts.client import deploy
 from hydra_node.chain.rpc.client import Rpc
@@ -41,12 +40,12 @@ TIP = 10**9
 HYDRA = 10**18
 RECEIPT_SECONDS = 60.0
 POLL_SECONDS = 0.05
-RECEIPTS_AT_ONCE = 100
+RECEIPT_BATCH = 100
 
 
 @dataclass(frozen=True)
 class Job:
-    """What one client process does: `transfers` of one unit each, from its own account."""
+    """The workload of one client process: `transfers` of one wei each, from its own account."""
 
     url: str
     chain_id: int
@@ -75,23 +74,22 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def measure(kind: str, transfers: int, block_time: int, clients: Pool) -> float:
-    """Transfers a second, from the first signature to the last receipt."""
+    """Return transfers per second, from the first signature to the last receipt."""
     with _chain(kind, block_time) as (chain, directory):
         jobs = _prepare(chain, directory, transfers)
         start = time.perf_counter()
         mined = clients.map(run_client, jobs, chunksize=1)
         seconds = time.perf_counter() - start
-    assert mined == [transfers] * CLIENTS, f"{kind}: of {transfers} transfers each client saw {mined} succeed"
+    assert mined == [transfers] * CLIENTS, f"{kind}: expected {transfers} successful transfers per client, got {mined}"
     return transfers * CLIENTS / seconds
 
 
 def run_client(job: Job) -> int:
-    """Send all transfers, wait for all receipts; how many succeeded."""
+    """Send all transfers, wait for the receipts, and return the number that succeeded."""
     session = requests.Session()
     session.trust_env = False
     account = Account.from_key(job.key)
-    transfer = artifacts.load("HydraToken").function("transfer")
-    payload = encode_call(transfer, (account.address, 1))
+    payload = encode_call("HydraToken", "transfer", (account.address, 1))
     hashes = []
     for nonce in range(job.transfers):
         signed = account.sign_transaction(
@@ -120,8 +118,8 @@ def _successes(session: requests.Session, url: str, hashes: Sequence[str]) -> in
             raise TimeoutError(f"no receipt within {RECEIPT_SECONDS:.0f} s")
         time.sleep(POLL_SECONDS)
     found = 0
-    for first in range(0, len(hashes), RECEIPTS_AT_ONCE):
-        asked = [("eth_getTransactionReceipt", each) for each in hashes[first : first + RECEIPTS_AT_ONCE]]
+    for first in range(0, len(hashes), RECEIPT_BATCH):
+        asked = [("eth_getTransactionReceipt", each) for each in hashes[first : first + RECEIPT_BATCH]]
         found += sum(int(receipt["status"], 16) for receipt in _post(session, url, asked))
     return found
 
@@ -138,8 +136,8 @@ def _post(session: requests.Session, url: str, calls: Sequence[tuple[str, str]])
 
 
 def _warm_up(_: int) -> None:
-    """Import everything in a client before the clock runs."""
-    artifacts.load("HydraToken")
+    """Trigger a client's lazy imports before timing starts."""
+    encode_call("HydraToken", "totalSupply", ())
     Account.create()
 
 
@@ -153,22 +151,24 @@ def _chain(kind: str, block_time: int) -> Iterator[tuple[LocalChain, Path]]:
 
 
 def _prepare(chain: LocalChain, directory: Path, transfers: int) -> list[Job]:
-    """A token, and an account with coins and tokens for each client."""
+    """Deploy a token and fund one account per client with ether and tokens."""
     rpc = Rpc(chain.rpc_url)
     sender = Sender(rpc, Wallet.from_key(chain.deployer_key()), directory / "state")
     created = deploy(sender, "HydraToken", sender.address, 10**9 * HYDRA).contract
     assert created is not None
     token = to_checksum_address(created)
     accounts = [Account.create() for _ in range(CLIENTS)]
-    give = artifacts.load("HydraToken").function("transfer")
     calls = [ContractCall("coins", each.address, b"", value=100 * HYDRA, gas=30_000) for each in accounts]
-    calls += [ContractCall("tokens", token, encode_call(give, (each.address, HYDRA)), gas=GAS) for each in accounts]
+    calls += [
+        ContractCall("tokens", token, encode_call("HydraToken", "transfer", (each.address, HYDRA)), gas=GAS)
+        for each in accounts
+    ]
     sender.send_all(calls)
     return [Job(chain.rpc_url, chain.chain_id, bytes(each.key), token, transfers) for each in accounts]
 
 
 def _contenders(wanted: Sequence[str]) -> tuple[list[str], dict[str, str]]:
-    """Those that can run here, and why the others cannot."""
+    """Return the installed chains, and the reason why each other one is unavailable."""
     present: list[str] = []
     absent: dict[str, str] = {}
     for kind in wanted:
@@ -182,7 +182,7 @@ def _contenders(wanted: Sequence[str]) -> tuple[list[str], dict[str, str]]:
 
 
 def _print_table(rows: list[dict[str, Any]], absent: dict[str, str]) -> None:
-    print(f"{CASE}, {CLIENTS} clients at once, transfers a second")
+    print(f"{CASE}, {CLIENTS} concurrent clients, transfers per second")
     print(f"{'contender':12}{'min':>10}{'median':>10}{'max':>10}{'n':>5}")
     for row in rows:
         print(f"{row['contender']:12}{row['min']:10.1f}{row['median']:10.1f}{row['max']:10.1f}{row['n']:5d}")
@@ -194,8 +194,8 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.chain", description=__doc__)
     parser.add_argument("--json", type=Path, help="also write the result to this file")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--transfers", type=int, default=250, help="of each client in a round")
-    parser.add_argument("--block-time", type=int, default=1, help="seconds; 0 mines at once")
+    parser.add_argument("--transfers", type=int, default=250, help="transfers per client and round")
+    parser.add_argument("--block-time", type=int, default=1, help="in seconds; 0 mines instantly")
     parser.add_argument("--contenders", nargs="+", choices=PROGRAMS, default=list(PROGRAMS))
     return parser.parse_args(argv)
 

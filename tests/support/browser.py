@@ -1,4 +1,4 @@
-"""A dashboard with something to see, and Chromium with a wallet of the test's own in it."""
+"""Browser test helpers: a dashboard with an open campaign, and Chromium with an injected wallet."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ import pytest
 
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.campaigns.sponsor import Sponsor, read_reference
-from hydra_node.chain.rpc.client import Rpc, RpcError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.wallet.keystore import Wallet, WalletStore
 from hydra_node.devnet import network_file
 from hydra_node.host import Host
@@ -53,14 +54,14 @@ announce();
 
 @dataclass
 class BrowserWallet:
-    """What an extension does for an owner who says yes to everything; `signed` is what was asked."""
+    """A fake wallet extension that approves every transaction and records it in `signed`."""
 
     rpc: Rpc
     wallet: Wallet
     signed: list[dict[str, Any]] = field(default_factory=list)
 
     def answer(self, method: str, params: str) -> str:
-        """EIP-1193 over JSON."""
+        """Handle a JSON-encoded EIP-1193 request."""
         try:
             return json.dumps({"result": self._do(method, json.loads(params))})
         except RpcError as error:
@@ -92,12 +93,12 @@ class BrowserWallet:
 
 
 def browser_wallet(world: World, name: str) -> BrowserWallet:
-    """The wallet of a funded name, as an extension of the browser."""
+    """Wrap a funded wallet as a browser extension."""
     return BrowserWallet(world.rpc, WalletStore(world.folder / name / "keystore").load(name, PASSWORD))
 
 
 class Background:
-    """An event loop beside the test: Playwright's calls block."""
+    """An event loop in a background thread, because Playwright's calls block."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -123,7 +124,7 @@ class Background:
 
 @contextlib.asynccontextmanager
 async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
-    """An open campaign, served by its sponsor: the node, the campaign's number."""
+    """Open and serve a campaign. Yield the sponsor's host and the campaign ID."""
     files = digits_files(world.folder)
     async with Host.start(world.folder / "sponsor" / "data") as host:
         sponsor = Sponsor(host, world.client("sponsor"), quiet)
@@ -141,7 +142,7 @@ async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
 
 @contextlib.contextmanager
 def dashboard(world: World, bootstrap: str) -> Iterator[str]:
-    """`hydra-node dashboard` as a process; the link that it prints."""
+    """Run `hydra-node dashboard` in a subprocess and yield its URL."""
     command = [
         *(sys.executable, "-m", "hydra_node", "dashboard", "--web", "127.0.0.1:0", "--json"),
         *("--demo", str(world.folder)),
@@ -161,7 +162,7 @@ def dashboard(world: World, bootstrap: str) -> Iterator[str]:
 
 
 def require_browser() -> str:
-    """The browser, or a skip that says what is missing."""
+    """Return the path of Chromium, or skip the test if it is not installed."""
     if CHROMIUM is None:
         pytest.skip("Chromium is not installed; on Debian: sudo apt-get install -y chromium")
     return CHROMIUM

@@ -1,6 +1,4 @@
-"""The chain as a validator's agents see it: one task reads it, the others wait for what they need."""
-
-from __future__ import annotations
+"""Chain polling shared by a validator's agents: one task polls while the others wait on conditions."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,8 +6,8 @@ from typing import Any, TypeVar
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
-from hydra_node.chain.rpc.client import RpcError, RpcUnavailableError
 from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.errors import HydraError
 
 POLL_SECONDS = 0.4
@@ -18,50 +16,50 @@ T = TypeVar("T")
 
 
 class DeadlinePassedError(HydraError):
-    """Something that was waited for had not happened when its time on chain was over."""
+    """An on-chain deadline passed before the awaited condition was met."""
 
 
 class Watch:
-    """The deployment's events so far, and chain time; `run` keeps both current."""
+    """The deployment's event history and the chain time, kept current by `run`."""
 
     def __init__(self, client: ChainClient, report: Report) -> None:
         self.client = client
         self.now = 0  # chain time, seconds
         self._report = report
         self._history = client.history
-        self._news = asyncio.Condition()
+        self._updated = asyncio.Condition()
 
     async def run(self) -> None:
-        """Read the chain until cancelled; an endpoint that does not answer is asked again."""
+        """Poll the chain until canceled, retrying during RPC outages."""
         while True:
             try:
                 await asyncio.to_thread(self._history.refresh)
                 self.now = await asyncio.to_thread(chain_time, self.client.rpc)
             except (RpcUnavailableError, RpcError) as error:
                 self._report("chain_unavailable", str(error), {})
-            async with self._news:
-                self._news.notify_all()
+            async with self._updated:
+                self._updated.notify_all()
             await asyncio.sleep(POLL_SECONDS)
 
     def find(self, name: str, contract: str = "", *, final: bool = False, **args: Any) -> list[Event]:
-        """The events so far with that name and these arguments, in chain order; with `final`, those that stay."""
+        """Return the matching events in chain order; with `final`, only finalized ones."""
         return self._history.find(name, contract, final=final, **args)
 
     def all(self, *names: str) -> list[Event]:
-        """The events so far with any of these names, in chain order."""
+        """Return the events with any of these names, in chain order."""
         return sorted((event for name in names for event in self._history.find(name)), key=position)
 
     def first(self, name: str, contract: str = "", **args: Any) -> Event | None:
-        found = self.find(name, contract, **args)
-        return found[0] if found else None
+        return next(iter(self.find(name, contract, **args)), None)
 
-    async def until(self, seek: Callable[[], T | None], what: str, by: int | None = None) -> T:
-        """Wait until `seek` finds something; with `by`, at most until chain time has passed `by` (DeadlinePassedError)."""
-        async with self._news:
-            while (found := seek()) is None:
-                if by is not None and self.now > by:
-                    raise DeadlinePassedError(f"chain time is {self.now}: too late for {what}", expected=f"before {by}")
-                await self._news.wait()
+    async def until(self, probe: Callable[[], T | None], what: str, deadline: int | None = None) -> T:
+        """Return the first non-None result of `probe`; raise DeadlinePassedError after `deadline` (chain time)."""
+        async with self._updated:
+            while (found := probe()) is None:
+                if deadline is not None and self.now > deadline:
+                    message = f"too late for {what} at chain time {self.now}"
+                    raise DeadlinePassedError(message, expected=f"before {deadline}")
+                await self._updated.wait()
             return found
 
     async def until_time(self, timestamp: int) -> None:
@@ -70,5 +68,5 @@ class Watch:
 
 
 def position(event: Event) -> tuple[int, int, int]:
-    """Where an event stands in the order of the chain."""
+    """Return the sort key that puts events in chain order."""
     return event.block, event.tx_index, event.log_index

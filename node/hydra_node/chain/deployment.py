@@ -23,8 +23,7 @@ class InvalidDeploymentError(HydraError):
 
 def chain_name(rpc: Rpc) -> str:
     """The name of a chain in files: its id and the beginning of its genesis hash, new for one started anew."""
-    genesis = str(rpc.request("eth_getBlockByNumber", "0x0", False)["hash"])[2:10]
-    return f"{rpc.chain_id}-{genesis}"
+    return f"{rpc.chain_id}-{rpc.w3.eth.get_block(0)['hash'][:4].hex()}"
 
 
 def _checksummed(address: str) -> str:

@@ -1,4 +1,4 @@
-"""No machine is too slow for a campaign's windows, and nobody waits for their ends: the chain's clock is turned on."""
+"""Fast-forwarding of chain time, so that campaign windows can be long enough for slow machines without idle waits."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from collections.abc import Iterator
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import books
 from hydra_node.chain.enums import SubmissionState
-from hydra_node.chain.rpc.client import RpcError
 from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
+from hydra_node.chain.rpc.errors import RpcError
 
-TURN_SECONDS = 30.0
+CONFIRM_SECONDS = 30.0
 
 
 class TimeWarp:
-    """Turns the clock of a local chain on to the end of a window as soon as nothing more happens in it.
+    """Advances a local chain's clock to the end of a window once all expected actions have happened.
 
-    That is so when as many `contributors` have committed, or revealed, and as many `validators` have revealed.
+    `contributors` is the expected number of submission commits and reveals, `validators` that of score reveals.
     """
 
     def __init__(self, client: ChainClient, contributors: int, validators: int) -> None:
@@ -27,32 +27,32 @@ class TimeWarp:
         self._validators = validators
 
     async def run(self) -> None:
-        """Until cancelled, or until the chain refuses: on somebody else's, windows take the time they have."""
+        """Run until canceled, or until the chain rejects `evm_increaseTime`, as an external chain may."""
         while True:
             rpc = self._client.rpc
             await asyncio.to_thread(self._client.history.refresh)
             now = await asyncio.to_thread(chain_time, rpc)
-            running = [end for end in self.unneeded() if end > now]
+            running = [end for end in self.skippable_deadlines() if end > now]
             if running:
                 try:
                     await asyncio.to_thread(rpc.request, "evm_increaseTime", min(running) - now)
                 except RpcError:
                     return
-                # Only the next block shows it: turned on twice, the clock would pass over the next window.
-                # Where no block shows it, one that was replaced took it along.
+                # Wait for a block with the new time: advancing twice would skip the next window.
+                # A timeout means that a reorg undid the advance.
                 with contextlib.suppress(ChainTimeNotReachedError):
-                    await wait_until(rpc, min(running), TURN_SECONDS)
+                    await wait_until(rpc, min(running), CONFIRM_SECONDS)
             await asyncio.sleep(1)
 
-    def unneeded(self) -> Iterator[int]:
-        """When the windows end in which everything has happened."""
-        held = books(self._client.history.all())
-        for number, campaign in held.campaigns.items():
-            states = [each.state for each in held.submissions.values() if each.job_id == number]
+    def skippable_deadlines(self) -> Iterator[int]:
+        """Yield the end times of windows in which all expected actions have happened."""
+        projected = books(self._client.history.all())
+        for number, campaign in projected.campaigns.items():
+            states = [each.state for each in projected.submissions.values() if each.job_id == number]
             if len(states) == self._contributors:
                 yield campaign.commit_end
                 if all(state is SubmissionState.REVEALED for state in states):
                     yield campaign.reveal_end
-        for number, scoring in held.rounds.items():
+        for number, scoring in projected.rounds.items():
             if len(self._client.history.find("Revealed", "QualityRounds", roundId=number)) == self._validators:
                 yield scoring.reveal_end

@@ -1,23 +1,22 @@
-"""A chain that is away for a while ends no trainer: the others need it meanwhile."""
+"""Retry chain calls during RPC outages, so that a trainer stays available to its peers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from hydra_node.chain.events.logs import ChainUnsettledError
-from hydra_node.chain.rpc.client import RpcError, RpcUnavailableError
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.trainer.posting import Reporter
 
-WATCH_SECONDS = 1.0
-"""How often a trainer looks at the chain."""
+POLL_SECONDS = 1.0
 T = TypeVar("T")
 
 
-async def patiently(ask: Callable[[], Awaitable[T]], report: Reporter) -> T:
-    """What the chain answers to `ask`, however long it is away; `report` hears that it is."""
+async def retry_rpc(call: Callable[[], Awaitable[T]], report: Reporter) -> T:
+    """Retry `call` until the chain responds, reporting each failure."""
     while True:
         try:
-            return await ask()
+            return await call()
         except (RpcUnavailableError, RpcError, ChainUnsettledError) as error:
-            report("chain_unavailable", f"the chain does not answer: {error}", {})
-        await asyncio.sleep(WATCH_SECONDS)
+            report("chain_unavailable", f"chain unavailable: {error}", {})
+        await asyncio.sleep(POLL_SECONDS)

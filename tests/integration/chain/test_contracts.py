@@ -16,8 +16,8 @@ from hydra_node.chain.contracts.base import NotAContractError, NoWalletError
 from hydra_node.chain.contracts.client import ChainClient, connect, deploy
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.enums import Kind, Role, State
-from hydra_node.chain.rpc.client import WrongChainError
 from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
+from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.chain.tx.transactions import InsufficientFundsError
 from hydra_node.chain.wallet.keystore import Wallet
 

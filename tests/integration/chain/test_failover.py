@@ -13,10 +13,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from hydra_node.chain.rpc import client as rpc_module
-from hydra_node.chain.rpc import endpoints
-from hydra_node.chain.rpc.client import SEND, Rpc, RpcError, RpcUnavailableError, WrongChainError
-from hydra_node.chain.rpc.http_endpoint import UnknownEndpointError
+from hydra_node.chain.rpc import endpoints, provider
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError
+from hydra_node.chain.rpc.provider import SEND
 from hydra_node.devnet.chains import LocalChain
 
 
@@ -141,7 +141,7 @@ def test_an_endpoint_that_comes_back_is_used_again() -> None:
 def test_a_slow_endpoint_gets_the_time_to_show_what_it_serves(
     unused_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rpc_module, "FIRST_TIMEOUT", 0.05)
+    monkeypatch.setattr(provider, "INITIAL_TIMEOUT", 0.05)
     with serving(Node(name="slow", seconds=0.2)) as url:
         assert Rpc(f"http://127.0.0.1:{unused_port},{url}").request("web3_clientVersion") == "slow"
 

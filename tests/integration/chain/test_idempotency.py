@@ -10,7 +10,9 @@ import pytest
 
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Role
-from hydra_node.chain.rpc.client import SEND, Rpc, RpcUnavailableError, WrongChainError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcUnavailableError, WrongChainError
+from hydra_node.chain.rpc.provider import SEND
 from hydra_node.chain.tx.outbox import Outbox, OutboxCorruptError, OutboxUnusableError, TxState
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import (
@@ -22,6 +24,7 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainSpec, launch
 from tests.integration.chain.test_outbox import balance, gift
 from tests.integration.chain.test_sender import mining_stopped
+from tests.support.chain.rpc import InterceptedRpc
 
 if TYPE_CHECKING:
     from tests.integration.chain.conftest import Network
@@ -29,7 +32,7 @@ if TYPE_CHECKING:
 HYDRA = 10**18
 
 
-class Gone(Rpc):
+class Gone(InterceptedRpc):
     """A chain that cannot be reached from the first transaction on, which it may have taken (`takes`)."""
 
     takes = True
@@ -49,7 +52,7 @@ class GoneBefore(Gone):
     takes = False
 
 
-class StartedAnew(Rpc):
+class StartedAnew(InterceptedRpc):
     """An address at which another chain answers from some moment on."""
 
     anew: Rpc | None = None

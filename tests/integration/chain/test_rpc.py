@@ -10,14 +10,19 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING
 
 import pytest
+from eth_abi.abi import encode
 
-from hydra_node.chain.rpc.client import Rpc, RpcError, RpcUnavailableError, WrongChainError
-from hydra_node.chain.rpc.http_endpoint import UnknownEndpointError
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.hydra_token import HydraToken
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError
 
 if TYPE_CHECKING:
     from hydra_node.devnet.chains import LocalChain
 
 GOOD = {"jsonrpc": "2.0", "id": 0, "result": "0x539"}
+ACCOUNT = "0x2c7536E3605D9C16a7a3D7b1898e529396a65c23"
 Answer = tuple[int, bytes]
 
 
@@ -67,6 +72,7 @@ def test_a_chain_that_is_down_is_one_line_with_the_address(unused_port: int) -> 
     [
         (429, b"slow down"),
         (503, b""),
+        (200, b'{"jsonrpc": "2.0", "res'),
         (500, b"<html>"),
         answer({"jsonrpc": "2.0", "id": 0, "error": {"code": -32005, "message": "limit exceeded"}}),
         answer({"jsonrpc": "2.0", "id": 0, "error": {"code": 429, "message": "too many requests"}}),
@@ -169,3 +175,38 @@ def test_another_chain_is_refused(chain: LocalChain) -> None:
         _ = Rpc(chain.rpc_url, chain_id=5).chain_id
     with pytest.raises(WrongChainError):
         Rpc(chain.rpc_url).check_chain(5)
+
+
+def test_credentials_are_not_logged_at_debug_level(caplog: pytest.LogCaptureFixture) -> None:
+    with server([(503, b""), answer(GOOD)]) as (url, _), caplog.at_level("DEBUG"):
+        assert Rpc(url.replace("//", "//user:secret@")).chain_id == 1337
+    assert "eth_chainId" in caplog.text
+    assert "secret" not in caplog.text
+
+
+def test_web3_does_not_retry_a_send() -> None:
+    with server([(503, b"")]) as (url, asked), pytest.raises(RpcUnavailableError):
+        Rpc(url).w3.eth.send_raw_transaction(b"signed")
+    assert asked == ["eth_sendRawTransaction"]
+
+
+@pytest.mark.parametrize("block", [None, 0, 7])
+def test_view_call_is_one_request(block: int | None) -> None:
+    with server([answer({**GOOD, "result": f"0x{5:064x}"})]) as (url, asked):
+        assert HydraToken(Rpc(url), ACCOUNT).balance_of(ACCOUNT, at=block) == 5
+    assert asked == ["eth_call"]
+
+
+def test_offchain_lookup_is_an_ordinary_revert() -> None:
+    lookup = encode(
+        ["address", "string[]", "bytes", "bytes4", "bytes"], [ACCOUNT, ["https://a.invalid"], b"", b"", b""]
+    )
+    error = {"code": 3, "message": "execution reverted", "data": f"0x556f1830{lookup.hex()}"}
+    with server([answer({"error": error})]) as (url, asked), pytest.raises(RevertedError, match="0x556f1830"):
+        HydraToken(Rpc(url), ACCOUNT).cap()
+    assert asked == ["eth_call"]
+
+
+def test_proof_of_authority_block_is_accepted() -> None:
+    with server([answer({**GOOD, "result": {"timestamp": "0x7", "extraData": "0x" + "ab" * 97}})]) as (url, _):
+        assert chain_time(Rpc(url)) == 7

@@ -13,11 +13,14 @@ import pytest
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rpc.client import SEND, Rpc, RpcUnavailableError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.chain.rpc.provider import SEND
 from hydra_node.chain.tx.outbox import OutboxCorruptError, TxState
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, TransactionReplacedError, TransactionTimeoutError
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
+from tests.support.chain.rpc import InterceptedRpc
 
 if TYPE_CHECKING:
     from tests.integration.chain.conftest import Network
@@ -99,7 +102,7 @@ def test_somebody_who_ignores_the_lock_costs_a_retry_not_the_transaction(network
     assert int(network.rpc.request("eth_getTransactionCount", wallet.address, "latest"), 16) == 6
 
 
-class ReplyLost(Rpc):
+class ReplyLost(InterceptedRpc):
     """The chain takes every transaction, and no answer to one ever comes."""
 
     def request(self, method: str, *params: Any) -> Any:
@@ -109,7 +112,7 @@ class ReplyLost(Rpc):
         return answer
 
 
-class RequestLost(Rpc):
+class RequestLost(InterceptedRpc):
     """Every second transaction is lost on the way to the chain."""
 
     sent = 0

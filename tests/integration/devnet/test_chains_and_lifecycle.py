@@ -1,4 +1,4 @@
-"""Every local chain starts the same way, takes the same deployment, and can be kept in the background."""
+"""Launching, deploying to and daemonizing each local chain."""
 
 from __future__ import annotations
 
@@ -32,6 +32,7 @@ from hydra_node.devnet.chains import (
     wait_ready,
 )
 from hydra_node.devnet.lifecycle import DevnetCorruptError, down, status, up
+from tests.support.chain.rpc import InterceptedRpc
 
 
 def started(kind: str, directory: Path, block_time: int = 0) -> LocalChain:
@@ -44,7 +45,7 @@ def started(kind: str, directory: Path, block_time: int = 0) -> LocalChain:
 
 
 @pytest.mark.parametrize("kind", PROGRAMS)
-def test_the_contracts_deploy_and_nobody_administers_them(kind: str, tmp_path: Path) -> None:
+def test_contracts_deploy_without_an_admin(kind: str, tmp_path: Path) -> None:
     with started(kind, tmp_path) as chain:
         rpc = Rpc(chain.rpc_url)
         sender = Sender(rpc, Wallet.from_key(chain.deployer_key()), tmp_path / "deployer")
@@ -72,7 +73,7 @@ def test_the_contracts_deploy_and_nobody_administers_them(kind: str, tmp_path: P
 
 
 @pytest.mark.parametrize("kind", PROGRAMS)
-def test_time_goes_on_without_transactions(kind: str, tmp_path: Path) -> None:
+def test_time_advances_without_transactions(kind: str, tmp_path: Path) -> None:
     with started(kind, tmp_path, block_time=1) as chain:
         rpc = Rpc(chain.rpc_url)
         first = chain_time(rpc)
@@ -80,8 +81,8 @@ def test_time_goes_on_without_transactions(kind: str, tmp_path: Path) -> None:
         assert chain_time(rpc) <= time.time()
 
 
-def test_a_deployment_waits_for_no_block_before_all_is_sent(tmp_path: Path) -> None:
-    class Watched(Rpc):
+def test_deployment_pipelines_its_transactions(tmp_path: Path) -> None:
+    class Watched(InterceptedRpc):
         asked: ClassVar[list[str]] = []
 
         def request(self, method: str, *params: Any) -> Any:
@@ -97,14 +98,14 @@ def test_a_deployment_waits_for_no_block_before_all_is_sent(tmp_path: Path) -> N
     assert "eth_getTransactionReceipt" in rpc.asked[last:]
 
 
-def test_the_address_of_a_creation_is_ethereums() -> None:
+def test_create_address_matches_ethereum() -> None:
     assert (
         creation_address("0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266", 0)
         == "0x5FbDB2315678afecb367f032d93F642f64180aa3"
     )
 
 
-def test_a_chain_that_is_already_there_is_used(tmp_path: Path) -> None:
+def test_attach_to_a_running_chain(tmp_path: Path) -> None:
     with started("embedded", tmp_path) as chain:
         there = attach(chain.rpc_url)
         assert (there.chain_id, there.process) == (1337, None)
@@ -112,24 +113,24 @@ def test_a_chain_that_is_already_there_is_used(tmp_path: Path) -> None:
         assert chain.process is not None and chain.process.poll() is None
 
 
-def test_what_is_no_chain_is_named() -> None:
+def test_unknown_or_unreachable_chain_is_reported() -> None:
     assert parse_kind("http://127.0.0.1:8545") is None
     with pytest.raises(UnknownChainError, match="embedded, ganache, anvil"):
         parse_kind("genache")
-    with pytest.raises(ChainFailedError, match="no chain answers"):
+    with pytest.raises(ChainFailedError, match="no chain responded"):
         wait_ready(f"http://127.0.0.1:{free_port()}", timeout=0)
 
 
-def test_an_occupied_port_is_named(tmp_path: Path) -> None:
+def test_port_in_use_is_reported(tmp_path: Path) -> None:
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()
         port = other.getsockname()[1]
-        with pytest.raises(ChainFailedError, match=f"port {port} of this machine is in use"):
+        with pytest.raises(ChainFailedError, match=f"port {port} is already in use"):
             launch(ChainSpec("embedded", port=port), tmp_path / "log")
 
 
-def test_two_devnets_started_at_once_get_ports_of_their_own(tmp_path: Path) -> None:
+def test_concurrent_devnets_get_distinct_ports(tmp_path: Path) -> None:
     folders = [tmp_path / "one", tmp_path / "two"]
     try:
         with ThreadPoolExecutor() as pool:
@@ -141,14 +142,14 @@ def test_two_devnets_started_at_once_get_ports_of_their_own(tmp_path: Path) -> N
             down(folder)
 
 
-def test_a_chain_that_cannot_start_leaves_its_reason(tmp_path: Path) -> None:
+def test_startup_failure_reports_the_cause(tmp_path: Path) -> None:
     (tmp_path / "chain.sqlite").write_bytes(b"something else entirely, long enough to have a header" * 40)
     with pytest.raises(ChainFailedError, match="is not a chain database"):
         launch(ChainSpec("embedded", data=tmp_path), tmp_path / "log")
 
 
 @pytest.mark.parametrize("kind", PROGRAMS)
-def test_a_devnet_stays_up_and_comes_back_with_its_contracts(kind: str, tmp_path: Path) -> None:
+def test_devnet_keeps_its_contracts_across_restarts(kind: str, tmp_path: Path) -> None:
     directory = tmp_path / "devnet"
     assert not status(directory).running
     try:
@@ -169,7 +170,7 @@ def test_a_devnet_stays_up_and_comes_back_with_its_contracts(kind: str, tmp_path
         down(directory)
 
 
-def test_a_damaged_record_is_named(tmp_path: Path) -> None:
+def test_corrupt_record_is_reported(tmp_path: Path) -> None:
     (tmp_path / "chain.json").write_text("{")
     with pytest.raises(DevnetCorruptError, match=r"chain\.json"):
         status(tmp_path)

@@ -7,7 +7,8 @@ import signal
 from pathlib import Path
 from typing import Any
 
-from hydra_node.chain.rpc.client import Rpc, RpcUnavailableError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx import sender as sender_module
 from hydra_node.chain.tx.outbox import Outbox
 from hydra_node.chain.tx.sender import Sender

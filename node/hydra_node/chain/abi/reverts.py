@@ -5,19 +5,23 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from enum import IntEnum
+from functools import cache
 from typing import Any
 
-from hydra_node.chain.abi.artifacts import ErrorAbi, Param, all_errors
-from hydra_node.chain.abi.codec import InvalidReturnDataError, decode_values
+from eth_abi.exceptions import DecodingError
+from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types
+
+from hydra_node.chain.abi.artifacts import load, names
+from hydra_node.chain.abi.codec import from_abi, offline_web3
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.rpc.client import RpcError
 from hydra_node.chain.rpc.clock import moment
+from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.errors import HydraError
 
-_STRING = Param("message", "string")
-_CODE = Param("code", "uint256")
-_ERROR_STRING = ErrorAbi("Error", bytes.fromhex("08c379a0"), (_STRING,))
-_PANIC = ErrorAbi("Panic", bytes.fromhex("4e487b71"), (_CODE,))
+_BUILTIN_ERRORS: list[Any] = [
+    {"type": "error", "name": "Error", "inputs": [{"name": "message", "type": "string"}]},
+    {"type": "error", "name": "Panic", "inputs": [{"name": "code", "type": "uint256"}]},
+]
 _LAST_DATE = 253402300799  # the end of the year 9999
 _PANICS = {
     0x01: "an assertion failed",
@@ -90,22 +94,27 @@ class RevertedError(HydraError):
         super().__init__(f"{call} was refused: {sentence}" + (f" (transaction {transaction})" if transaction else ""))
 
 
+@cache
+def all_errors() -> Mapping[bytes, Any]:
+    """Return the error ABIs of all contracts by selector, since reverts bubble up from nested calls."""
+    custom = [error for name in names() for error in load(name).entries("error")]
+    return {function_abi_to_4byte_selector(error): error for error in custom + _BUILTIN_ERRORS}
+
+
 def reverted(call: str, data: bytes, message: str = "", *, transaction: str = "") -> RevertedError:
     """The named error for revert data; `message` is the node's own text, used when the data says nothing."""
-    error = {_ERROR_STRING.selector: _ERROR_STRING, _PANIC.selector: _PANIC}.get(data[:4]) or all_errors().get(data[:4])
+    error = all_errors().get(data[:4])
     if error is None:
         name = f"0x{data[:4].hex()}" if data else ""
         reason = f"unknown error 0x{data.hex()[:200]}" if data else message or "no reason was given"
         return RevertedError(call, name, {}, " ".join(reason.split())[:300], transaction=transaction)
+    name = error["name"]
     try:
-        values = decode_values(error.params, data[4:], error.name)
-    except InvalidReturnDataError:
-        return RevertedError(
-            call, error.name, {}, f"{words(error.name)}, with unreadable details", transaction=transaction
-        )
-    names = [param.name or f"value{i}" for i, param in enumerate(error.params)]
-    args = dict(zip(names, values, strict=True))
-    return RevertedError(call, error.name, args, sentence(error.name, args), transaction=transaction)
+        values = offline_web3().codec.decode(get_abi_input_types(error), data[4:])
+    except DecodingError:
+        return RevertedError(call, name, {}, f"{words(name)}, with undecodable arguments", transaction=transaction)
+    args = {param["name"] or f"value{i}": from_abi(param, values[i]) for i, param in enumerate(error["inputs"])}
+    return RevertedError(call, name, args, sentence(name, args), transaction=transaction)
 
 
 def sentence(name: str, args: Mapping[str, Any]) -> str:

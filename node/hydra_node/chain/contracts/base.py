@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from hydra_node.chain.abi.artifacts import ContractAbi, load
-from hydra_node.chain.abi.codec import decode_values, encode_call
+from eth_utils.address import to_checksum_address
+
+from hydra_node.chain.abi.artifacts import load
+from hydra_node.chain.abi.codec import encode_call, from_abi, to_abi
 from hydra_node.chain.abi.reverts import revert_data, reverted
-from hydra_node.chain.rpc.client import Rpc, RpcError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.tx.transactions import ContractCall, Receipt
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
     from hydra_node.chain.tx.sender import Sender
-    from hydra_node.chain.tx.transactions import ContractCall, Receipt
 
 
 class NoWalletError(HydraError):
@@ -21,6 +24,10 @@ class NoWalletError(HydraError):
 
 class NotAContractError(HydraError):
     """The address answers nothing: no contract lives there on this chain."""
+
+
+class InvalidReturnDataError(HydraError):
+    """Return data does not match the ABI, usually because a different contract is at the address."""
 
 
 class Contract:
@@ -32,42 +39,39 @@ class Contract:
         self.address = address
         self._rpc = rpc
         self._sender = sender
+        self._views: dict[str, Any] = {}
 
     def __repr__(self) -> str:
         return f"{self.NAME}({self.address})"
 
-    @property
-    def abi(self) -> ContractAbi:
-        return load(self.NAME)
-
     def call(self, function: str, *args: Any, gas: int | None = None) -> ContractCall:
         """A call by the function's name or signature, for `Sender.simulate` and `Sender.submit`."""
-        from hydra_node.chain.tx.transactions import ContractCall
-
-        found = self.abi.function(function)
-        return ContractCall(f"{self.NAME}.{found.name}", self.address, encode_call(found, args), gas=gas)
+        title = f"{self.NAME}.{function.partition('(')[0]}"
+        return ContractCall(title, self.address, encode_call(self.NAME, function, args), gas=gas)
 
     def _view(self, signature: str, *args: Any, at: int | None = None) -> Any:
-        function = self.abi.function(signature)
-        title = f"{self.NAME}.{function.name}"
-        fields = {"to": self.address, "data": f"0x{encode_call(function, args).hex()}"}
-        if self._sender is not None:
-            fields["from"] = self._sender.address
+        from web3.exceptions import BadFunctionCallOutput
+
+        eth = self._rpc.w3.eth
+        if signature not in self._views:
+            abi = load(self.NAME).function(signature)
+            self._views[signature] = eth.contract(to_checksum_address(self.address), abi=[abi]).functions[abi["name"]]
+        function = self._views[signature]
+        title, outputs = f"{self.NAME}.{function.abi['name']}", function.abi["outputs"]
+        caller = {"from": self._sender.address} if self._sender else {}
         try:
-            answer = self._rpc.request("eth_call", fields, "latest" if at is None else hex(at))
+            result = function(*to_abi(function.abi["inputs"], args, signature)).call(caller, block_identifier=at)
         except RpcError as error:
             data = revert_data(error)
             if data is None:
                 raise
             raise reverted(title, data, error.message) from None
-        raw = bytes.fromhex(str(answer)[2:])
-        if not raw and function.outputs:
-            raise NotAContractError(
-                f"there is no {self.NAME} at {self.address}",
-                remedy="check that the deployment file belongs to this chain",
-            )
-        values = decode_values(function.outputs, raw, title)
-        return values[0] if len(values) == 1 else tuple(values)
+        except BadFunctionCallOutput:
+            remedy = "check that the deployment file belongs to this chain"
+            if eth.get_code(function.address, at):
+                raise InvalidReturnDataError(f"cannot decode the return data of {title}", remedy=remedy) from None
+            raise NotAContractError(f"there is no {self.NAME} at {self.address}", remedy=remedy) from None
+        return from_abi(outputs[0], result) if len(outputs) == 1 else tuple(map(from_abi, outputs, result))
 
     def _send(self, signature: str, *args: Any, key: str | None, timeout: float) -> Receipt:
         if self._sender is None:

@@ -7,8 +7,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, TypeVar
 
-from hydra_node.chain.abi.artifacts import load
-from hydra_node.chain.abi.codec import encode_values
+from hydra_node.chain.abi.codec import encode_deployment
 from hydra_node.chain.bindings.dispute_manager import DisputeManager
 from hydra_node.chain.bindings.hydra_token import HydraToken
 from hydra_node.chain.bindings.job_escrow import JobEscrow
@@ -149,6 +148,4 @@ def connect(
 
 def deploy(sender: Sender, name: str, *args: Any, timeout: float = TIMEOUT) -> Receipt:
     """Create the contract of that name with its constructor's arguments; the receipt's `contract` is its address."""
-    contract = load(name)
-    data = contract.bytecode + encode_values(contract.constructor, args, f"the constructor of {name}")
-    return sender.send(ContractCall(f"creation of {name}", None, data), timeout=timeout)
+    return sender.send(ContractCall(f"creation of {name}", None, encode_deployment(name, args)), timeout=timeout)

@@ -17,7 +17,7 @@ from eth_hash.auto import keccak
 from eth_utils.address import to_canonical_address, to_checksum_address
 
 from hydra_node.chain.abi import artifacts
-from hydra_node.chain.abi.codec import encode_call, encode_values
+from hydra_node.chain.abi.codec import encode_call, encode_deployment
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
@@ -108,14 +108,13 @@ def fund(
     sender: Sender, deployment: Deployment, grants: Mapping[str, Funds], *, timeout: float = TIMEOUT
 ) -> list[Receipt]:
     """Send ether and tokens to many accounts, together; all are mined on return."""
-    transfer = artifacts.load("HydraToken").function("transfer")
     token = deployment.address("HydraToken")
     calls: list[ContractCall] = []
     for account, funds in grants.items():
         if funds.ether:
             calls.append(ContractCall(f"ether to {account}", account, b"", value=funds.ether, gas=_TRANSFER_GAS))
         if funds.tokens:
-            payload = encode_call(transfer, (account, funds.tokens))
+            payload = encode_call("HydraToken", "transfer", (account, funds.tokens))
             calls.append(ContractCall("HydraToken.transfer", token, payload, gas=_TRANSFER_GAS))
     return sender.send_all(calls, timeout=timeout)
 
@@ -126,8 +125,7 @@ def creation_address(deployer: str, nonce: int) -> str:
 
 
 def _creation(name: str, arguments: Sequence[Any]) -> Simulated:
-    contract = artifacts.load(name)
-    payload = contract.bytecode + encode_values(contract.constructor, arguments, f"the constructor of {name}")
+    payload = encode_deployment(name, arguments)
     gas = _CREATION_GAS + _CREATION_GAS_PER_BYTE * len(payload)
     return Simulated(ContractCall(f"creation of {name}", None, payload, gas=gas), b"", gas)
 
@@ -141,7 +139,7 @@ def _wiring(plan: Mapping[str, Any], addresses: Mapping[str, str], admin: str) -
 
 
 def _call(name: str, addresses: Mapping[str, str], function: str, arguments: Sequence[Any]) -> Simulated:
-    payload = encode_call(artifacts.load(name).function(function), arguments)
+    payload = encode_call(name, function, arguments)
     return Simulated(ContractCall(f"{name}.{function}", addresses[name], payload, gas=_ROLE_GAS), b"", _ROLE_GAS)
 
 

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-import threading
-from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache, lru_cache
 from typing import Any
 
-from hydra_node.chain.abi.artifacts import EventAbi, load
-from hydra_node.chain.abi.codec import decode_values
+from eth_abi.exceptions import DecodingError
+from eth_typing import Hash32
+from eth_utils.abi import event_abi_to_log_topic
+
+from hydra_node.chain.abi.artifacts import load
+from hydra_node.chain.abi.codec import from_abi, offline_web3
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.rpc.client import Rpc, RpcError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.errors import HydraError
 
 CHUNK_BLOCKS = 2_000
@@ -69,23 +73,13 @@ class BlockTimes:
 
     def __init__(self, rpc: Rpc) -> None:
         self._rpc = rpc
-        self._known: OrderedDict[str, int] = OrderedDict()
-        self._lock = threading.Lock()
+        self.at = lru_cache(_TIMESTAMPS)(self._fetch)
 
-    def at(self, block_hash: str) -> int:
-        """The time of a block. Raises `BlockReplacedError` when the chain has no such block."""
-        with self._lock:
-            if block_hash in self._known:
-                return self._known[block_hash]
-        block = self._rpc.request("eth_getBlockByHash", block_hash, False)
+    def _fetch(self, block_hash: bytes) -> int:
+        block = self._rpc.find_block(Hash32(block_hash))
         if block is None:
-            raise BlockReplacedError(f"the block {block_hash} is no longer on the chain")
-        timestamp = int(block["timestamp"], 16)
-        with self._lock:
-            self._known[block_hash] = timestamp
-            while len(self._known) > _TIMESTAMPS:
-                self._known.popitem(last=False)
-        return timestamp
+            raise BlockReplacedError(f"block 0x{block_hash.hex()} is no longer on the chain")
+        return block["timestamp"]
 
 
 class LogDecoder:
@@ -105,7 +99,7 @@ class LogDecoder:
         Raises `BlockReplacedError` when a log's block is no longer on the chain.
         """
         ours = (log for log in logs if str(log["address"]).lower() in self._contracts and not log.get("removed"))
-        return [LogRecord(log, self.times.at(log["blockHash"])) for log in ours]
+        return [LogRecord(log, self.times.at(_to_bytes(log["blockHash"]))) for log in ours]
 
     def decode(self, logs: Iterable[Mapping[str, Any]]) -> list[Event]:
         """The events in raw JSON-RPC logs. Raises `UndecodableLogError`, `BlockReplacedError`."""
@@ -113,24 +107,28 @@ class LogDecoder:
 
     def event(self, record: LogRecord) -> Event:
         """Raises `UndecodableLogError`."""
+        from web3.exceptions import LogTopicError
+
         log = record.raw
         contract = self._contracts[str(log["address"]).lower()]
-        topics = [bytes.fromhex(topic[2:]) for topic in log["topics"]]
-        event = contract.events.get(topics[0]) if topics else None
-        if event is None:
+        topics = [_to_bytes(topic) for topic in log["topics"]]
+        try:
+            event = _events_by_topic(contract.name)[topics[0]]
+            args = event.process_log({**log, "topics": topics})["args"]
+        except (LookupError, LogTopicError, DecodingError):
             raise UndecodableLogError(
-                f"{contract.name} wrote a log that is not in its ABI (block {int(log['blockNumber'], 16)})",
-                remedy="use the release that made the deployment",
-            )
+                f"{contract.name} emitted a log that is not in its ABI (block {_to_int(log['blockNumber'])})",
+                remedy="use the release that deployed the contracts",
+            ) from None
         return Event(
             contract=contract.name,
-            name=event.name,
-            args=_arguments(event, topics[1:], bytes.fromhex(log["data"][2:])),
-            block=int(log["blockNumber"], 16),
-            block_hash=bytes.fromhex(log["blockHash"][2:]),
-            tx_hash=bytes.fromhex(log["transactionHash"][2:]),
-            tx_index=int(log["transactionIndex"], 16),
-            log_index=int(log["logIndex"], 16),
+            name=event.abi["name"],
+            args={param["name"]: from_abi(param, args[param["name"]]) for param in event.abi["inputs"]},
+            block=_to_int(log["blockNumber"]),
+            block_hash=_to_bytes(log["blockHash"]),
+            tx_hash=_to_bytes(log["transactionHash"]),
+            tx_index=_to_int(log["transactionIndex"]),
+            log_index=_to_int(log["logIndex"]),
             timestamp=record.timestamp,
         )
 
@@ -150,17 +148,17 @@ class EventLog:
 
     def head(self) -> int:
         """The newest block's number."""
-        return int(self._rpc.request("eth_blockNumber"), 16)
+        return self._rpc.w3.eth.block_number
 
     def tip(self) -> tuple[int, str]:
         """The newest block's number, and its hash in hex."""
-        block = self._rpc.request("eth_getBlockByNumber", "latest", False)
-        return int(block["number"], 16), str(block["hash"])
+        block = self._rpc.w3.eth.get_block("latest")
+        return block["number"], block["hash"].to_0x_hex()
 
     def block_hash(self, number: int) -> str | None:
         """The hash of a block in hex, None where the chain is shorter."""
-        block = self._rpc.request("eth_getBlockByNumber", hex(number), False)
-        return None if block is None else str(block["hash"])
+        block = self._rpc.find_block(number)
+        return None if block is None else block["hash"].to_0x_hex()
 
     def event(self, record: LogRecord) -> Event:
         """Raises `UndecodableLogError`."""
@@ -191,6 +189,7 @@ class EventLog:
             self._chunk = min(self._largest, self._chunk * 2)
 
     def _records(self, start: int, end: int) -> list[LogRecord]:
+        # Not `eth.get_logs`: the store keeps raw JSON and rereads recent blocks, so formatting would be wasted.
         query = {"address": self._decoder.addresses, "fromBlock": hex(start), "toBlock": hex(end)}
         for _ in range(_REORG_RETRIES):
             try:
@@ -200,12 +199,15 @@ class EventLog:
         raise ChainUnsettledError(f"blocks {start} to {end} were replaced {_REORG_RETRIES} times while they were read")
 
 
-def _arguments(event: EventAbi, topics: list[bytes], data: bytes) -> dict[str, Any]:
-    indexed = [param for param in event.params if param.indexed]
-    plain = [param for param in event.params if not param.indexed]
-    values = dict(zip((param.name for param in plain), decode_values(plain, data, event.name), strict=True))
-    for param, topic in zip(indexed, topics, strict=True):
-        # Of an indexed string, array or struct the chain keeps only the hash.
-        hashed = param.type in {"string", "bytes"} or param.type.endswith("]") or bool(param.components)
-        values[param.name] = topic if hashed else decode_values([param], topic, event.name)[0]
-    return {param.name: values[param.name] for param in event.params}
+@cache
+def _events_by_topic(contract: str) -> dict[bytes, Any]:
+    events = offline_web3().eth.contract(abi=load(contract).entries("event")).all_events()
+    return {event_abi_to_log_topic(event.abi): event for event in events}
+
+
+def _to_bytes(value: str | bytes) -> bytes:
+    return bytes.fromhex(value[2:]) if isinstance(value, str) else bytes(value)
+
+
+def _to_int(value: str | int) -> int:
+    return int(value, 16) if isinstance(value, str) else value

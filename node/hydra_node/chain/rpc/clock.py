@@ -18,7 +18,7 @@ class ChainTimeNotReachedError(HydraError):
 
 def chain_time(rpc: Rpc) -> int:
     """The newest block's timestamp, in seconds."""
-    return int(rpc.request("eth_getBlockByNumber", "latest", False)["timestamp"], 16)
+    return rpc.w3.eth.get_block("latest")["timestamp"]
 
 
 async def wait_until(rpc: Rpc, timestamp: int, timeout: float) -> int:

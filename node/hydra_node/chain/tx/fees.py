@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from hydra_node.chain.rpc.client import Rpc, RpcError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcError
 
 DEFAULT_TIP = 10**9
 _BUMP = (5, 4)  # nodes ask for a tenth more at least; a quarter more passes everywhere
@@ -38,11 +39,11 @@ class Fees:
 
 def market_fees(rpc: Rpc) -> Fees:
     """An offer that is taken at once even if the base fee doubles."""
-    base = rpc.request("eth_getBlockByNumber", "latest", False).get("baseFeePerGas")
+    base = rpc.w3.eth.get_block("latest").get("baseFeePerGas")
     if base is None:
-        return Fees(limit=int(rpc.request("eth_gasPrice"), 16), tip=None)
+        return Fees(limit=rpc.w3.eth.gas_price, tip=None)
     try:
-        tip = int(rpc.request("eth_maxPriorityFeePerGas"), 16)
+        tip: int = rpc.w3.eth.max_priority_fee
     except RpcError:
         tip = DEFAULT_TIP
-    return Fees(limit=2 * int(base, 16) + tip, tip=tip)
+    return Fees(limit=2 * base + tip, tip=tip)

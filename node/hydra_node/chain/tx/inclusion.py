@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING
+
+from eth_typing import Hash32
+from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.outbox import Entry
+
+if TYPE_CHECKING:
+    from web3.types import TxReceipt
 
 POLL_SECONDS = 0.1
 _SAVING_SECONDS = 10.0
@@ -23,31 +29,34 @@ class Inclusion:
 
     def head(self) -> int:
         """The number of the newest block."""
-        return int(self.rpc.request("eth_blockNumber"), 16)
+        return self.rpc.w3.eth.block_number
 
     def mined_count(self) -> int:
         """How many of the account's transactions are mined: the nonce of the next to be."""
-        return int(self.rpc.request("eth_getTransactionCount", self.address, "latest"), 16)
+        return self.rpc.w3.eth.get_transaction_count(to_checksum_address(self.address), "latest")
 
     def knows(self, tx_hash: bytes) -> bool:
         """Whether the node has the transaction, waiting or mined."""
         return bool(self.rpc.request("eth_getTransactionByHash", f"0x{tx_hash.hex()}"))
 
-    def mined(self, entry: Entry) -> Mapping[str, Any] | None:
+    def mined(self, entry: Entry) -> TxReceipt | None:
         """The raw receipt of whichever offer was mined, the newest first; None while none is."""
+        from web3.exceptions import TransactionNotFound
+
         for offer in reversed(entry.offers):
-            raw: Mapping[str, Any] | None = self.rpc.request("eth_getTransactionReceipt", f"0x{offer.tx_hash.hex()}")
-            if raw is not None and raw.get("blockHash"):
-                return raw
+            with contextlib.suppress(TransactionNotFound):
+                receipt = self.rpc.w3.eth.get_transaction_receipt(Hash32(offer.tx_hash))
+                if receipt.get("blockHash"):
+                    return receipt
         return None
 
     def is_taken(self, entry: Entry) -> bool:
         """Whether the nonce is used, and by none of the offers."""
         return entry.nonce is not None and self.mined_count() > entry.nonce and self.mined(entry) is None
 
-    def is_deep(self, mined: Mapping[str, Any], blocks: int) -> bool:
+    def is_deep(self, mined: TxReceipt, blocks: int) -> bool:
         """Whether a raw receipt's block has at least `blocks` above it."""
-        return not blocks or self.head() - int(mined["blockNumber"], 16) >= blocks
+        return not blocks or self.head() - mined["blockNumber"] >= blocks
 
     def finds(self, tx_hash: bytes, nonce: int) -> bool:
         """Whether the node has the transaction, or shows it once it has saved the block that used its nonce.

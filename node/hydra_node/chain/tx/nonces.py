@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from eth_utils.address import to_checksum_address
 from filelock import FileLock, Timeout
 
 from hydra_node.chain.files import private_directory
@@ -61,7 +62,7 @@ class NonceKeeper:
         The node's own count of pending transactions decides, which knows of other senders too, but for what the node
         has not counted yet, or has forgotten.
         """
-        nonce = int(self._rpc.request("eth_getTransactionCount", self._address, "pending"), 16)
+        nonce: int = self._rpc.w3.eth.get_transaction_count(to_checksum_address(self._address), "pending")
         while any(self._takes(entry) for entry in self._outbox.by_nonce(nonce)):
             nonce += 1
         return nonce

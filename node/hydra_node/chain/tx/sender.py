@@ -16,7 +16,8 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_gas_price
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.events.logs import BlockReplacedError, LogDecoder
-from hydra_node.chain.rpc.client import SEND, Rpc, RpcError, RpcUnavailableError, WrongChainError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.tx.fees import Fees, market_fees
 from hydra_node.chain.tx.inclusion import POLL_SECONDS
 from hydra_node.chain.tx.nonces import NonceKeeper, hold
@@ -279,7 +280,7 @@ class Sender:
             return
         self._require_same_chain()
         try:
-            self._rpc.request(SEND, f"0x{offer.raw.hex()}")
+            self._rpc.w3.eth.send_raw_transaction(offer.raw)
         except RpcUnavailableError:
             return
         except RpcError as error:
@@ -381,7 +382,7 @@ class Sender:
     def _deliver(self, raw: bytes, tx_hash: bytes, nonce: int) -> None:
         for attempt in range(_SEND_ATTEMPTS):
             try:
-                self._rpc.request(SEND, f"0x{raw.hex()}")
+                self._rpc.w3.eth.send_raw_transaction(raw)
             except RpcUnavailableError:
                 # It may have arrived all the same, and must not be sent again then.
                 if self._inclusion.knows(tx_hash):

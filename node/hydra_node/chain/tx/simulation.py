@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, cast
+
+from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.reverts import RevertedError, revert_data, reverted
-from hydra_node.chain.rpc.client import Rpc, RpcError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError, TransactionRejectedError
+
+if TYPE_CHECKING:
+    from web3.types import TxParams, TxReceipt, Wei
 
 _GAS_MARGIN = (6, 5)
 _POOR = ("insufficient funds", "insufficient balance", "enough funds", "enough balance")
@@ -26,22 +31,24 @@ class Simulation:
 
         Raises `RevertedError`, `TransactionRejectedError`, `InsufficientFundsError`.
         """
-        fields = self._fields(call)
-        result = b""
-        if call.address is not None:
-            result = bytes.fromhex(self._ask(call, "eth_call", fields)[2:])
-        if call.gas is not None:
-            return result, call.gas
+        eth, fields = self.rpc.w3.eth, self._fields(call)
         times, over = _GAS_MARGIN
-        return result, int(self._ask(call, "eth_estimateGas", fields), 16) * times // over
+        try:
+            result = b"" if call.address is None else bytes(eth.call(fields, "latest"))
+            return result, eth.estimate_gas(fields, "latest") * times // over if call.gas is None else call.gas
+        except RpcError as error:
+            data = revert_data(error)
+            if data is None:
+                raise self.rejection(call, error) from None
+            raise reverted(call.title, data, error.message) from None
 
-    def failure(self, call: ContractCall, mined: Mapping[str, Any]) -> RevertedError:
+    def failure(self, call: ContractCall, mined: TxReceipt) -> RevertedError:
         """Why a transaction failed that was mined, by its raw receipt: it is repeated on the state of its block."""
-        tx_hash = str(mined["transactionHash"])
-        if call.gas is not None and int(mined["gasUsed"], 16) >= call.gas:
+        tx_hash = mined["transactionHash"].to_0x_hex()
+        if call.gas is not None and mined["gasUsed"] >= call.gas:
             return reverted(call.title, b"", "it ran out of gas", transaction=tx_hash)
         try:
-            self.rpc.request("eth_call", self._fields(call), mined["blockNumber"])
+            self.rpc.w3.eth.call(self._fields(call), mined["blockNumber"])
         except RpcError as error:
             return reverted(call.title, revert_data(error) or b"", error.message, transaction=tx_hash)
         return reverted(call.title, b"", "the state changed before it was mined", transaction=tx_hash)
@@ -56,19 +63,10 @@ class Simulation:
             f"the chain did not take {call.title} ({' '.join(error.message.split())[:300]})"
         )
 
-    def _fields(self, call: ContractCall) -> dict[str, str]:
-        fields = {"from": self.address, "data": f"0x{call.data.hex()}"}
+    def _fields(self, call: ContractCall) -> TxParams:
+        fields: TxParams = {"from": to_checksum_address(self.address), "data": call.data}
         if call.address is not None:
-            fields["to"] = call.address
+            fields["to"] = to_checksum_address(call.address)
         if call.value:
-            fields["value"] = hex(call.value)
+            fields["value"] = cast("Wei", call.value)
         return fields
-
-    def _ask(self, call: ContractCall, method: str, fields: Mapping[str, str]) -> str:
-        try:
-            return str(self.rpc.request(method, fields, "latest"))
-        except RpcError as error:
-            data = revert_data(error)
-            if data is None:
-                raise self.rejection(call, error) from None
-            raise reverted(call.title, data, error.message) from None

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
-from typing import Any
-
-from eth_utils.address import to_checksum_address
+from typing import TYPE_CHECKING
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.events.logs import BlockReplacedError, BlockTimes, LogDecoder
@@ -16,6 +13,9 @@ from hydra_node.chain.tx.inclusion import Inclusion
 from hydra_node.chain.tx.outbox import Entry, Outbox, TxState
 from hydra_node.chain.tx.simulation import Simulation
 from hydra_node.chain.tx.transactions import Receipt, TransactionReplacedError
+
+if TYPE_CHECKING:
+    from web3.types import TxReceipt
 
 
 class Tracker:
@@ -67,15 +67,15 @@ class Tracker:
             )
             self._outbox.replaced(entry.number, str(taken))
 
-    def conclude(self, entry: Entry, raw: Mapping[str, Any]) -> Receipt:
+    def conclude(self, entry: Entry, raw: TxReceipt) -> Receipt:
         """Write down what the receipt `raw` says. Raises `RevertedError`, `TransactionReplacedError` for one that was cancelled,
         `BlockReplacedError`."""
-        block, tx_hash = int(raw["blockNumber"], 16), bytes.fromhex(raw["transactionHash"][2:])
+        block, tx_hash = raw["blockNumber"], bytes(raw["transactionHash"])
         if any(offer.cancels and offer.tx_hash == tx_hash for offer in entry.offers):
             reason = f"{entry.call.title} was cancelled"
             self._outbox.replaced(entry.number, reason)
             raise TransactionReplacedError(reason)
-        if int(raw["status"], 16) != 1:
+        if raw["status"] != 1:
             failure = self.simulation.failure(entry.call, raw)
             self._outbox.failed(entry.number, str(failure), block=block)
             raise failure
@@ -85,18 +85,14 @@ class Tracker:
             self._outbox.mined(entry.number, block, receipt.block_hash, final=final)
         return receipt
 
-    def _receipt(self, raw: Mapping[str, Any]) -> Receipt:
+    def _receipt(self, raw: TxReceipt) -> Receipt:
         return Receipt(
-            tx_hash=bytes.fromhex(raw["transactionHash"][2:]),
-            block=int(raw["blockNumber"], 16),
-            block_hash=bytes.fromhex(raw["blockHash"][2:]),
-            tx_index=int(raw["transactionIndex"], 16),
+            tx_hash=bytes(raw["transactionHash"]),
+            block=raw["blockNumber"],
+            block_hash=bytes(raw["blockHash"]),
+            tx_index=raw["transactionIndex"],
             timestamp=self._times.at(raw["blockHash"]),
-            gas_used=int(raw["gasUsed"], 16),
-            contract=_checksummed(raw.get("contractAddress")),
+            gas_used=raw["gasUsed"],
+            contract=raw.get("contractAddress"),
             events=tuple(self._decoder.decode(raw["logs"])) if self._decoder else (),
         )
-
-
-def _checksummed(address: str | None) -> str | None:
-    return to_checksum_address(address) if address else None

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from hydra_node.chain.events.logs import Event
-from hydra_node.chain.rpc.client import RpcUnavailableError
+from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.errors import HydraError
 
 TIMEOUT = 120.0

@@ -1,48 +1,61 @@
+from typing import Any
+
 import pytest
 from eth_abi.abi import encode
-from hypothesis import given
+from eth_utils.abi import event_abi_to_log_topic, get_abi_input_types
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.chain.abi.artifacts import Param, UnknownContractError, UnknownFunctionError, load
-from hydra_node.chain.abi.codec import (
-    InvalidArgumentError,
-    InvalidReturnDataError,
-    decode_values,
-    encode_call,
-    encode_values,
-)
+from hydra_node.chain.abi.artifacts import UnknownContractError, UnknownFunctionError, load, type_name
+from hydra_node.chain.abi.codec import InvalidArgumentError, encode_call, from_abi, offline_web3, to_abi
+from hydra_node.chain.bindings.hydra_token import HydraToken
 from hydra_node.chain.bindings.structs import CampaignTerms
+from hydra_node.chain.contracts.base import InvalidReturnDataError
+from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import ENUMS, Kind, Role, State
+from hydra_node.chain.events.logs import LogDecoder, LogRecord, UndecodableLogError
+from tests.support.chain.rpc import InterceptedRpc
 
 ACCOUNT = "0x2c7536E3605D9C16a7a3D7b1898e529396a65c23"
 uint32 = st.integers(0, 2**32 - 1)
 uint256 = st.integers(0, 2**256 - 1)
 
 
+def round_trip(contract: str, function: str, args: list[Any]) -> list[Any]:
+    abi = load(contract).function(function)
+    values = offline_web3().codec.decode(get_abi_input_types(abi), encode_call(contract, function, args)[4:])
+    return list(map(from_abi, abi["inputs"], values))
+
+
+def token_returning(data: bytes) -> HydraToken:
+    class Constant(InterceptedRpc):
+        def request(self, method: str, *params: Any) -> str:
+            return f"0x{data.hex()}"
+
+    return HydraToken(Constant(), ACCOUNT)
+
+
+@settings(deadline=None)  # the first example imports web3.py
 @given(st.builds(CampaignTerms, uint32, uint32, uint32, uint32, uint256, uint32, uint256, uint256, uint256, uint256))
 def test_a_struct_comes_back_as_it_was_given(terms: CampaignTerms) -> None:
-    function = load("SubmissionRegistry").function("openCampaign")
-    data = encode_call(function, [7, terms])
-    assert decode_values(function.inputs, data[4:], "openCampaign") == [7, terms]
+    assert round_trip("SubmissionRegistry", "openCampaign", [7, terms]) == [7, terms]
 
 
 def test_selectors_are_those_of_the_token_standard() -> None:
-    token = load("HydraToken")
-    assert token.function("transfer").selector.hex() == "a9059cbb"
-    assert token.function("balanceOf").selector.hex() == "70a08231"
+    assert encode_call("HydraToken", "transfer", [ACCOUNT, 1])[:4].hex() == "a9059cbb"
+    assert encode_call("HydraToken", "balanceOf", [ACCOUNT.lower()])[:4].hex() == "70a08231"
 
 
 def test_enums_come_back_as_enums() -> None:
-    stake = load("StakeManager").function("stake")
-    role, amount = decode_values(stake.inputs, encode_call(stake, [Role.TRAINER, 5])[4:], "stake")
+    role, amount = round_trip("StakeManager", "stake", [Role.TRAINER, 5])
     assert role is Role.TRAINER
     assert amount == 5
 
 
 def test_an_enum_value_of_a_later_contract_is_a_plain_number() -> None:
-    param = Param("state", "uint8", "enum State")
-    assert decode_values([param], (200).to_bytes(32, "big"), "x") == [200]
-    assert decode_values([param], (5).to_bytes(32, "big"), "x") == [State.SETTLED]
+    param = {"type": "uint8", "internalType": "enum State"}
+    assert from_abi(param, 200) == 200
+    assert from_abi(param, 5) is State.SETTLED
 
 
 @pytest.mark.parametrize(
@@ -57,27 +70,30 @@ def test_an_enum_value_of_a_later_contract_is_a_plain_number() -> None:
         ("uint256", True),
         ("string", 5),
         ("bool", 1),
+        ("address", "hydra.eth"),
+        ("uint8[2]", [1]),
     ],
 )
 def test_a_value_that_does_not_fit_is_refused_by_name(kind: str, value: object) -> None:
     with pytest.raises(InvalidArgumentError, match="the call"):
-        encode_values([Param("value", kind)], [value], "the call")
+        to_abi([{"name": "value", "type": kind}], [value], "the call")
 
 
 def test_the_number_of_values_is_checked() -> None:
     with pytest.raises(InvalidArgumentError, match="was given 1 values"):
-        encode_call(load("HydraToken").function("transfer"), [ACCOUNT])
+        encode_call("HydraToken", "transfer", [ACCOUNT])
 
 
 def test_an_answer_of_something_else_is_named() -> None:
     with pytest.raises(InvalidReturnDataError, match="balanceOf"):
-        decode_values([Param("", "uint256")], b"\x01", "balanceOf")
+        token_returning(b"\x01").balance_of(ACCOUNT)
 
 
 def test_a_text_that_is_not_utf8_can_be_read_past() -> None:
     """Solidity stores any bytes as a string; one malformed CID in a log must not blind everybody who reads it."""
     data = encode(["bytes", "uint256"], [b"\xff\xfe cid", 7])
-    text, number = decode_values([Param("cid", "string"), Param("n", "uint256")], data, "event")
+    text, number = offline_web3().codec.decode(["string", "uint256"], data)
+    assert token_returning(data).name() == text
     assert "cid" in text
     assert number == 7
 
@@ -92,12 +108,21 @@ def test_what_is_not_there_is_named() -> None:
 def test_the_enums_are_complete() -> None:
     """Every enum in an ABI has its Python counterpart."""
     used = {
-        param.internal_name
+        type_name(param)
         for name in ("StakeManager", "JobEscrow", "SubmissionRegistry", "QualityRounds", "TrainingRegistry")
-        for function in load(name).functions.values()
-        for each in (*function.inputs, *function.outputs)
-        for param in (each, *each.components)
-        if param.is_enum
+        for function in load(name).entries("function")
+        for each in (*function["inputs"], *function["outputs"])
+        for param in (each, *each.get("components", ()))
+        if param["internalType"].startswith("enum ")
     }
     assert used <= ENUMS.keys()
     assert {kind.name for kind in Kind} == {"CAMPAIGN", "TRAINING"}
+
+
+@pytest.mark.parametrize("topic_count", [0, 1, 3], ids=["no topics", "missing topics", "missing data"])
+def test_malformed_log_raises_a_named_error(topic_count: int) -> None:
+    transfer = next(each for each in load("HydraToken").entries("event") if each["name"] == "Transfer")
+    topics = [event_abi_to_log_topic(transfer), bytes(32), bytes(32)][:topic_count]
+    decoder = LogDecoder(InterceptedRpc(), Deployment(chain_id=1, block=0, addresses={"HydraToken": ACCOUNT}))
+    with pytest.raises(UndecodableLogError, match="block 7"):
+        decoder.event(LogRecord({"address": ACCOUNT, "topics": topics, "data": "0x", "blockNumber": "0x7"}, 0))

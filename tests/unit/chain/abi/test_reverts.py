@@ -2,19 +2,19 @@ from string import Formatter
 
 import pytest
 from eth_abi.abi import encode
+from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types
 
-from hydra_node.chain.abi.artifacts import all_errors
-from hydra_node.chain.abi.reverts import _SENTENCES, revert_data, reverted, words
+from hydra_node.chain.abi.reverts import _SENTENCES, all_errors, revert_data, reverted, words
 from hydra_node.chain.enums import Role
-from hydra_node.chain.rpc.client import RpcError
 from hydra_node.chain.rpc.clock import moment
+from hydra_node.chain.rpc.errors import RpcError
 
 ACCOUNT = "0x2c7536E3605D9C16a7a3D7b1898e529396a65c23"
 
 
 def data_of(name: str, *args: object) -> bytes:
-    error = next(each for each in all_errors().values() if each.name == name)
-    return error.selector + encode([param.type for param in error.params], args)
+    error = next(each for each in all_errors().values() if each["name"] == name)
+    return function_abi_to_4byte_selector(error) + encode(get_abi_input_types(error), args)
 
 
 def test_a_custom_error_keeps_its_name_and_arguments() -> None:
@@ -24,13 +24,13 @@ def test_a_custom_error_keeps_its_name_and_arguments() -> None:
     assert str(error) == f"StakeManager.stake was refused: {ACCOUNT} has 0.5 HYDRA and 1 HYDRA are needed"
 
 
-@pytest.mark.parametrize("error", all_errors().values(), ids=lambda error: error.name)
+@pytest.mark.parametrize("error", all_errors().values(), ids=lambda error: error["name"])
 def test_every_error_of_the_contracts_makes_a_sentence(error) -> None:
     samples = {"address": ACCOUNT, "string": "text", "bool": True}
-    values = [samples.get(param.type, bytes(32) if param.type == "bytes32" else 1) for param in error.params]
-    shown = reverted("X.y", error.selector + encode([param.type for param in error.params], values))
-    assert shown.error_name == error.name
-    assert list(shown.error_args) == [param.name for param in error.params]
+    values = [samples.get(param["type"], bytes(32) if param["type"] == "bytes32" else 1) for param in error["inputs"]]
+    shown = reverted("X.y", function_abi_to_4byte_selector(error) + encode(get_abi_input_types(error), values))
+    assert shown.error_name == error["name"]
+    assert list(shown.error_args) == [param["name"] for param in error["inputs"]]
     assert "\n" not in str(shown)
     assert "{" not in str(shown)
 
@@ -80,7 +80,7 @@ def test_every_sentence_fits_an_error_of_the_contracts() -> None:
     """A renamed error or argument must not leave its sentence behind unused."""
     args = {}
     for error in all_errors().values():
-        args.setdefault(error.name, []).append({param.name for param in error.params})
+        args.setdefault(error["name"], []).append({param["name"] for param in error["inputs"]})
     for name, text in _SENTENCES.items():
         used = {field for _, field, _, _ in Formatter().parse(text) if field}
         assert any(used <= each for each in args[name]), name

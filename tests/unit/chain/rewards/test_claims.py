@@ -23,14 +23,14 @@ class Chain:
         self._refusals = refusals
         self._error = error
         self.address = ACCOUNT
-        self.rpc = SimpleNamespace(request=self._block)
+        self.rpc = SimpleNamespace(w3=SimpleNamespace(eth=SimpleNamespace(get_block=self._block)))
         self.rewards = SimpleNamespace(
             current=lambda _job: (TREE.root, 500, ACTIVE_AT), claimed=lambda _job, _account: 0, claim=self._claim
         )
 
-    def _block(self, *_: object) -> dict[str, str]:
+    def _block(self, *_: object) -> dict[str, int]:
         self.now += 1
-        return {"timestamp": hex(self.now)}
+        return {"timestamp": self.now}
 
     def _claim(self, *_: object) -> Any:
         self.claimed_at.append(self.now)

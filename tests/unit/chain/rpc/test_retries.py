@@ -4,9 +4,10 @@ from typing import Any
 
 import pytest
 
-from hydra_node.chain.rpc import client as rpc_module
-from hydra_node.chain.rpc.client import Rpc, RpcUnavailableError
-from hydra_node.chain.rpc.http_endpoint import HttpEndpoint, NoResponseError
+from hydra_node.chain.rpc import provider
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.chain.rpc.provider import HttpEndpoint, NoResponseError
 
 
 class Clock:
@@ -34,7 +35,7 @@ def test_a_slow_chain_is_not_buried_under_copies_of_a_request(monkeypatch: pytes
         clock.now += timeout
         raise NoResponseError("timeout")
 
-    monkeypatch.setattr(rpc_module, "time", clock)
+    monkeypatch.setattr(provider, "time", clock)
     monkeypatch.setattr(HttpEndpoint, "attempt", never_answers)
     with pytest.raises(RpcUnavailableError):
         Rpc("http://127.0.0.1:8545").request("eth_estimateGas", {})

@@ -13,16 +13,20 @@ from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.nonces import NonceKeeper
 from hydra_node.chain.tx.outbox import Offer, Outbox
 from hydra_node.chain.tx.transactions import ContractCall
+from tests.support.chain.rpc import InterceptedRpc
 
 ADDRESS = "0x" + "11" * 20
 
 
 @dataclass
-class Node:
+class Node(InterceptedRpc):
     """What a node says of one account."""
 
     counted: int = 0
     mined: set[str] = field(default_factory=set)
+
+    def __post_init__(self) -> None:
+        super().__init__()
 
     def request(self, method: str, *params: Any) -> Any:
         if method == "eth_getTransactionCount":
