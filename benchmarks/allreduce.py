@@ -1,12 +1,12 @@
-"""How long an All-Reduce takes, beside gloo in the same run: every rank is a process, all on this machine.
+"""All-Reduce latency compared with gloo, with one process per rank on this machine.
 
     python -m benchmarks.allreduce [--peers N --mb M --codec C] [--tls | --plain] [--rounds 9]
         [--others PYTHON] [--json PATH]
 
-`bare` is a reduce-scatter and an all-gather over our payload connections alone; `recorded` is what trainers use: a
-`Collective` with digests, votes and record. gloo neither encrypts nor survives anything, so it is the floor.
-Contenders alternate round by round; a round lasts from the first rank's start to the last one's end. All ranks share
-this machine's cores, so the figures say what a byte costs, not how fast a network would be.
+`bare` is a reduce-scatter and all-gather over the bulk transport only. `recorded` is what trainers use: a `Collective`
+with digests, votes and a step record. gloo has neither encryption nor fault tolerance, so it is the lower bound.
+Contenders are interleaved by round, which lasts from the first rank's start to the last rank's finish. All ranks share
+this machine's cores, so the results show the CPU cost per byte, not network performance.
 """
 
 import argparse
@@ -22,21 +22,21 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from benchmarks import result
 from benchmarks.networks import Network
-from benchmarks.processes import hear
+from benchmarks.support import result
+from benchmarks.support.processes import WORKERS, receive
 from hydra_node.collective.tensor.codec import CODECS
 
 CASES = ((2, 100), (4, 100), (8, 16))
-NUMBERS_A_MB = 250_000
+ELEMENTS_PER_MB = 250_000
 OVERHEAD = "record overhead"
 WARM_UP = 3
-"""Rounds that are not counted: until then members still ask the system for memory, which they use again later."""
+"""Rounds excluded from the results, during which members still allocate the buffers they later reuse."""
 
 
 @dataclass(frozen=True)
 class Contender:
-    """Who adds up, and how: `tls` or `plain`, `bare` or `recorded`."""
+    """An implementation, its transport (`tls` or `plain`) and its form (`bare` or `recorded`)."""
 
     name: str
     transport: str
@@ -52,14 +52,14 @@ GLOO = Contender("gloo", "plain", "bare")
 HIVEMIND = Contender("hivemind", "tls", "bare")
 TORCHFT = Contender("torchft", "plain", "bare")
 PROGRAMS = {HIVEMIND: "allreduce_hivemind.py", TORCHFT: "allreduce_torchft.py"}
-"""Contenders whose ranks one program of their own starts."""
+"""Contenders whose ranks are all launched by one script in `workers/`."""
 
 
 class Group:
-    """The processes of one contender; they do nothing between rounds.
+    """The processes of one contender, idle between rounds.
 
-    gloo needs a file as `store`, those in `PROGRAMS` their own `python`; in a `network` each of Hydra's ranks has its
-    own host.
+    gloo needs a file as `store`, and those in `PROGRAMS` their own `python`. With a `network`, each Hydra rank runs on
+    a separate host.
     """
 
     def __init__(
@@ -76,18 +76,18 @@ class Group:
         self.times: list[float] = []
         self.cpu: list[float] = []
         self._peers = peers
-        self._numbers = megabytes * NUMBERS_A_MB
+        self._numel = megabytes * ELEMENTS_PER_MB
         self._store = store
         self._python = python
         self._network = network
         self._ranks: list[subprocess.Popen[str]] = []
 
     def start(self) -> None:
-        """Starts the ranks and waits until all know each other."""
+        """Start the ranks and wait for their rendezvous."""
         if self.contender in PROGRAMS:
-            program = str(Path(__file__).with_name(PROGRAMS[self.contender]))
-            self._run([self._python, program, str(self._peers), str(self._numbers)])
-            self._hear()
+            program = str(WORKERS / PROGRAMS[self.contender])
+            self._run([self._python, program, str(self._peers), str(self._numel)])
+            self._receive()
             return
         if self.contender is GLOO:
             for rank in range(self._peers):
@@ -98,18 +98,18 @@ class Group:
                 host = self._network.address(rank) if self._network is not None else "127.0.0.1"
                 self._start(self.contender.form, rank, self.contender.transport, self.contender.codec, host, entry)
                 if rank == 0:
-                    entry = self._hear()[0]["address"]
-            addresses = [entry, *(said["address"] for said in self._hear(first=1))]
-            self._tell(addresses)
-        self._hear()
+                    entry = self._receive()[0]["address"]
+            addresses = [entry, *(reported["address"] for reported in self._receive(first=1))]
+            self._broadcast(addresses)
+        self._receive()
 
     def _start(self, kind: str, rank: int, *rest: str) -> None:
-        arguments = (kind, str(rank), str(self._peers), str(self._numbers), *rest)
+        arguments = (kind, str(rank), str(self._peers), str(self._numel), *rest)
         within = self._network.within(rank) if self._network is not None else []
-        self._run([*within, sys.executable, "-m", "benchmarks.allreduce_worker", *arguments])
+        self._run([*within, sys.executable, "-m", "benchmarks.workers.allreduce", *arguments])
 
     def _run(self, command: list[str]) -> None:
-        # a session of its own, because some have children that would outlive them; torchft tells much of each step
+        # A new session lets `close` kill child processes too. RUST_LOG silences torchft's per-step logging.
         rank = subprocess.Popen(
             command,
             stdin=subprocess.PIPE,
@@ -121,15 +121,15 @@ class Group:
         self._ranks.append(rank)
 
     def round(self) -> None:
-        """One All-Reduce."""
-        self._tell(True)
-        said = self._hear()
-        self.times.append(max(each["ended"] for each in said) - min(each["started"] for each in said))
+        """Run and time one All-Reduce."""
+        self._broadcast(True)
+        reported = self._receive()
+        self.times.append(max(each["ended"] for each in reported) - min(each["started"] for each in reported))
         if self.contender not in PROGRAMS:
-            # those keep their ranks to themselves, and hivemind's never end alike
-            self.cpu.append(sum(each["cpu"] for each in said))
-            if len({each["check"] for each in said}) != 1:
-                raise SystemExit(f"the ranks of {self.contender.label} do not end alike")
+            # PROGRAMS report no per-rank figures, and hivemind's results are never bit-identical.
+            self.cpu.append(sum(each["cpu"] for each in reported))
+            if len({each["check"] for each in reported}) != 1:
+                raise SystemExit(f"the ranks of {self.contender.label} computed different results")
 
     def close(self) -> None:
         for rank in self._ranks:
@@ -137,21 +137,21 @@ class Group:
                 os.killpg(rank.pid, signal.SIGKILL)
             rank.wait()
 
-    def _tell(self, what: Any) -> None:
+    def _broadcast(self, what: Any) -> None:
         for rank in self._ranks:
             assert rank.stdin is not None
             rank.stdin.write(json.dumps(what) + "\n")
             rank.stdin.flush()
 
-    def _hear(self, first: int = 0) -> list[Any]:
-        return [hear(rank, f"a process of {self.contender.label}") for rank in self._ranks[first:]]
+    def _receive(self, first: int = 0) -> list[Any]:
+        return [receive(rank, f"a process of {self.contender.label}") for rank in self._ranks[first:]]
 
 
 @contextlib.contextmanager
 def groups(
     contenders: list[Contender], peers: int, megabytes: int, *, python: str = "", network: Network | None = None
 ) -> Iterator[list[Group]]:
-    """All ranks, ready to begin."""
+    """Start the ranks of all contenders, and kill them on exit."""
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         running = []
         for contender in contenders:
@@ -164,7 +164,6 @@ def groups(
 
 
 def measure(contenders: list[Contender], peers: int, megabytes: int, rounds: int, python: str) -> list[dict[str, Any]]:
-    """The rows of each contender."""
     with groups(contenders, peers, megabytes, python=python) as running:
         for _ in range(WARM_UP + rounds):
             for group in running:
@@ -178,13 +177,13 @@ def measure(contenders: list[Contender], peers: int, megabytes: int, rounds: int
 
 
 def row(contender: Contender, peers: int, megabytes: int, metric: str, values: list[float]) -> dict[str, Any]:
-    """`cpu` is the processor time of all ranks together: it says what a round costs also on a busy machine."""
+    """Build a result row. `cpu` is the total CPU time of all ranks, which is robust to background load."""
     case = f"{peers}x{megabytes}MB {contender.transport} {contender.codec} {contender.form}"
     return result.row(case, contender.name, metric, "s", values)
 
 
 def overheads(running: list[Group], peers: int, megabytes: int) -> list[dict[str, Any]]:
-    """How much more time a recorded round takes than the bare one beside it, over each transport."""
+    """Return the relative overhead of recorded over bare rounds, for each transport."""
     ours = {
         (g.contender.transport, g.contender.form): g.times[WARM_UP:] for g in running if g.contender.name == "hydra"
     }
@@ -215,7 +214,7 @@ def main() -> None:
     parser.add_argument("--mb", type=int)
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--form", choices=("bare", "recorded"), action="append")
-    parser.add_argument("--codec", choices=sorted(CODECS), default="fp32", help="of the recorded form")
+    parser.add_argument("--codec", choices=sorted(CODECS), default="fp32", help="codec of the recorded form")
     encryption = parser.add_mutually_exclusive_group()
     encryption.add_argument("--tls", action="store_true")
     encryption.add_argument("--plain", action="store_true")
@@ -232,7 +231,7 @@ def main() -> None:
     ]
     print(f"{'':47}{'min':>9}{'median':>9}{'max':>9}{'/gloo min':>9}{'median':>9}   (seconds)")
     if not arguments.others:
-        print("hivemind, torchft: absent (name a Python that has them with --others)")
+        print("hivemind, torchft: skipped (pass an interpreter that has them with --others)")
     others = [GLOO, *PROGRAMS] if arguments.others else [GLOO]
     rows: list[dict[str, Any]] = []
     for peers, megabytes in cases:
@@ -243,7 +242,7 @@ def main() -> None:
 
 
 def run(program: Callable[[], None]) -> None:
-    """Ends the ranks and says nothing when somebody interrupts or ends the program."""
+    """Run `program`, turning SIGINT and SIGTERM into a quiet exit that cleans up the ranks."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     try:
         program()

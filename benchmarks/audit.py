@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 from sklearn.datasets import load_digits
 
-from benchmarks import result
+from benchmarks.support import result
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.events.logs import Event
 from hydra_node.collective.protocol import certificate, record
@@ -42,7 +42,7 @@ from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.engine import compute
 from hydra_node.training.engine.state import TrainState
-from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, bare
+from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, to_segment_entry
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.spool import Spool
 from hydra_validator.audit.windows import Window
@@ -73,7 +73,7 @@ class Job:
         posted = []
         for place, peer in enumerate(self.peers):
             entries = [entries[place] for entries in steps]
-            bared = tuple(bare(entry) for entry in entries)
+            bared = tuple(to_segment_entry(entry) for entry in entries)
             last = self._state.step - 1
             results = str(ipfs.add(entry.result for entry in entries))
             contributions = str(ipfs.add(entry.contribution for entry in entries))
@@ -92,12 +92,12 @@ class Job:
         }
         began, parts = time.process_time(), []
         for ((low, high),) in ranges.values():
-            batch = self.data.drawn(self._order, [(low, high)])
+            batch = self.data.draw(self._order, [(low, high)])
             parts.append(compute.gradient(self._model, state.parameters, batch).vector)
         self.seconds += time.process_time() - began
         digests = tuple(map(vectors.vector_digest, parts))
         signatures = tuple(
-            self.keys[peer].sign(record.binding_message(SWARM, state.step, peer, 1, ranges[peer], share, digest))
+            self.keys[peer].sign(record.commitment_message(SWARM, state.step, peer, 1, ranges[peer], share, digest))
             for peer, digest in zip(self.peers, digests, strict=True)
         )
         result = vectors.weighted_mean(parts, (share,) * PEERS, (1.0,) * PEERS)
@@ -110,7 +110,7 @@ class Job:
             previous_digest=self._head, result_digest=vectors.vector_digest(result),
         )  # fmt: skip
         self._head, proof, encoded = record.digest(made), self._proof(made), record.encode(made)
-        state.apply(result, state.ledger.after(ranges, self.peers, self.spec.global_batch))
+        state.apply(result, state.sampler_state.after(ranges, self.peers, self.spec.global_batch))
         shown, after = vectors.raw(result), state.digest()
         return [JournalEntry(made.step, encoded, proof, vectors.raw(part), shown, before, after) for part in parts]
 

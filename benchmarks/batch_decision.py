@@ -1,7 +1,7 @@
-"""How long the leader takes to share a batch: `python -m benchmarks.batch_decision [--workers N] [--json PATH]`.
+"""Latency of batch planning: `python -m benchmarks.batch_decision [--workers N] [--json PATH]`.
 
-Each decision takes in every member's report of the step before and gives the shares of the next one. Time is that of
-the deciding thread, which does not count when other programs run. It does not show how long the reports travel.
+In each decision the leader turns the members' telemetry into the next step's local batch sizes. The measurement is
+thread CPU time, so it excludes background load and the network latency of the telemetry.
 """
 
 import argparse
@@ -10,41 +10,41 @@ from pathlib import Path
 
 import numpy as np
 
-from benchmarks import result
-from hydra_node.batching.planner import POLICIES, SharePlanner
+from benchmarks.support import result
+from hydra_node.batching.planner import POLICIES, BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
 
-NOT_COUNTED = 20
+WARMUP_STEPS = 20
 
 
 def decide(policy: str, workers: int, steps: int) -> list[float]:
-    """Seconds of each decision for a swarm whose members differ in speed and latency."""
-    luck = np.random.default_rng(1)
+    """Return the seconds per decision for a swarm with heterogeneous speeds and latencies."""
+    rng = np.random.default_rng(1)
     members = [f"member {place}" for place in range(workers)]
-    per_sample = 0.002 * luck.lognormal(0, 0.8, workers)
-    planner = SharePlanner(policy)
+    per_sample = 0.002 * rng.lognormal(0, 0.8, workers)
+    planner = BatchPlanner(policy)
     reports: dict[str, Telemetry] = {}
     seconds = []
-    for _ in range(NOT_COUNTED + steps):
+    for _ in range(WARMUP_STEPS + steps):
         began = time.thread_time()
         plan = planner.plan(64 * workers, members, reports)
         seconds.append(time.thread_time() - began)
-        noise, overhead = luck.lognormal(0, 0.03, workers), 0.08 * luck.lognormal(0, 0.1, workers)
+        noise, overhead = rng.lognormal(0, 0.03, workers), 0.08 * rng.lognormal(0, 0.1, workers)
         for place, member in enumerate(members):
-            share = plan.shares[member]
+            share = plan.sizes[member]
             reports[member] = Telemetry(share, share * per_sample[place] * noise[place], overhead[place], 0.0)
-    return seconds[NOT_COUNTED:]
+    return seconds[WARMUP_STEPS:]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--workers", type=int, default=64)
     parser.add_argument("--steps", type=int, default=2000)
-    parser.add_argument("--json", type=Path, help="write the report here")
+    parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
     found = {policy: decide(policy, options.workers, options.steps) for policy in POLICIES}
     case = f"{options.workers} members"
-    print(f"{case:12}{'median':>9}{'p99':>9}{'max':>9}  ms a decision")
+    print(f"{case:12}{'median':>9}{'p99':>9}{'max':>9}  ms per decision")
     rows = []
     for policy, seconds in found.items():
         rows.append(result.row(case, policy, "decision", "s", seconds))

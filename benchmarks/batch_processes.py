@@ -1,10 +1,8 @@
-"""How fast four real trainers are with each policy: `python -m benchmarks.batch_processes [--json PATH]`.
+"""Step time of four real trainers under each batch policy: `python -m benchmarks.batch_processes [--json PATH]`.
 
-Four processes train together with their real All-Reduce, on this machine. Each rests after its work, so that it is
-busy 40 % of the time at most; the second 20 %, the third 15 %, and the fourth is three times slower than
-the first for four of every sixteen steps. All contenders run in the same processes, one after the other, several
-times; the first fifteen steps of a run do not count. On a machine that is busy with other things the figures are
-worthless.
+Four processes on this machine train with the real All-Reduce, throttled to 40%, 20%, 15% and 40% of a core. The fourth
+is also three times slower for four of every sixteen steps. All contenders run repeatedly in the same processes, and the
+first fifteen steps of each run are warmup. The results are only meaningful on an idle machine.
 """
 
 import argparse
@@ -23,7 +21,7 @@ from typing import Any
 
 from sklearn.datasets import load_digits
 
-from benchmarks import result
+from benchmarks.support import result
 from hydra_node import allocator
 from hydra_node.collective.options import Options
 from hydra_node.collective.runtime.driver import Collective
@@ -35,14 +33,14 @@ from hydra_node.training.engine.workload import StepReport, TrainingWorkload, Wo
 
 CONTENDERS = ("equal", "throughput", "waterfill", "rl")
 LIMITS = (0.4, 0.2, 0.15, 0.4)
-NOT_COUNTED = 15
+WARMUP_STEPS = 15
 MODEL = CnnSpec(family="cnn", channels=(32, 48), depth=2)
-"""Large enough for a step to consist of computing: with a small one the processes mostly wait for their turn."""
+"""Large enough to be compute-bound. With a small model, scheduling delays dominate."""
 
 
 @dataclass(frozen=True)
-class Contended(WorkerOptions):
-    """Another program takes two thirds of the time for four of sixteen steps."""
+class ContendedOptions(WorkerOptions):
+    """Simulates background load that takes two thirds of the CPU for four of every sixteen steps."""
 
     steps: Iterator[int] = field(default_factory=itertools.count)
 
@@ -52,7 +50,7 @@ class Contended(WorkerOptions):
 
 
 async def train(options: dict[str, Any]) -> None:
-    """One member's life: every run of every contender; prints the seconds of each step."""
+    """Run one member through all runs of all contenders, printing the step times in seconds."""
     digits = load_digits()
     place = options["place"]
     async with Host.start(Path(options["folder"]), bootstrap=options["bootstrap"]) as host:
@@ -66,17 +64,17 @@ async def train(options: dict[str, Any]) -> None:
             def observe(report: StepReport, seconds: list[float] = seconds) -> None:
                 seconds.append(report.seconds)
 
-            manner = Contended(LIMITS[place]) if place == len(LIMITS) - 1 else WorkerOptions(LIMITS[place])
-            with TrainingWorkload(spec, samples, host.peer_id, manner=manner, observer=observe) as workload:
+            throttle = ContendedOptions(LIMITS[place]) if place == len(LIMITS) - 1 else WorkerOptions(LIMITS[place])
+            with TrainingWorkload(spec, samples, host.peer_id, options=throttle, observer=observe) as workload:
                 swarm = hashlib.sha256(f"run {number}".encode()).digest()
-                members = Options(min_members=len(LIMITS), clip_slack=spec.clip, floor=60.0, silence=60.0)
+                members = Options(min_members=len(LIMITS), clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0)
                 await Collective(host.node, host.identity, swarm, workload, members).run(spec.steps)
-            sys.stdout.write(json.dumps({"contender": contender, "seconds": seconds[NOT_COUNTED:]}) + "\n")
+            sys.stdout.write(json.dumps({"contender": contender, "seconds": seconds[WARMUP_STEPS:]}) + "\n")
             sys.stdout.flush()
 
 
 async def measure(runs: list[str], steps: int, batch: int) -> dict[str, list[float]]:
-    """Mean seconds a step of each run, by contender."""
+    """Return each run's mean step time in seconds, by contender."""
     found: dict[str, list[float]] = {}
     members: list[asyncio.subprocess.Process] = []
     with tempfile.TemporaryDirectory() as folder:
@@ -93,7 +91,7 @@ async def measure(runs: list[str], steps: int, batch: int) -> dict[str, list[flo
                     }
                     command = [sys.executable, "-m", "benchmarks.batch_processes", "--member", json.dumps(options)]
                     output = asyncio.subprocess.PIPE if place == 0 else asyncio.subprocess.DEVNULL
-                    # The limits are of one core: further threads would go beyond them, and get in each other's way.
+                    # The limits are fractions of one core. More threads would exceed them and contend.
                     environment = {**os.environ, "OMP_NUM_THREADS": "1"}
                     members.append(await asyncio.create_subprocess_exec(*command, stdout=output, env=environment))
                 first = members[0].stdout
@@ -101,7 +99,9 @@ async def measure(runs: list[str], steps: int, batch: int) -> dict[str, list[flo
                 async for line in first:
                     run = json.loads(line)
                     found.setdefault(run["contender"], []).append(statistics.mean(run["seconds"]))
-                    print(f"{run['contender']:12}{found[run['contender']][-1] * 1000:8.1f} ms a step", file=sys.stderr)
+                    print(
+                        f"{run['contender']:12}{found[run['contender']][-1] * 1000:8.1f} ms per step", file=sys.stderr
+                    )
             finally:
                 for member in members:
                     if member.returncode is None:
@@ -116,16 +116,16 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--steps", type=int, default=95)
     parser.add_argument("--batch", type=int, default=1024)
-    parser.add_argument("--json", type=Path, help="write the report here")
+    parser.add_argument("--json", type=Path, help="write the results to this file")
     parser.add_argument("--member", type=json.loads, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.member is not None:
-        allocator.keep_freed()
+        allocator.retain_freed_memory()
         asyncio.run(train(options.member))
         return
     found = asyncio.run(measure(options.policies * options.rounds, options.steps, options.batch))
     rows = [result.row("4 capped trainers", name, "step_time", "s", times) for name, times in found.items()]
-    print(f"{'policy':12}{'min':>9}{'median':>9}{'max':>9}  ms a step")
+    print(f"{'policy':12}{'min':>9}{'median':>9}{'max':>9}  ms per step")
     for row in rows:
         print(f"{row['contender']:12}" + "".join(f"{row[key] * 1000:9.1f}" for key in ("min", "median", "max")))
     result.write(options.json, "batch_processes", rows, ("torch",))

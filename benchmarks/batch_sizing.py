@@ -1,12 +1,11 @@
-"""How long steps take with each way of cutting the batch: `python -m benchmarks.batch_sizing [--json PATH]`.
+"""Simulated step time under each batch policy: `python -m benchmarks.batch_sizing [--json PATH]`.
 
-A simulated cluster of unlike machines (`hydra_node.testing.batching.cluster`) works 400 steps for every scenario and seed; the
-first 20 do not count. All contenders meet the same machines and the same luck, and know only what real workers
-report. The table gives the mean step time over that of the best shares, found with the costs of each step known
-beforehand, and for `rl` the ratio to `waterfill` in the same runs; intervals are 95 % bootstrap intervals over seeds.
+A heterogeneous cluster (`hydra_node.testing.batching.cluster`) runs 400 steps per scenario and seed, including 20 of
+warmup. All contenders see the same machines and random draws, and only the telemetry that real workers report. The
+table shows mean step time relative to an oracle that knows each step's costs, and for `rl` the paired ratio to
+`waterfill`. Intervals are 95% bootstrap intervals over seeds.
 
-A simulation shows how plans compare under these assumptions, not what a network of real machines does:
-`python -m benchmarks.batch_processes` runs real trainers.
+The results hold under the simulator's assumptions. `python -m benchmarks.batch_processes` runs real trainers.
 """
 
 import argparse
@@ -17,64 +16,73 @@ from typing import Any
 import numpy as np
 from safetensors.numpy import load_file
 
-from benchmarks import result
+from benchmarks.support import result
 from hydra_node.batching.hedge import Hedge
-from hydra_node.batching.policy import Equal, SharePolicy, Throughput, WaterFill
+from hydra_node.batching.policy import BatchPolicy, Equal, Throughput, WaterFill
 from hydra_node.batching.residual import Residual
-from hydra_node.batching.water_filling import ABSENT, Floats, Truths, Whole, level_shares, whole_shares
+from hydra_node.batching.water_filling import (
+    ABSENT,
+    BoolArray,
+    FloatArray,
+    IntArray,
+    round_sizes,
+    water_fill_fractional,
+)
 from hydra_node.testing.batching.cluster import SCENARIOS, Cluster, Costs
 
 STEPS = 400
-NOT_COUNTED = 20
+WARMUP_STEPS = 20
 MICRO_BATCH = 8
 
 
 class StaticProfile(WaterFill):
-    """Water-filling with the costs of the first ten steps, for ever."""
+    """Water-filling with costs frozen after the first ten steps."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
         self._steps_left = 10
 
-    def observe(self, samples: Whole, compute_seconds: Floats, overhead_seconds: Floats) -> None:
+    def observe(self, samples: IntArray, compute_seconds: FloatArray, overhead_seconds: FloatArray) -> None:
         if self._steps_left:
             self._steps_left -= 1
             super().observe(samples, compute_seconds, overhead_seconds)
 
 
-class RiskMargin(SharePolicy):
+class RiskMargin(BatchPolicy):
     """Water-filling with one standard deviation on top of each worker's mean overhead."""
 
-    def plan(self, total: int, present: Truths) -> Whole:
+    def plan(self, total: int, present: BoolArray) -> IntArray:
         log_cost, mean, newest = self.costs.expected()
         overhead = np.where(present, mean + newest.std(axis=-2), ABSENT)
-        return whole_shares(total, level_shares(total, overhead, np.exp(log_cost), self.costs.limit))
+        return round_sizes(total, water_fill_fractional(total, overhead, np.exp(log_cost), self.costs.limit))
 
 
-class SampleAverage(SharePolicy):
-    """The best shares on average over the last 60 overheads, which may leave workers out."""
+class SampleAverage(BatchPolicy):
+    """Sample average approximation over the last 60 overheads. It may leave workers idle."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
         self._hedge = Hedge(shape)
 
-    def plan(self, total: int, present: Truths) -> Whole:
+    def plan(self, total: int, present: BoolArray) -> IntArray:
         log_cost, mean, newest = self.costs.expected()
         hedged = self._hedge.plan(
             total, present, overheads=newest, mean=mean, per_sample=np.exp(log_cost), limit=self.costs.limit
         )
-        return whole_shares(total, hedged.shares)
+        return round_sizes(total, hedged.sizes)
 
 
-def pulled(costs: Costs, total: int) -> Whole:
-    """Each worker takes a micro-batch whenever it is free, at no cost; half of its overhead comes before the first one,
-    and half, which nobody thinks of, after the last."""
+def pulled(costs: Costs, total: int) -> IntArray:
+    """Model a zero-cost work queue from which idle workers pull micro-batches. Half of a worker's overhead precedes its
+    first micro-batch; the other half follows its last and is not planned for."""
     size = MICRO_BATCH
     begins = np.where(costs.present, costs.overhead / 2, ABSENT)
-    return size * whole_shares(total // size, level_shares(total / size, begins, size * costs.per_sample, costs.limit))
+    return size * round_sizes(
+        total // size, water_fill_fractional(total / size, begins, size * costs.per_sample, costs.limit)
+    )
 
 
-POLICIES: dict[str, Callable[[tuple[int, ...]], SharePolicy]] = {
+POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {
     "equal": Equal,
     "static": StaticProfile,
     "throughput": Throughput,
@@ -86,8 +94,8 @@ POLICIES: dict[str, Callable[[tuple[int, ...]], SharePolicy]] = {
 CONTENDERS = ("equal", "static", "throughput", "waterfill", "risk", "saa", "pull", "rl", "oracle")
 
 
-def run(contender: str, scenarios: list[str], seeds: range, workers: int, batch: int) -> dict[str, Floats]:
-    """Mean step time over that of the best shares, by scenario and seed."""
+def run(contender: str, scenarios: list[str], seeds: range, workers: int, batch: int) -> dict[str, FloatArray]:
+    """Return the mean step time relative to the oracle, by scenario and seed."""
     cluster = Cluster([SCENARIOS[name] for name in scenarios for _ in seeds], [*seeds] * len(scenarios), workers, batch)
     policy = POLICIES[contender]((len(scenarios) * len(seeds), workers)) if contender in POLICIES else None
     spent = np.zeros(len(scenarios) * len(seeds))
@@ -96,22 +104,22 @@ def run(contender: str, scenarios: list[str], seeds: range, workers: int, batch:
         costs = cluster.costs
         best = costs.best_seconds(batch)
         shares = pulled(costs, batch) if policy is None else policy.plan(batch, costs.present)
-        seconds, seen = cluster.work(shares)
+        seconds, seen = cluster.step(shares)
         if policy is not None:
             policy.observe(shares, seen.compute_seconds, seen.overhead_seconds)
-        if step >= NOT_COUNTED:
+        if step >= WARMUP_STEPS:
             spent, least = spent + (best if contender == "oracle" else seconds), least + best
     return dict(zip(scenarios, (spent / least).reshape(len(scenarios), len(seeds)), strict=True))
 
 
-def interval(values: Floats) -> tuple[float, float]:
-    """A 95 % bootstrap interval of the mean."""
+def interval(values: FloatArray) -> tuple[float, float]:
+    """Return a 95% bootstrap confidence interval of the mean."""
     means = np.random.default_rng(0).choice(values, (10_000, len(values))).mean(axis=1)
     low, high = np.percentile(means, [2.5, 97.5])
     return float(low), float(high)
 
 
-def row(case: str, contender: str, metric: str, values: Floats) -> dict[str, Any]:
+def row(case: str, contender: str, metric: str, values: FloatArray) -> dict[str, Any]:
     low, high = interval(values)
     return {
         "case": case,
@@ -128,8 +136,8 @@ def row(case: str, contender: str, metric: str, values: Floats) -> dict[str, Any
     }
 
 
-def show(scenarios: list[str], contenders: list[str], ratios: dict[str, dict[str, Floats]]) -> None:
-    """The table of means, and how `rl` compares with its rivals."""
+def show(scenarios: list[str], contenders: list[str], ratios: dict[str, dict[str, FloatArray]]) -> None:
+    """Print the means, and the paired ratios of `rl` to its baselines."""
     rivals = [rival for rival in ("waterfill", "saa") if rival in contenders and "rl" in contenders]
     print(f"{'scenario':14}" + "".join(f"{name:>11}" for name in contenders) + "".join(f"   rl/{r:16}" for r in rivals))
     for scenario in scenarios:
@@ -145,11 +153,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--scenarios", nargs="+", choices=list(SCENARIOS), default=list(SCENARIOS))
     parser.add_argument("--policies", nargs="+", choices=CONTENDERS, default=list(CONTENDERS))
-    parser.add_argument("--seeds", default="0:20", help="first and last + 1; training never used them")
+    parser.add_argument("--seeds", default="0:20", help="START:STOP; the default seeds were not used in training")
     parser.add_argument("--workers", type=int, default=8)
-    parser.add_argument("--batch", type=int, default=0, help="samples a step; 64 for each worker unless given")
-    parser.add_argument("--weights", type=Path, help="other weights for rl than those of the package")
-    parser.add_argument("--json", type=Path, help="write the report here")
+    parser.add_argument("--batch", type=int, default=0, help="global batch size (default: 64 per worker)")
+    parser.add_argument("--weights", type=Path, help="weights of the rl policy (default: the bundled ones)")
+    parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
     if options.weights is not None:
         weights = load_file(options.weights)

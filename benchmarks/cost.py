@@ -1,12 +1,11 @@
-"""What a million samples cost: `python -m benchmarks.cost [--members 8 16] [--json PATH]`.
+"""Cost per million samples: `python -m benchmarks.cost [--members 8 16] [--json PATH]`.
 
-The machines of `benchmarks.scale` train the same model at the prices of the demo (`hydra_node.demo.participants`), 64 samples
-each a step. Beside Hydra stands a parameter server that everybody sends the gradient to and gets the sum from: once the
-machine among them that sends fastest, once a rented one with 1 Gbit/s each way.
+The machines and model of `benchmarks.scale` train at the demo's prices (`hydra_node.demo.participants`) with a local
+batch of 64. The baseline is a parameter server, either on the machine with the fastest uplink or on a rented one with
+a symmetric 1 Gbit/s link.
 
-What this does not show: the server's rent and power, and what happens when it fails; what a token or gas is worth
-anywhere; nor what the server lacks: nobody checks its workers' gradients, and all must trust it. Bytes are those of
-messages; TCP and TLS add a few in a hundred.
+Not modeled: the server's rent, power and failures, and the market price of tokens and gas. The baseline also verifies
+no gradients and must be trusted. Traffic counts message bytes; TCP and TLS add a few percent.
 """
 
 import argparse
@@ -15,10 +14,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from benchmarks import gas, result
-from benchmarks.devices import MEGABIT, Device, draw
-from benchmarks.scale import EVERY_STEP, VALIDATORS, audited, drive, show
-from benchmarks.virtual_swarm import Job, Line
+from benchmarks.scale import EVERY_STEP, VALIDATORS, audited, show, simulate
+from benchmarks.support import gas, result
+from benchmarks.support.devices import MEGABIT, Device, sample_devices
+from benchmarks.support.virtual_swarm import Job, Link
 from hydra_node.demo.participants import HYDRA, TERMS
 
 MILLION = 1_000_000
@@ -27,49 +26,49 @@ RENTED = Device(down=1000 * MEGABIT, up=1000 * MEGABIT, last_mile=0.0, place=0, 
 
 @dataclass(frozen=True, slots=True)
 class Prices:
-    """Of a million samples: tokens for trainers and auditors; transactions and gas; gigabytes that auditors fetch."""
+    """Costs per million samples: HYDRA for trainers and auditors, on-chain usage, and audit traffic in GB."""
 
     trainers: float
     auditors: float
-    bill: gas.Bill
+    usage: gas.ChainUsage
     audited: float
 
 
 def prices(members: int, job: Job, validators: int = VALIDATORS) -> Prices:
-    """At the demo's terms, for a job that goes on for long: what happens once a job is left out."""
+    """Return the steady-state costs under the demo's terms, excluding one-time costs per job."""
     steps = MILLION / (members * job.samples)
     rounds = steps / TERMS.round_steps
     one = gas.settlement(members, validators)
     return Prices(
         MILLION * TERMS.rate_per_sample / HYDRA,
         rounds * validators * TERMS.audit_fee / HYDRA,
-        gas.Bill(round(rounds * one.transactions), round(rounds * one.gas)),
+        gas.ChainUsage(round(rounds * one.transactions), round(rounds * one.gas)),
         steps * validators * audited(members) * job.size / 1e9,
     )
 
 
-def serve(devices: Sequence[Device], server: Device, job: Job) -> float:
-    """Seconds of a step with a parameter server: it sends the sum once it has everybody's gradient.
+def parameter_server_time(devices: Sequence[Device], server: Device, job: Job) -> float:
+    """Return the step time in seconds with a parameter server, which broadcasts the sum once it has all gradients.
 
-    Shares are such that all are done computing at once.
+    Local batches are sized so that all workers finish computing at the same time.
     """
     computing = len(devices) * job.samples / sum(1 / device.per_sample for device in devices)
-    incoming, outgoing = Line(server.down), Line(server.up)
+    incoming, outgoing = Link(server.down), Link(server.up)
     arrivals = sorted(computing + job.size / device.up + device.delay(server) for device in devices)
     for arrival in arrivals:
-        complete = max(arrival, incoming.carry(job.size, arrival - job.size / server.down, large=True))
+        complete = max(arrival, incoming.transmit(job.size, arrival - job.size / server.down, large=True))
     return max(
-        max(outgoing.carry(job.size, complete, large=True), complete + job.size / device.down) + server.delay(device)
+        max(outgoing.transmit(job.size, complete, large=True), complete + job.size / device.down) + server.delay(device)
         for device in devices
     )
 
 
 def rows_of(members: int, steps: int, seed: int) -> list[result.Row]:
-    devices = draw(members, seed)
+    devices = sample_devices(members, seed)
     job = EVERY_STEP
     needed = MILLION / (members * job.samples)
     case = f"{members} members"
-    swarm = drive(devices, job, steps)
+    swarm = simulate(devices, job, steps)
     price = prices(members, job)
     fastest = max(devices, key=lambda device: device.up)
     rows = [
@@ -78,8 +77,8 @@ def rows_of(members: int, steps: int, seed: int) -> list[result.Row]:
         result.row(case, "hydra", "audit_traffic", "GB a million samples", [price.audited]),
         result.row(case, "hydra", "pay_of_trainers", "HYDRA a million samples", [price.trainers]),
         result.row(case, "hydra", "pay_of_auditors", "HYDRA a million samples", [price.auditors]),
-        result.row(case, "hydra", "transactions", "a million samples", [price.bill.transactions]),
-        result.row(case, "hydra", "gas", "million a million samples", [price.bill.gas / 1e6]),
+        result.row(case, "hydra", "transactions", "a million samples", [price.usage.transactions]),
+        result.row(case, "hydra", "gas", "million a million samples", [price.usage.gas / 1e6]),
     ]
     # the fastest machine serves and does not train
     others = [device for device in devices if device is not fastest]
@@ -89,7 +88,7 @@ def rows_of(members: int, steps: int, seed: int) -> list[result.Row]:
     ):
         mine = replace(job, samples=round(job.samples * members / len(workers)))
         rows += [
-            result.row(case, name, "step_time", "s", [serve(workers, server, mine)]),
+            result.row(case, name, "step_time", "s", [parameter_server_time(workers, server, mine)]),
             result.row(case, name, "traffic", "GB a million samples", [needed * 2 * len(workers) * job.size / 1e9]),
         ]
     return rows
@@ -98,9 +97,9 @@ def rows_of(members: int, steps: int, seed: int) -> list[result.Row]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--members", type=int, nargs="+", default=[8, 16])
-    parser.add_argument("--steps", type=int, default=2, help="steps that count, after a first one")
+    parser.add_argument("--steps", type=int, default=2, help="measured steps, after one warmup step")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--json", type=Path, help="write the report here")
+    parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
     rows = []
     for members in options.members:

@@ -22,7 +22,7 @@ import numpy as np
 from PIL import Image
 from sklearn.datasets import load_digits, load_sample_images
 
-from benchmarks import result
+from benchmarks.support import result
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_validator.scoring.duplicates import EXACT_DUPLICATE, NEAR_DUPLICATE

@@ -19,7 +19,7 @@ from PIL import Image
 from sklearn.datasets import load_digits, make_blobs
 from threadpoolctl import threadpool_limits
 
-from benchmarks import result
+from benchmarks.support import result
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_validator.scoring.score import Submission, score_campaign

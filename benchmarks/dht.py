@@ -1,17 +1,16 @@
-"""How long a batch of eight DHT operations takes among sixteen peers, each with a socket and a table of its own.
+"""Latency of a batch of eight DHT operations among sixteen peers, each with its own socket and routing table.
 
-A batch is the one of hivemind's own benchmark: eight peers drawn at random store a value each under one new key, all at
-once; then eight peers drawn anew read that key, all at once.
+As in hivemind's benchmark, eight random peers concurrently store one value each under a new key, then a fresh sample of
+eight peers concurrently reads it.
 
     python -m benchmarks.dht [--peers 16] [--rounds 15] [--dead 0] [--others PYTHON] [--json PATH]
 
-Contenders are `hydra` and, if the Python named by `--others` (or HYDRA_OTHERS) has it, `hivemind`; they alternate
-round by round. hivemind needs an environment of its own: its versions of shared packages differ. With `--dead N` the
-last N peers are stopped without a word before the measured rounds begin.
+Contenders are interleaved by round: `hydra`, and `hivemind` if the `--others` (or HYDRA_OTHERS) interpreter has it.
+hivemind needs a separate environment because of conflicting dependencies. `--dead N` silently stops the last N peers
+before the measurement.
 
-Hydra's peers share one process and so one core; hivemind's are processes of their own, as it is made. Hydra keeps eight
-copies of a value and verifies a signature for each; hivemind keeps five. Both talk over loopback, so neither a wide
-network's delays nor its losses are seen.
+Hydra's peers share one process and core, while hivemind runs a process per peer. Hydra stores eight replicas and
+verifies a signature for each; hivemind stores five. Both use loopback, so there is no WAN latency or packet loss.
 """
 
 import argparse
@@ -25,25 +24,26 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Protocol
 
-from benchmarks import result
+from benchmarks.support import result
+from benchmarks.support.processes import WORKERS
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 
 BATCH = 8
 TTL = 600.0
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 class Contender(Protocol):
-    """One DHT implementation, running."""
+    """A running DHT implementation."""
 
     name: str
 
     async def store(self, key: str, writers: list[int]) -> float:
-        """Have these peers store a value each; the seconds it took."""
+        """Store one value from each writer and return the elapsed seconds."""
 
     async def get(self, key: str, readers: list[int]) -> tuple[float, int]:
-        """Have these peers read the key; the seconds it took and how many values came to all of them together."""
+        """Read the key from each reader and return the elapsed seconds and the total number of values found."""
 
 
 class Hydra:
@@ -56,7 +56,7 @@ class Hydra:
 
     @classmethod
     async def start(cls, stack: AsyncExitStack, peers: int, dead: int) -> "Hydra":
-        """Start the peers, let them meet, silence `dead` of them."""
+        """Start and bootstrap the peers, then stop `dead` of them."""
         nodes = [await stack.enter_async_context(PeerNode.start(Identity.generate()))]
         doomed: list[AsyncExitStack] = []
         for number in range(1, peers):
@@ -85,9 +85,9 @@ class Hydra:
 
 
 async def joined(nodes: list[PeerNode]) -> None:
-    """Wait until every node knows as many others as hold a record."""
+    """Wait until every node has at least as many contacts as the replication factor."""
     enough = min(len(nodes) - 1, 8)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while True:
             if all(len(node.dht.contacts) >= enough for node in nodes):
                 return
@@ -95,7 +95,7 @@ async def joined(nodes: list[PeerNode]) -> None:
 
 
 class Hivemind:
-    """hivemind's DHT, run by a Python that has it (`dht_hivemind.py`)."""
+    """hivemind's DHT, run in its own environment by `workers/dht_hivemind.py`."""
 
     name = "hivemind"
 
@@ -105,8 +105,8 @@ class Hivemind:
 
     @classmethod
     async def start(cls, stack: AsyncExitStack, python: str, peers: int, dead: int) -> "Hivemind | None":
-        """Start the peers; None if that Python has no hivemind."""
-        program = Path(__file__).with_name("dht_hivemind.py")
+        """Start the peers, or return None if hivemind is not installed for `python`."""
+        program = WORKERS / "dht_hivemind.py"
         process = await asyncio.create_subprocess_exec(
             python,
             str(program),
@@ -137,7 +137,7 @@ class Hivemind:
 
 
 async def measure(peers: int, dead: int, rounds: int, python: str) -> tuple[list[result.Row], str]:
-    """Run the contenders in turn; their rows, and hivemind's version."""
+    """Run the contenders in turn and return their rows and hivemind's version."""
     times: dict[tuple[str, str], list[float]] = {}
     found: dict[str, int] = {}
     async with AsyncExitStack() as stack:
@@ -164,7 +164,6 @@ async def measure(peers: int, dead: int, rounds: int, python: str) -> tuple[list
 
 
 def main() -> None:
-    """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--peers", type=int, default=16)
     parser.add_argument("--rounds", type=int, default=15)
@@ -179,7 +178,7 @@ def main() -> None:
             f"min {row['min']:.4f}  median {row['median']:.4f}  max {row['max']:.4f} {row['unit']}  n={row['n']}"
         )
     if hivemind == "absent":
-        print("hivemind: absent (name a Python that has it with --others)")
+        print("hivemind: skipped (pass an interpreter that has it with --others)")
     times = {(row["case"], row["contender"]): row for row in rows if row["metric"] == "time"}
     for (case, contender), own in times.items():
         if contender == "hydra" and (other := times.get((case, "hivemind"))):

@@ -1,10 +1,10 @@
-"""Networks inside this machine, each host of which is a network namespace: to be cut off, or slow.
+"""Emulated networks with partitions or slow links, using one network namespace per host.
 
     with Switch(4) as network:
         subprocess.run([*network.within(0), "program", network.address(0)])
 
-They need Linux, root and the program `ip`; otherwise they raise `NoNetworksError`, which says what is missing. No other
-network of the machine is touched.
+They require Linux, root and `ip` (iproute2), and raise `NamespacesUnavailableError` otherwise. The machine's own
+network configuration is not modified.
 """
 
 import contextlib
@@ -33,65 +33,65 @@ _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
 _CHECKSUMS_AND_LARGE_TCP = 0x01 | 0x02
 _VIRTIO_HEADER = 10
 _DESTINATION = _VIRTIO_HEADER + 19
-"""Where the last byte of an IPv4 packet's destination is."""
+"""Offset of the last byte of an IPv4 packet's destination address."""
 QUEUE_PACKETS = "1000"
-"""As `netem` has it; what comes when the queue is full is lost."""
+"""The default queue length of `netem`. Packets are dropped when the queue is full."""
 MAX_PACKET = 65_536 + _VIRTIO_HEADER
 CONGESTION = Path("/proc/sys/net/ipv4/tcp_congestion_control")
-"""Each namespace has its own: as Linux comes, whatever this machine was set to."""
+"""Set per namespace to the Linux default, regardless of the machine's configuration."""
 ALLOWED = CONGESTION.with_name("tcp_allowed_congestion_control")
-"""What a namespace may choose; always reno, which is next to cubic."""
+"""The algorithms available to a namespace. This always includes reno, the closest to cubic."""
 QUEUE_SECONDS = 0.02
-"""How much of what hosts send at once a slow link takes from them before it has sent it."""
+"""The burst buffer of a slow link, in seconds of transmission time."""
 
 
-class NoNetworksError(HydraError):
-    """This system, or this user, makes no network namespaces."""
+class NamespacesUnavailableError(HydraError):
+    """Network namespaces are unavailable on this system or to this user."""
 
 
 def ip(*arguments: str) -> None:
-    """Runs `ip`; raises NoNetworksError with what it says."""
+    """Run `ip`. Raises NamespacesUnavailableError with its stderr on failure."""
     done = subprocess.run(["ip", *arguments], check=False, capture_output=True, text=True)
     if done.returncode:
-        raise NoNetworksError(f"ip {' '.join(arguments)}: {done.stderr.strip()}")
+        raise NamespacesUnavailableError(f"ip {' '.join(arguments)}: {done.stderr.strip()}")
 
 
-def _go(namespace: int) -> None:
-    """Takes this thread to the network that an open file stands for."""
+def _setns(namespace: int) -> None:
+    """Move this thread into the network namespace given by a file descriptor."""
     if ctypes.CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET):
-        raise NoNetworksError(f"setns: {os.strerror(ctypes.get_errno())}")
+        raise NamespacesUnavailableError(f"setns: {os.strerror(ctypes.get_errno())}")
 
 
 class Network(ABC):
-    """Namespaces for `hosts`, gone after the `with`."""
+    """A context manager that creates one namespace per host and deletes them on exit."""
 
     def __init__(self, hosts: int) -> None:
         self.hosts = hosts
         self._name = f"hydra-{os.getpid()}"
 
     def within(self, host: int) -> list[str]:
-        """What a command begins with to run on a host."""
+        """Return the command prefix that runs a program on `host`."""
         return ["ip", "netns", "exec", self._namespace(host)]
 
     @contextlib.contextmanager
     def joined(self, host: int) -> Iterator[None]:
-        """This thread, and what it starts, is on a host meanwhile."""
+        """Run this thread, and anything it spawns, on `host` within the context."""
         with Path("/proc/thread-self/ns/net").open("rb") as before:
             with Path(f"/run/netns/{self._namespace(host)}").open("rb") as there:
-                _go(there.fileno())
+                _setns(there.fileno())
             try:
                 yield
             finally:
-                _go(before.fileno())
+                _setns(before.fileno())
 
     @staticmethod
     def address(host: int) -> str:
-        """A host's IP address."""
+        """Return a host's IP address."""
         return f"{PREFIX}.{host + 1}"
 
     def __enter__(self) -> Self:
         if sys.platform != "linux" or os.geteuid() != 0 or shutil.which("ip") is None:
-            raise NoNetworksError("network namespaces need Linux, root and the program ip")
+            raise NamespacesUnavailableError("network namespaces require Linux, root and `ip` (iproute2)")
         try:
             for host in range(self.hosts):
                 ip("netns", "add", self._namespace(host))
@@ -104,7 +104,7 @@ class Network(ABC):
 
     def __exit__(self, *_: object) -> None:
         for host in range(self.hosts):
-            with contextlib.suppress(NoNetworksError):
+            with contextlib.suppress(NamespacesUnavailableError):
                 ip("netns", "delete", self._namespace(host))
 
     def _namespace(self, host: int) -> str:
@@ -112,7 +112,7 @@ class Network(ABC):
 
     @abstractmethod
     def _connect(self) -> None:
-        """Gives each namespace its device `net0`."""
+        """Create the device `net0` in each namespace."""
 
     def _set_up(self, host: int) -> None:
         ip("-n", self._namespace(host), "address", "add", f"{self.address(host)}/24", "dev", "net0")
@@ -120,19 +120,19 @@ class Network(ABC):
 
 
 class Switch(Network):
-    """As fast as the machine; hosts can be cut off, which nobody is told."""
+    """An unthrottled bridge from which hosts can be silently partitioned."""
 
     def __exit__(self, *_: object) -> None:
         super().__exit__()
-        with contextlib.suppress(NoNetworksError):
+        with contextlib.suppress(NamespacesUnavailableError):
             ip("netns", "delete", self._name)
 
-    def cut(self, host: int) -> None:
-        """From now on nothing reaches this host, nor comes from it."""
+    def partition(self, host: int) -> None:
+        """Drop all traffic to and from `host`."""
         ip("-n", self._name, "link", "set", f"port{host}", "nomaster")
 
-    def mend(self, host: int) -> None:
-        """Ends a cut."""
+    def heal(self, host: int) -> None:
+        """Reconnect a partitioned host."""
         ip("-n", self._name, "link", "set", f"port{host}", "master", "switch")
 
     def _connect(self) -> None:
@@ -147,11 +147,11 @@ class Switch(Network):
 
 
 class SlowLinks(Network):
-    """Each host sends at most `rate` bytes a second, and all arrives `delay` seconds later.
+    """Limits each host's uplink to `rate` bytes per second and adds `delay` seconds of one-way latency.
 
-    What `tc netem` does, on kernels without it, too: a thread carries the packets from host to host. If it is late,
-    on a busy machine, what has waited for it counts as sent meanwhile, so the links are no slower; but nothing ever
-    arrives sooner than after `delay`: TCP would take the way for that short, and send too little for many seconds.
+    A userspace equivalent of `tc netem`, for kernels without it: a thread forwards packets between hosts. If the thread
+    is scheduled late, queued packets count as sent in the meantime, so bandwidth is preserved. No packet ever arrives
+    in less than `delay`, because TCP would underestimate the minimum RTT and underuse the link for many seconds.
     """
 
     def __init__(self, hosts: int, rate: float, delay: float) -> None:
@@ -160,43 +160,43 @@ class SlowLinks(Network):
         self._delay = delay
         self._devices: list[int] = []
         self._stopping = threading.Event()
-        self._carrier = threading.Thread(target=self._carry, name="links")
+        self._forwarder = threading.Thread(target=self._forward, name="links")
 
     def __exit__(self, *_: object) -> None:
         self._stopping.set()
-        if self._carrier.is_alive():
-            self._carrier.join()
+        if self._forwarder.is_alive():
+            self._forwarder.join()
         for device in self._devices:
             os.close(device)
         super().__exit__()
 
     def _connect(self) -> None:
-        usual = "cubic" if "cubic" in ALLOWED.read_text().split() else "reno"
+        algorithm = "cubic" if "cubic" in ALLOWED.read_text().split() else "reno"
         for host in range(self.hosts):
             device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
             self._devices.append(device)
             name = f"hydra{os.getpid() % 10**6}-{host}"
             flags = _IFF_TUN | _IFF_NO_PI | _IFF_VNET_HDR
             fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH14x", name.encode(), flags))
-            # TCP hands over many packets as one, or this thread would be the slowest link
+            # Without TCP segmentation offload, the forwarding thread would be the bottleneck.
             fcntl.ioctl(device, _TUNSETOFFLOAD, _CHECKSUMS_AND_LARGE_TCP)
             ip("link", "set", name, "netns", self._namespace(host), "name", "net0", "txqueuelen", QUEUE_PACKETS)
             self._set_up(host)
             with self.joined(host):
-                CONGESTION.write_text(usual)
-        self._carrier.start()
+                CONGESTION.write_text(algorithm)
+        self._forwarder.start()
 
-    def _carry(self) -> None:
-        under_way: list[tuple[float, int, int, bytes]] = []
+    def _forward(self) -> None:
+        in_flight: list[tuple[float, int, int, bytes]] = []
         free_at = dict.fromkeys(self._devices, 0.0)
         waiting: set[int] = set()
         count = 0
         now = time.monotonic()
         while not self._stopping.is_set():
-            # what a link cannot take yet waits in its sender's own queue, as in a real machine
+            # Backpressure: excess packets stay in the sender's queue, as on a real machine.
             able = [device for device in self._devices if free_at[device] <= now + QUEUE_SECONDS]
             later = [free_at[device] - QUEUE_SECONDS for device in self._devices if device not in able]
-            due = min([now + 0.1, *later, *(packet[0] for packet in under_way[:1])])
+            due = min([now + 0.1, *later, *(packet[0] for packet in in_flight[:1])])
             ready, _, _ = select.select(able, (), (), 0.0)
             waiting &= {*ready, *(set(self._devices) - set(able))}
             if not ready:
@@ -211,8 +211,8 @@ class SlowLinks(Network):
                 if packet[_VIRTIO_HEADER] >> 4 == 4 and target < self.hosts:
                     count += 1
                     arrival = max(now, free_at[device]) + self._delay
-                    heapq.heappush(under_way, (arrival, count, self._devices[target], packet))
-            while under_way and under_way[0][0] <= now:
-                _, _, target, packet = heapq.heappop(under_way)
+                    heapq.heappush(in_flight, (arrival, count, self._devices[target], packet))
+            while in_flight and in_flight[0][0] <= now:
+                _, _, target, packet = heapq.heappop(in_flight)
                 with contextlib.suppress(BlockingIOError, OSError):
                     os.write(target, packet)

@@ -1,9 +1,8 @@
-"""How far gradients of one job differ between machines: `python -m benchmarks.numeric_profile [--json PATH]`.
+"""Numerical variation of gradients across machines: `python -m benchmarks.numeric_profile [--json PATH]`.
 
-The same gradients are computed in float32 with several instruction sets, thread counts and splits of the batch, and
-in lower precision; each is compared with the gradient in float64. The tolerance of an audit must lie between the
-largest distance of honest float32 and the smallest of low precision. Graphics cards and other makers' processors are
-not shown.
+The same gradients are computed in float32 with different instruction sets, thread counts and micro-batch splits, and in
+reduced precision. Each is compared with a float64 reference. The audit tolerance must lie between the largest honest
+float32 error and the smallest reduced-precision error. GPUs and other vendors' CPUs are not covered.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from typing import Any
 import numpy as np
 from sklearn.datasets import load_digits
 
-from benchmarks import result
+from benchmarks.support import result
 from hydra_node.training.config.model_config import MlpSpec
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import TrainingSpec
@@ -34,7 +33,7 @@ from hydra_validator.audit.fp64_reference import ExactModel
 from hydra_validator.audit.replay import distance
 
 METRIC = "relative_error"
-# What limits the kernels of torch, oneDNN and MKL.
+# Instruction set limits for torch, oneDNN and MKL.
 INSTRUCTIONS = {
     "sse4": ("default", "SSE41", "SSE4_2"),
     "avx2": ("avx2", "AVX2", "AVX2"),
@@ -43,7 +42,7 @@ INSTRUCTIONS = {
 LIMITS = ("ATEN_CPU_CAPABILITY", "ONEDNN_MAX_CPU_ISA", "MKL_ENABLE_INSTRUCTIONS")
 MACHINES = (("sse4", 1), ("avx2", 2), ("all", 1), ("all", 2))  # instructions and threads
 STAGES = (0, 100)  # steps of training before the gradient
-SHARES = (4, 256)  # samples
+LOCAL_BATCHES = (4, 256)  # samples
 BATCHES = 3
 
 
@@ -59,7 +58,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     with tempfile.TemporaryDirectory() as folder:
         _train(Path(folder))
         for instructions, threads in MACHINES:
-            rows += _elsewhere(Path(folder), instructions, threads)
+            rows += _measure_in_subprocess(Path(folder), instructions, threads)
     print(f"{'case':28} {'contender':28} {'min':>8} {'median':>8} {'max':>8}")
     for row in rows:
         print(f"{row['case']:28} {row['contender']:28} {row['min']:8.1e} {row['median']:8.1e} {row['max']:8.1e}")
@@ -78,7 +77,7 @@ def _data(spec: TrainingSpec) -> Samples:
 
 
 def _train(folder: Path) -> None:
-    """Write the points to be compared at: parameters as `JOB-STEPS.npy`, from the start of each job and later."""
+    """Save the parameters at which gradients are compared as `JOB-STEPS.npy`, for each of STAGES."""
     for name, spec in _jobs().items():
         data = _data(spec)
         for steps in STAGES:
@@ -86,8 +85,8 @@ def _train(folder: Path) -> None:
             np.save(folder / f"{name}-{steps}.npy", train_single(shorter, data, data).parameters)
 
 
-def _elsewhere(points: Path, instructions: str, threads: int) -> list[dict[str, Any]]:
-    """The rows of a process that is held to these instructions."""
+def _measure_in_subprocess(points: Path, instructions: str, threads: int) -> list[dict[str, Any]]:
+    """Measure in a subprocess restricted to an instruction set and thread count."""
     limits = {name: value for name, value in zip(LIMITS, INSTRUCTIONS[instructions], strict=True) if value}
     command = [sys.executable, "-m", "benchmarks.numeric_profile", "--points", str(points)]
     environment = {**os.environ, **limits, "OMP_NUM_THREADS": str(threads)}
@@ -101,12 +100,12 @@ def _elsewhere(points: Path, instructions: str, threads: int) -> list[dict[str, 
 
 
 def _measure(point: Path) -> dict[int, dict[str, list[float]]]:
-    """Relative distances from the gradient in float64, by size of the share and arithmetic."""
+    """Return relative errors against the float64 gradient, by local batch size and precision."""
     spec, parameters = _jobs()[point.stem.split("-")[0]], np.load(point)
     data, rng = _data(spec), np.random.default_rng(1)
     model, exact = compute.FlatModel.of(spec), ExactModel(spec)
     found: dict[int, dict[str, list[float]]] = {}
-    for share in SHARES:
+    for share in LOCAL_BATCHES:
         errors = found.setdefault(share, {name: [] for name in ARITHMETICS})
         for _ in range(BATCHES):
             batch = data.take(rng.choice(len(data), share, replace=False))
@@ -116,35 +115,35 @@ def _measure(point: Path) -> dict[int, dict[str, list[float]]]:
     return found
 
 
-def _whole(model: compute.FlatModel, parameters: Vector, batch: Samples) -> Vector:
+def _full_batch(model: compute.FlatModel, parameters: Vector, batch: Samples) -> Vector:
     return compute.gradient(model, parameters, batch).vector
 
 
-def _split(model: compute.FlatModel, parameters: Vector, batch: Samples) -> Vector:
-    """In four parts, as a machine with little memory would."""
+def _micro_batched(model: compute.FlatModel, parameters: Vector, batch: Samples) -> Vector:
+    """Accumulate the gradient over four micro-batches, as a low-memory machine would."""
     parts = [batch.take(indices) for indices in np.array_split(np.arange(len(batch)), 4)]
-    gradients = [_whole(model, parameters, part) * np.float32(len(part) / len(batch)) for part in parts]
+    gradients = [_full_batch(model, parameters, part) * np.float32(len(part) / len(batch)) for part in parts]
     return np.sum(gradients, axis=0, dtype=np.float32)
 
 
-def _short(bits: int) -> Callable[[compute.FlatModel, Vector, Samples], Vector]:
-    """From parameters and features with only `bits` bits after the leading one: 10 are those of TF32, 7 of bfloat16."""
+def _truncated(bits: int) -> Callable[[compute.FlatModel, Vector, Samples], Vector]:
+    """Return a gradient function that truncates its inputs to `bits` mantissa bits (TF32: 10, bfloat16: 7)."""
 
     def cut(numbers: Vector) -> Vector:
         kept = np.uint32(2**32 - 2 ** (23 - bits))
         return (numbers.view(np.uint32) & kept).view(np.float32)
 
     def arithmetic(model: compute.FlatModel, parameters: Vector, batch: Samples) -> Vector:
-        return _whole(model, cut(parameters), replace(batch, features=cut(batch.features)))
+        return _full_batch(model, cut(parameters), replace(batch, features=cut(batch.features)))
 
     return arithmetic
 
 
 ARITHMETICS: dict[str, Callable[[compute.FlatModel, Vector, Samples], Vector]] = {
-    "float32": _whole,
-    "float32 in 4 parts": _split,
-    "tf32 inputs": _short(10),
-    "bfloat16 inputs": _short(7),
+    "float32": _full_batch,
+    "float32 in 4 parts": _micro_batched,
+    "tf32 inputs": _truncated(10),
+    "bfloat16 inputs": _truncated(7),
 }
 
 

@@ -1,12 +1,12 @@
-"""How long a swarm stands still when a member dies, stops or is cut off in the middle of an All-Reduce.
+"""Recovery time when a member crashes, hangs or is partitioned during an All-Reduce.
 
     python -m benchmarks.recovery [--peers 4] [--mb 100] [--trials 5] [--fault kill|stop|cut] [--victim leader|other]
 
-Members are processes that add up vectors without pause. At a random moment one of them gets SIGKILL or SIGSTOP, or its
-network is cut; `pause` is the time from then to the next step that all survivors have applied. `undisturbed` is what
-the step before took: a step that has only begun is hardly done sooner without the victim. Then the victim comes back,
-and `return` is how long it takes until everybody's work counts again. Survivors must apply the same bytes and compute
-nothing twice. Cuts need Linux and root.
+Member processes run All-Reduce steps back to back. At a random time one gets SIGKILL or SIGSTOP, or is partitioned.
+`pause` is the time from the fault until all survivors have applied a step. `undisturbed` is the duration of the
+previous step, roughly the lower bound for a fault early in a step. The victim is then restored, and `return` is the
+time until all members contribute again. Survivors must apply identical results and recompute nothing. Partitions
+require Linux and root.
 """
 
 import argparse
@@ -25,29 +25,30 @@ from typing import Any
 
 import numpy as np
 
-from benchmarks import result
-from benchmarks.networks import NoNetworksError, Switch
+from benchmarks.networks import NamespacesUnavailableError, Switch
+from benchmarks.support import result
+from benchmarks.support.processes import emit
 from hydra_node import allocator
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.record import Ranges
-from hydra_node.collective.protocol.workload import ANYTHING, CommittedStep, Contribution
+from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 
-NUMBERS_A_MB = 250_000
-PATIENCE = 120.0
-BARS = {"kill": 1.0, "stop": 3.0, "cut": 3.0}
-"""Seconds after each fault within which survivors are to commit."""
+ELEMENTS_PER_MB = 250_000
+TIMEOUT = 120.0
+TARGETS = {"kill": 1.0, "stop": 3.0, "cut": 3.0}
+"""Target time from each fault to the survivors' next commit, in seconds."""
 FIGURES = ("min", "median", "max")
 
 
-class Endless:
-    """A training that only counts; its vector is always the same."""
+class ConstantWorkload:
+    """A workload that contributes a constant vector. Its only state is the step number."""
 
-    outlook = ANYTHING
+    constraints = UNCONSTRAINED
 
     def __init__(self, rank: int, size: int) -> None:
         self.step = 0
@@ -58,14 +59,14 @@ class Endless:
         return {peer: ((first + place, first + place + 1),) for place, peer in enumerate(members)}
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
-        say(event="computed", step=step)
+        emit(event="computed", step=step)
         samples = sum(stop - start for start, stop in ranges)
         return Contribution(self.vector, samples, Telemetry(samples, 0.0))
 
     async def apply(self, committed: CommittedStep) -> bytes:
         self.step = committed.step + 1
         record = committed.record
-        say(
+        emit(
             event="applied",
             step=committed.step,
             at=time.monotonic(),
@@ -86,25 +87,20 @@ class Endless:
         return self.step.to_bytes(32, "big")
 
 
-def say(**fields: Any) -> None:
-    sys.stdout.write(json.dumps(fields) + "\n")
-    sys.stdout.flush()
-
-
-async def take_part(rank: int, peers: int, megabytes: int, host: str, entry: str) -> None:
-    """One member's process; the first rank is only where the others start from."""
+async def run_member(rank: int, peers: int, megabytes: int, host: str, entry: str) -> None:
+    """Run one member. Rank 0 only serves as the bootstrap peer."""
     identity = Identity.from_seed(bytes([rank + 1]) * 32)
     async with PeerNode.start(identity, host, bootstrap=[] if entry == "-" else [PeerAddress.parse(entry)]) as node:
-        say(event="up", address=str(node.address), peer=node.peer_id)
+        emit(event="up", address=str(node.address), peer=node.peer_id)
         if entry == "-":
             await asyncio.Event().wait()
-        workload = Endless(rank, megabytes * NUMBERS_A_MB)
+        workload = ConstantWorkload(rank, megabytes * ELEMENTS_PER_MB)
         await Collective(node, identity, b"recovery", workload, Options(min_members=peers)).run(10**9)
 
 
 @dataclass
 class Member:
-    """A member's process and what it has said; `newest` is the last event of each kind."""
+    """A member's process and its events. `newest` holds the latest event of each kind."""
 
     rank: int
     process: asyncio.subprocess.Process
@@ -116,25 +112,25 @@ class Member:
     async def listen(self, changed: asyncio.Condition) -> None:
         assert self.process.stdout is not None
         while line := await self.process.stdout.readline():
-            said = json.loads(line)
-            self.newest[said["event"]] = said
-            if said["event"] == "applied":
-                self.applied[said["step"]] = said
-            elif said["event"] == "computed":
-                self.computed.append(said["step"])
+            reported = json.loads(line)
+            self.newest[reported["event"]] = reported
+            if reported["event"] == "applied":
+                self.applied[reported["step"]] = reported
+            elif reported["event"] == "computed":
+                self.computed.append(reported["step"])
             async with changed:
                 changed.notify_all()
 
     @property
     def last(self) -> dict[str, Any]:
-        """The newest step that it has applied."""
+        """The event of the latest applied step."""
         return self.applied[max(self.applied)] if self.applied else {"contributors": 0, "at": 0.0, "step": -1}
 
 
 class Swarm:
-    """All members, in a network that can be cut if `network` is given. Make it with `swarm`.
+    """A set of member processes, created by `swarm`. Partitions require a `network`.
 
-    `program` is the module that each of them runs, with `options` and its own rank, host and entry as arguments.
+    Each member runs the module `program` with `options`, its rank, its host and the bootstrap address as arguments.
     """
 
     def __init__(self, program: str, peers: int, network: Switch | None, options: Mapping[str, object]) -> None:
@@ -155,27 +151,27 @@ class Swarm:
         command = (*within, sys.executable, "-m", self.program, *arguments)
         process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
         assert process.stdout is not None
-        said = json.loads(await process.stdout.readline())
-        member = Member(rank, process, said["peer"], {"up": said})
+        reported = json.loads(await process.stdout.readline())
+        member = Member(rank, process, reported["peer"], {"up": reported})
         if self.entry == "-":
-            self.entry = said["address"]
+            self.entry = reported["address"]
         self.members.append(member)
         self._tasks.append(asyncio.create_task(member.listen(self.changed)))
         return member
 
-    async def until(self, fact: Any) -> None:
-        """Waits until `fact()` holds; raises TimeoutError."""
-        async with asyncio.timeout(PATIENCE), self.changed:
-            await self.changed.wait_for(fact)
+    async def until(self, predicate: Any) -> None:
+        """Wait until `predicate()` is true. Raises TimeoutError."""
+        async with asyncio.timeout(TIMEOUT), self.changed:
+            await self.changed.wait_for(predicate)
 
-    def all_count(self, reached: int = -1) -> bool:
-        """Whether everybody's work is in the newest steps, and everybody has applied one after `reached`."""
+    def all_contribute(self, reached: int = -1) -> bool:
+        """Return whether every member's latest step is after `reached` and includes all contributions."""
         newest = [member.last for member in self.members[1:]]
-        return all(said["contributors"] == self.peers and said["step"] > reached for said in newest)
+        return all(reported["contributors"] == self.peers and reported["step"] > reached for reported in newest)
 
     async def trial(self, fault: str, leads: bool, rng: random.Random) -> dict[str, float]:
-        """Seconds from the fault to a step that all survivors have applied after it, and the others of the module."""
-        await self.until(self.all_count)
+        """Inject one fault and return the metrics described in the module docstring, in seconds."""
+        await self.until(self.all_contribute)
         leader = self.members[1].last["leader"]
         victim = rng.choice([member for member in self.members[1:] if (member.peer == leader) is leads])
         survivors = [member for member in self.members[1:] if member is not victim]
@@ -184,34 +180,39 @@ class Swarm:
         steps = survivors[0].applied
         usual = steps[seen + 1]["at"] - steps[seen]["at"]
         await asyncio.sleep(rng.uniform(0, usual))
-        struck = time.monotonic()
-        self._strike(victim, fault)
-        await self.until(lambda: all(member.last["at"] > struck for member in survivors))
-        pause = max(min(said["at"] for said in m.applied.values() if said["at"] > struck) for m in survivors) - struck
+        fault_time = time.monotonic()
+        self._inject_fault(victim, fault)
+        await self.until(lambda: all(member.last["at"] > fault_time for member in survivors))
+        pause = (
+            max(
+                min(reported["at"] for reported in m.applied.values() if reported["at"] > fault_time) for m in survivors
+            )
+            - fault_time
+        )
         self.check(survivors)
-        # the victim's work can be in this step, done before the fault; in the next one it is only if it is back
+        # This step may include the victim's work from before the fault. Only a later one proves that it has rejoined.
         reached = max(member.last["step"] for member in self.members[1:])
-        await self._bring_back(victim, fault)
-        mended = time.monotonic()
-        await self.until(lambda: self.all_count(reached))
-        return {"pause": pause, "undisturbed": usual, "return": time.monotonic() - mended}
+        await self._restore(victim, fault)
+        healed = time.monotonic()
+        await self.until(lambda: self.all_contribute(reached))
+        return {"pause": pause, "undisturbed": usual, "return": time.monotonic() - healed}
 
     def check(self, survivors: list[Member]) -> None:
-        """Whether they applied the same bytes and computed nothing twice."""
+        """Abort unless the survivors applied identical results and computed each gradient once."""
         for step in set.intersection(*(set(member.applied) for member in survivors)):
             if len({member.applied[step]["digest"] for member in survivors}) != 1:
                 raise SystemExit(f"survivors applied different results for step {step}")
         if any(len(member.computed) != len(set(member.computed)) for member in survivors):
             raise SystemExit("a survivor computed a gradient twice")
 
-    def _strike(self, victim: Member, fault: str) -> None:
+    def _inject_fault(self, victim: Member, fault: str) -> None:
         if fault == "cut":
             assert self.network is not None
-            self.network.cut(victim.rank)
+            self.network.partition(victim.rank)
         else:
             victim.process.send_signal({"kill": signal.SIGKILL, "stop": signal.SIGSTOP}[fault])
 
-    async def _bring_back(self, victim: Member, fault: str) -> None:
+    async def _restore(self, victim: Member, fault: str) -> None:
         if fault == "kill":
             await victim.process.wait()
             self.members.remove(victim)
@@ -219,7 +220,7 @@ class Swarm:
         elif fault == "stop":
             victim.process.send_signal(signal.SIGCONT)
         elif self.network is not None:
-            self.network.mend(victim.rank)
+            self.network.heal(victim.rank)
 
     async def close(self) -> None:
         for member in self.members:
@@ -233,7 +234,7 @@ class Swarm:
 async def swarm(
     peers: int, *, program: str = "benchmarks.recovery", network: Switch | None = None, **options: object
 ) -> AsyncIterator[Swarm]:
-    """A running swarm; none of its processes outlives it."""
+    """Start a swarm, and kill its processes on exit."""
     running = Swarm(program, peers, network, options)
     try:
         await running.start(0)
@@ -244,7 +245,7 @@ async def swarm(
 
 
 async def measure(peers: int, megabytes: int, fault: str, victim: str, trials: int) -> list[dict[str, Any]]:
-    """The rows of one fault; raises NoNetworksError."""
+    """Return the result rows for one kind of fault. Raises NamespacesUnavailableError."""
     rng = random.Random(trials)
     case = f"{peers}x{megabytes}MB {fault} {victim}"
     found: dict[str, list[float]] = defaultdict(list)
@@ -257,10 +258,10 @@ async def measure(peers: int, megabytes: int, fault: str, victim: str, trials: i
                 )
                 for name, each in times.items():
                     found[name].append(each)
-    within = sum(pause <= BARS[fault] for pause in found["pause"])
+    within = sum(pause <= TARGETS[fault] for pause in found["pause"])
     rows = [result.row(case, "hydra", name, "s", times) for name, times in found.items()]
     figures = "  ".join(f"{row['metric']} " + "/".join(f"{row[key]:.2f}" for key in FIGURES) for row in rows)
-    print(f"{case}: {figures} s (min/median/max); {within} of {trials} within {BARS[fault]:g} s", flush=True)
+    print(f"{case}: {figures} s (min/median/max); {within} of {trials} within {TARGETS[fault]:g} s", flush=True)
     return rows
 
 
@@ -269,7 +270,7 @@ def main() -> None:
     parser.add_argument("--peers", type=int, default=4)
     parser.add_argument("--mb", type=int, default=100)
     parser.add_argument("--trials", type=int, default=5)
-    parser.add_argument("--fault", choices=tuple(BARS))
+    parser.add_argument("--fault", choices=tuple(TARGETS))
     parser.add_argument("--victim", choices=("leader", "other"))
     parser.add_argument("--json", type=Path)
     parser.add_argument("--member", type=int, help=argparse.SUPPRESS)
@@ -277,16 +278,16 @@ def main() -> None:
         parser.add_argument(name, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.member is not None:
-        allocator.keep_freed()
-        asyncio.run(take_part(arguments.member, arguments.peers, arguments.mb, arguments.host, arguments.entry))
+        allocator.retain_freed_memory()
+        asyncio.run(run_member(arguments.member, arguments.peers, arguments.mb, arguments.host, arguments.entry))
         return
     rows = []
-    for fault in [arguments.fault] if arguments.fault else BARS:
+    for fault in [arguments.fault] if arguments.fault else TARGETS:
         for victim in [arguments.victim] if arguments.victim else ["leader", "other"]:
             try:
                 rows += asyncio.run(measure(arguments.peers, arguments.mb, fault, victim, arguments.trials))
-            except NoNetworksError as error:
-                print(f"{fault} {victim}: left out, because {error}")
+            except NamespacesUnavailableError as error:
+                print(f"{fault} {victim}: skipped: {error}")
     result.write(arguments.json, "recovery", rows)
 
 

@@ -1,16 +1,15 @@
-"""How far the design goes: `python -m benchmarks.scale [--members 8 16 27] [--nodes 100 1000] [--json PATH]`.
+"""Scalability: `python -m benchmarks.scale [--members 8 16 27] [--nodes 100 1000] [--json PATH]`.
 
-Simulated machines in people's homes (`benchmarks.devices` names the measurements behind them) train a model of 2.5
-million parameters and agree on every step, or on every 500th. The real members of a swarm are driven in virtual time;
-what 1,000 and 10,000 would take is computed from the messages that they would send, and so it is for the driven
-ones, to compare. DHTs of real nodes are driven, too, and extrapolated. The chain's part is counted with docs/reference/gas.md.
-The first lines say how many members each bound lets in; swarms beyond them are driven as if they were lifted.
+Simulated volunteer machines (see `benchmarks.support.devices`) train a 2.5M-parameter model and synchronize every step
+or every 500 steps. `driven` rows run the real protocol in virtual time. `computed` rows come from an analytical model,
+which also covers 1,000 and 10,000 members. DHTs are simulated with real nodes and extrapolated. On-chain costs come
+from docs/reference/gas.md. The first rows give the swarm size that each limit allows; larger swarms are simulated with
+the limits lifted.
 
-Useful work is the part of all machines' time that went into samples which count.
+Useful work is the fraction of total machine time spent on committed samples.
 
-What this does not show: a real network (no congestion between homes, no lost payloads, no relays), processors that are
-busy with the protocol itself, machines that come or leave during a step, and whether a model learns as well from such
-large batches.
+Not modeled: congestion, payload loss, relays, the protocol's CPU cost, churn within a step, and the effect of large
+batches on convergence.
 """
 
 import argparse
@@ -22,43 +21,43 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks import gas, result
-from benchmarks.computed_swarm import beats, decision, expected, largest, plan, travels
-from benchmarks.devices import MEGABIT, STAY, Device, draw
-from benchmarks.virtual_dht import World
-from benchmarks.virtual_swarm import Job, StalledError, Swarm
+from benchmarks.support import gas, result
+from benchmarks.support.computed_swarm import decision, estimate_step, find_max, fits_limits, heartbeat_rate, plan
+from benchmarks.support.devices import MEAN_SESSION_SECONDS, MEGABIT, Device, sample_devices
+from benchmarks.support.virtual_dht import World
+from benchmarks.support.virtual_swarm import Job, StalledError, Swarm
 from hydra_node.collective.options import Options
-from hydra_node.collective.runtime.driver import LONGEST_SEARCH_SECONDS
-from hydra_node.collective.tensor.sharding import LARGEST
+from hydra_node.collective.runtime.driver import MAX_DISCOVERY_SECONDS
+from hydra_node.collective.tensor.sharding import MAX_GROUP_SIZE
 from hydra_node.demo.participants import TERMS
 from hydra_node.p2p.dht.record_store import MAX_PUBLISHERS
 
 FULL = (100, 1_000, 10_000)
 EVERY_STEP = Job()
-SELDOM = Job(samples=500 * EVERY_STEP.samples)
-JOBS = {"every step": EVERY_STEP, "every 500 steps": SELDOM}
+EVERY_500_STEPS = Job(samples=500 * EVERY_STEP.samples)
+JOBS = {"every step": EVERY_STEP, "every 500 steps": EVERY_500_STEPS}
 VALIDATORS = 3
 FAST = Device(down=1e9, up=1e9, last_mile=0.01, place=0, per_sample=1e-5)
 LOOKUPS = 100
-PATIENCE = 300.0
+TIMEOUT = 300.0
 """Seconds without a step after which a swarm counts as stuck."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """A step: `seconds`, the share of all machines' time that went into counted samples, megabytes sent by member."""
+    """The cost of a step: duration, fraction of machine time spent on committed samples, and MB sent per member."""
 
     seconds: float
     useful: float
     sent: Sequence[float]
 
 
-def drive(devices: Sequence[Device], job: Job, steps: int) -> Cost:
-    """What steps cost the real members, after a first one."""
+def simulate(devices: Sequence[Device], job: Job, steps: int) -> Cost:
+    """Simulate the real protocol and return the mean cost per step, after one warmup step."""
     swarm = Swarm(devices, job, bounded=False)
-    swarm.run(1, PATIENCE)
+    swarm.run(1, TIMEOUT)
     began, before = swarm.steps[-1].at, [machine.sent.total() for machine in swarm.machines.values()]
-    swarm.run(steps, PATIENCE)
+    swarm.run(steps, TIMEOUT)
     seconds = swarm.steps[-1].at - began
     useful = sum(step.computed for step in swarm.steps[1:]) / seconds / len(devices)
     sent = [
@@ -69,23 +68,23 @@ def drive(devices: Sequence[Device], job: Job, steps: int) -> Cost:
 
 
 def compute(devices: Sequence[Device], job: Job) -> Cost:
-    """What a step should cost."""
-    step = expected(devices, job)
+    """Return the cost per step according to the analytical model."""
+    step = estimate_step(devices, job)
     return Cost(step.seconds, step.computing / step.seconds, [size / 1e6 for size in step.sent])
 
 
 def swarm_rows(members: Sequence[int], steps: int, seed: int) -> list[result.Row]:
     rows = []
     for count in sorted({*members, *FULL}):
-        devices = draw(count, seed)
+        devices = sample_devices(count, seed)
         for name, job in JOBS.items():
             case = f"{count} members, {name}"
             costs = {"computed": compute(devices, job)}
             if count in members:
                 try:
-                    costs = {"driven": drive(devices, job, steps), **costs}
+                    costs = {"driven": simulate(devices, job, steps), **costs}
                 except StalledError:
-                    rows.append(result.row(case, "driven", "stuck", "s without a step", [PATIENCE]))
+                    rows.append(result.row(case, "driven", "stuck", "s without a step", [TIMEOUT]))
             for how, cost in costs.items():
                 rows += [
                     result.row(case, how, "step_time", "s", [cost.seconds]),
@@ -99,7 +98,7 @@ def swarm_rows(members: Sequence[int], steps: int, seed: int) -> list[result.Row
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What a DHT costs: datagrams and kilobytes a node and minute while nobody looks anything up; and a lookup."""
+    """DHT load: idle datagrams and kB per node per minute; lookup requests, latency and success rate (percent)."""
 
     datagrams: float
     kilobytes: float
@@ -115,7 +114,7 @@ async def _load(world: World, nodes: int) -> Load:
         entries = [*entries, node.address][:4]
         await asyncio.sleep(0.1)
     network, loop = world.network, asyncio.get_running_loop()
-    # young nodes publish again and again
+    # Wait for steady state: new nodes republish frequently.
     await asyncio.sleep(600)
     carried, size = network.carried, network.size
     await asyncio.sleep(120)
@@ -131,7 +130,7 @@ async def _load(world: World, nodes: int) -> Load:
 
 
 def load(nodes: int, seed: int) -> Load:
-    """What a DHT of so many real nodes costs, in which one datagram in twenty is lost."""
+    """Simulate a DHT of real nodes with 5% packet loss and return its load."""
     loads: list[Load] = []
 
     async def scenario(world: World) -> None:
@@ -142,7 +141,7 @@ def load(nodes: int, seed: int) -> Load:
 
 
 def extrapolated(few: tuple[int, float], many: tuple[int, float], count: int) -> float:
-    """What grows with the logarithm of the number of nodes."""
+    """Extrapolate a quantity that grows logarithmically with the number of nodes."""
     slope = (many[1] - few[1]) / math.log(many[0] / few[0])
     return many[1] + slope * math.log(count / many[0])
 
@@ -169,9 +168,9 @@ def dht_rows(nodes: Sequence[int], seed: int) -> list[result.Row]:
                 for count in FULL
                 if count > many[0]
             ]
-    # every member of a swarm looks for the others again and again, under one key
+    # All members of a swarm poll the same key for peer discovery.
     rows += [
-        result.row(f"DHT of {count}", "counted", "search", "questions/s to a keeper", [count / LONGEST_SEARCH_SECONDS])
+        result.row(f"DHT of {count}", "counted", "search", "questions/s to a keeper", [count / MAX_DISCOVERY_SECONDS])
         for count in FULL
     ]
     return rows
@@ -180,49 +179,51 @@ def dht_rows(nodes: Sequence[int], seed: int) -> list[result.Row]:
 def chain_rows() -> list[result.Row]:
     rows = []
     for count in FULL:
-        bill = gas.settlement(count, VALIDATORS)
+        usage = gas.settlement(count, VALIDATORS)
         case = f"{count} trainers, {VALIDATORS} validators"
         rows += [
-            result.row(case, "counted", "transactions", "a round", [bill.transactions]),
-            result.row(case, "counted", "gas", "million a round", [bill.gas / 1e6]),
-            result.row(case, "counted", "blocks", "a round", [bill.blocks]),
+            result.row(case, "counted", "transactions", "a round", [usage.transactions]),
+            result.row(case, "counted", "gas", "million a round", [usage.gas / 1e6]),
+            result.row(case, "counted", "blocks", "a round", [usage.blocks]),
         ]
     return rows
 
 
 def commits(members: int) -> bool:
-    """Whether so many members on fast machines agree on a step, with all bounds in force."""
+    """Return whether a swarm of this size commits a step on fast machines, with all limits enforced."""
     try:
-        Swarm([FAST] * members, EVERY_STEP).run(1, patience=60)
+        Swarm([FAST] * members, EVERY_STEP).run(1, timeout=60)
     except StalledError:
         return False
     return True
 
 
 def audited(members: int) -> float:
-    """Vectors of a step that an auditor fetches at the demo's terms: the result, and the contributions that are drawn,
-    each for its own gradient or with all others for the sums (docs/explanation/audit.md)."""
+    """Return the expected vectors per step that an auditor fetches under the demo's terms: the result, plus the
+    contributions sampled for gradient or aggregation checks (docs/explanation/audit.md)."""
     return 1 + members * (1 - (1 - TERMS.audit_rate) ** 2)
 
 
 def limit_rows(seed: int) -> list[result.Row]:
-    """How many members each bound lets in, the narrowest first."""
-    devices = draw(1000, seed)
+    """Return the maximum swarm size under each limit, tightest first."""
+    devices = sample_devices(1000, seed)
     links = sorted(device.up for device in devices)
     download = statistics.median(device.down for device in devices)
     limits = {
-        "one group agrees on a step": largest(commits, LARGEST),
+        "one group agrees on a step": find_max(commits, MAX_GROUP_SIZE),
         "usual setting of max_members": Options().max_members,
         "seats of staked trainers, all jobs together": gas.bound("StakeManager", "MAX_OPERATORS"),
         "members that the DHT keeps under a swarm's key": MAX_PUBLISHERS,
-        "a decision fits into a message": largest(lambda count: travels(decision(count)), 1000),
-        "a plan is accepted": largest(lambda count: travels(plan(count)), 1000),
+        "a decision fits into a message": find_max(lambda count: fits_limits(decision(count)), 1000),
+        "a plan is accepted": find_max(lambda count: fits_limits(plan(count)), 1000),
         "trainers of a job": gas.bound("TrainingRegistry", "MAX_TRAINERS"),
-        "signs of life leave room on 9 of 10 links": largest(lambda count: beats(count) < links[100], 100_000),
-        "an auditor at home keeps up with a step a minute": largest(
+        "signs of life leave room on 9 of 10 links": find_max(
+            lambda count: heartbeat_rate(count) < links[100], 100_000
+        ),
+        "an auditor at home keeps up with a step a minute": find_max(
             lambda count: audited(count) * EVERY_STEP.size < 60 * download, 100_000
         ),
-        "a step of a minute passes without a departure": int(STAY / 60),
+        "a step of a minute passes without a departure": int(MEAN_SESSION_SECONDS / 60),
     }
     return [
         result.row(what, "hydra", "limit", "members", [count])
@@ -231,7 +232,7 @@ def limit_rows(seed: int) -> list[result.Row]:
 
 
 def show(rows: Sequence[result.Row]) -> None:
-    """A line for each case and contender."""
+    """Print one line per case and contender."""
     lines: dict[tuple[str, str], list[str]] = {}
     for row in rows:
         value = row["median"]
@@ -243,19 +244,18 @@ def show(rows: Sequence[result.Row]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--members", type=int, nargs="*", default=[8, 16, 27], help="swarms that are driven")
-    parser.add_argument("--nodes", type=int, nargs="*", default=[100, 1000], help="DHTs that are driven")
-    parser.add_argument("--steps", type=int, default=2, help="steps that count, after a first one")
+    parser.add_argument("--members", type=int, nargs="*", default=[8, 16, 27], help="swarm sizes to simulate")
+    parser.add_argument("--nodes", type=int, nargs="*", default=[100, 1000], help="DHT sizes to simulate")
+    parser.add_argument("--steps", type=int, default=2, help="measured steps, after one warmup step")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--json", type=Path, help="write the report here")
+    parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
     rows = limit_rows(options.seed) + chain_rows()
     rows += swarm_rows(options.members, options.steps, options.seed) + dht_rows(options.nodes, options.seed)
     print(__doc__.split("\n\n", 1)[1])
     show(rows)
-    links = [device.up / MEGABIT for device in draw(1000, options.seed)]
-    stay = f"stay {STAY / 3600:.0f} hours on average"
-    print(f"\nMachines send {statistics.median(links):.0f} Mbit/s in the middle, and {stay}.")
+    links = [device.up / MEGABIT for device in sample_devices(1000, options.seed)]
+    print(f"\nMedian uplink: {statistics.median(links):.0f} Mbit/s. Mean session: {MEAN_SESSION_SECONDS / 3600:.0f} h.")
     result.write(options.json, "scale", rows, ("numpy",), seed=options.seed)
 
 

@@ -1,10 +1,10 @@
-"""How fast one payload connection is beside a socket of Python's own.
+"""Throughput of one bulk connection compared with a raw Python socket.
 
     python -m benchmarks.stream [--mb 400] [--rounds 9] [--json PATH]
 
-One process sends, this one receives. `plain` is compared with a bare TCP socket, `tls`, which is any encryption, with
-Python's TLS socket and large buffers. Both read into one place again and again. Contenders alternate within the run.
-Loopback and shared cores: the figures say what the framing and the threads cost, not how fast a network would be.
+A subprocess sends and this process receives into a reused buffer. `plain` is compared with a TCP socket, and `tls` (the
+encrypted transport) with Python's TLS socket and large buffers. Contenders are interleaved. Over loopback with shared
+cores, the results show the overhead of framing and threads, not network performance.
 """
 
 import argparse
@@ -15,10 +15,10 @@ import time
 from pathlib import Path
 from typing import Any
 
-from benchmarks import result
+from benchmarks.support import result
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.bulk.stream import Payload
-from hydra_node.p2p.bulk.transport import Bulk
+from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.tls import client_context, make_certificate, server_context
@@ -29,12 +29,12 @@ TRANSPORTS = ("plain", "tls")
 
 
 async def send(megabytes: int, port: int, entry: str) -> None:
-    """The sending process: for each line `CONTENDER TRANSPORT` it sends everything once."""
+    """Send the data once for each input line `CONTENDER TRANSPORT`."""
     data = bytes(PIECE) * megabytes
     async with (
         PeerNode.start(Identity.generate(), bootstrap=[PeerAddress.parse(entry)]) as node,
-        Bulk.start(node, f"{PROTOCOL}/tls", lambda *_: None) as tls,
-        Bulk.start(node, f"{PROTOCOL}/plain", lambda *_: None, encrypted=False) as plain,
+        BulkTransport.start(node, f"{PROTOCOL}/tls", lambda *_: None) as tls,
+        BulkTransport.start(node, f"{PROTOCOL}/plain", lambda *_: None, encrypted=False) as plain,
     ):
         peer = PeerAddress.parse(entry).peer_id
         while line := await asyncio.to_thread(sys.stdin.readline):
@@ -66,7 +66,7 @@ def _receive_by_socket(listener: socket.socket, context: Any, transport: str, me
 
 
 async def measure(megabytes: int, rounds: int) -> dict[tuple[str, str], list[float]]:
-    """Seconds by contender and transport; the first round warms up and is not counted."""
+    """Return the durations in seconds by transport and contender, after one warmup round."""
     loop = asyncio.get_running_loop()
     arrived: asyncio.Queue[float] = asyncio.Queue()
     place = memoryview(bytearray(PIECE))
@@ -82,8 +82,8 @@ async def measure(megabytes: int, rounds: int) -> dict[tuple[str, str], list[flo
     times: dict[tuple[str, str], list[float]] = {}
     async with (
         PeerNode.start(identity) as node,
-        Bulk.start(node, f"{PROTOCOL}/tls", read),
-        Bulk.start(node, f"{PROTOCOL}/plain", read, encrypted=False),
+        BulkTransport.start(node, f"{PROTOCOL}/tls", read),
+        BulkTransport.start(node, f"{PROTOCOL}/plain", read, encrypted=False),
     ):
         with socket.create_server(("127.0.0.1", 0)) as listener:
             arguments = ("--send", str(megabytes), str(listener.getsockname()[1]), str(node.address))

@@ -1,10 +1,10 @@
-"""How a file spreads from one node to seven: `python -m benchmarks.swarm [--json PATH] [--mb N] [--cap MB/S]`.
+"""File distribution from one seeder to seven leechers: `python -m benchmarks.swarm [--json PATH] [--mb N] [--cap MB/S]`
 
-Every node is a `hydra-node serve` process with its own store and an upload limit; the leechers pin the file at the
-same moment. In the case `seeder killed` the seeder, from which they also started, dies as soon as the leechers
-together have every block. The bar is twice size / cap * log2(8): the time of a tree in which every node passes the
-whole file on once. `seeder_copies` is what the seeder sent, in file sizes. All nodes share this machine's cores and
-disk, so the figures say how the work is divided, not how fast a network of machines would be.
+Each node is a `hydra-node serve` process with its own store and upload limit. The leechers pin the file simultaneously.
+In the case `seeder killed`, the seeder, which is also the bootstrap peer, dies once the leechers jointly hold every
+block. The target is twice size / cap * log2(8), the time of a store-and-forward tree. `seeder_copies` is the seeder's
+upload as a multiple of the file size. All nodes share this machine's cores and disk, so the results show load
+distribution, not network performance.
 """
 
 import argparse
@@ -24,13 +24,13 @@ from typing import Any
 
 import requests
 
-from benchmarks import result
+from benchmarks.support import result
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 
 LEECHERS = 7
-PATIENCE = 900.0
+TIMEOUT = 900.0
 
 
 class Node:
@@ -39,22 +39,22 @@ class Node:
     def __init__(self, process: "subprocess.Popen[str]") -> None:
         assert process.stdout is not None
         self.process = process
-        said = json.loads(process.stdout.readline())
-        self.address = str(said["address"])
-        self.api = str(said["api"])
+        reported = json.loads(process.stdout.readline())
+        self.address = str(reported["address"])
+        self.api = str(reported["api"])
 
     def sent(self) -> int:
-        """Bytes of blocks that it sent to peers."""
+        """Return the block bytes uploaded to peers."""
         _, _, host, _, port, _ = self.api.split("/")
         answer = requests.post(f"http://{host}:{port}/api/v0/stats/bw", timeout=10)
         return int(answer.json()["TotalOut"])
 
 
 @contextlib.contextmanager
-def nodes(directory: Path, count: int, megabytes_a_second: float) -> Iterator[list[Node]]:
-    """The first is where the others start from."""
+def nodes(directory: Path, count: int, upload_mb_per_s: float) -> Iterator[list[Node]]:
+    """Start `count` nodes. The first is the bootstrap peer."""
     running: list[Node] = []
-    command = [sys.executable, "-m", "hydra_node", "serve", "--json", "--upload-limit", str(megabytes_a_second)]
+    command = [sys.executable, "-m", "hydra_node", "serve", "--json", "--upload-limit", str(upload_mb_per_s)]
     try:
         for number in range(count):
             start = ["--bootstrap", running[0].address] if running else []
@@ -70,17 +70,17 @@ def nodes(directory: Path, count: int, megabytes_a_second: float) -> Iterator[li
 
 
 def _pin(node: Node, file: Cid) -> float:
-    with IpfsClient(node.api, timeout=PATIENCE) as client:
+    with IpfsClient(node.api, timeout=TIMEOUT) as client:
         started = time.perf_counter()
         client.pin(file)
         return time.perf_counter() - started
 
 
 def spread(megabytes: int, cap: float, *, kill: bool) -> tuple[list[float], float]:
-    """The leechers' times in seconds, and the seeder's copies: what it had sent when it was killed, if it was."""
+    """Return the leechers' download times in seconds, and the seeder's upload as a multiple of the file size."""
     data = random.Random(0).randbytes(megabytes * 1_000_000)
     with tempfile.TemporaryDirectory() as folder, nodes(Path(folder), LEECHERS + 1, cap) as (seeder, *leechers):
-        with IpfsClient(seeder.api, timeout=PATIENCE) as client:
+        with IpfsClient(seeder.api, timeout=TIMEOUT) as client:
             file = client.add(data)
         with ThreadPoolExecutor(LEECHERS) as threads:
             times = threads.map(lambda node: _pin(node, file), leechers)
@@ -92,18 +92,18 @@ def spread(megabytes: int, cap: float, *, kill: bool) -> tuple[list[float], floa
 
 
 def _wait_until_shared(whole: BlockStore, file: Cid, folder: Path) -> None:
-    """Return once the leechers together have every block of the file; ends the program if that takes too long."""
-    late = time.monotonic() + PATIENCE
+    """Wait until the leechers jointly hold every block of the file. Exit on timeout."""
+    deadline = time.monotonic() + TIMEOUT
     missing = set(whole.walk(file))
     stores = [BlockStore(folder / str(number) / "store") for number in range(1, LEECHERS + 1)]
     while missing := {cid for cid in missing if not any(store.has(cid) for store in stores)}:
-        if time.monotonic() > late:
-            sys.exit(f"after {PATIENCE:g} s the leechers still lack {len(missing)} blocks")
+        if time.monotonic() > deadline:
+            sys.exit(f"after {TIMEOUT:g} s the leechers still lack {len(missing)} blocks")
         time.sleep(0.1)
 
 
 def measure(megabytes: int, cap: float, runs: int) -> list[dict[str, Any]]:
-    """The rows of the report; the cases alternate."""
+    """Run the two cases interleaved and return the result rows."""
     found: dict[tuple[str, str], list[float]] = {}
     for _ in range(runs):
         for case, kill in (("seeder stays", False), ("seeder killed", True)):
@@ -125,14 +125,14 @@ def main() -> None:
     parser.add_argument("--cap", type=float, default=10.0)
     parser.add_argument("--runs", type=int, default=3)
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # the nodes end with this program
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # unwind, so that the nodes are killed
     rows = measure(arguments.mb, arguments.cap, arguments.runs)
-    bars = {"time": 2 * arguments.mb / arguments.cap * math.log2(LEECHERS + 1), "seeder_copies": 2.5}
-    print(f"{LEECHERS} leechers; time: of the last one, in seconds")
-    print(f"{'':36}{'metric':16}{'min':>8}{'median':>8}{'max':>8}{'bar':>8}")
+    targets = {"time": 2 * arguments.mb / arguments.cap * math.log2(LEECHERS + 1), "seeder_copies": 2.5}
+    print(f"{LEECHERS} leechers; time: slowest download, in seconds")
+    print(f"{'':36}{'metric':16}{'min':>8}{'median':>8}{'max':>8}{'target':>8}")
     for row in rows:
         figures = "".join(f"{row[key]:8.2f}" for key in ("min", "median", "max"))
-        print(f"{row['case']:36}{row['metric']:16}{figures}{bars[row['metric']]:8.2f}")
+        print(f"{row['case']:36}{row['metric']:16}{figures}{targets[row['metric']]:8.2f}")
     result.write(arguments.json, "swarm", rows)
 
 

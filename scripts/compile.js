@@ -1,9 +1,8 @@
-// Compiles the contracts with the npm compiler and writes what the package ships: one JSON file a contract.
-// The bytes depend on the sources and the compiler alone.
+// Compiles the contracts with the npm compiler and writes the packaged artifacts, one JSON file per contract.
+// The output depends only on the sources and the compiler.
 //
-// "runtime" is what a deployed contract is recognised by: the size of its code without the metadata that ends it (which
-// other settings of the same compiler write differently), the places of its immutables as [offset, length], and the
-// keccak-256 of those bytes of code with the immutables zero.
+// "runtime" identifies a deployed contract: its code size without the trailing metadata (which varies with compiler
+// settings), its immutables as [offset, length], and the keccak-256 of that code with the immutables zeroed.
 //
 //     node scripts/compile.js            write node/hydra_node/chain/artifacts
 //     node scripts/compile.js --out DIR  write DIR instead
@@ -90,7 +89,7 @@ function main() {
   for (const name of SHIPPED) {
     const contract = compiled[`contracts/${name}.sol`][name];
     const size = contract.evm.deployedBytecode.object.length / 2;
-    if (size > MAX_RUNTIME_BYTES) throw new Error(`${name} has ${size} bytes, more than a chain accepts`);
+    if (size > MAX_RUNTIME_BYTES) throw new Error(`${name} has ${size} bytes, above the EIP-170 limit`);
     const artifact = {
       name,
       abi: contract.abi,

@@ -1,15 +1,15 @@
-"""Deploy the contracts as `plan.json` says and write the deployment file; run by brownie.
+"""Brownie script that deploys the contracts according to `plan.json` and writes the deployment file.
 
     brownie run scripts/deploy.py main PARAMETERS [DEPLOYMENT] --network hydra
 
 PARAMETERS is a JSON file: {"treasury", "guardian", "supply", "thawSeconds", "activationSeconds", "disputeBond",
-"disputeSeconds", "takeoverBond", "takeoverSeconds"}; treasury and guardian may be left out and are then the deployer.
-DEPLOYMENT is by default deployments/CHAIN_ID.json in the checkout. It is written after every contract, so that a run
-that was cut short goes on where it stopped; a finished one changes nothing. Before anything is sent, every contract
-that the file names must be the one that this checkout compiles, made with these parameters.
+"disputeSeconds", "takeoverBond", "takeoverSeconds"}; treasury and guardian default to the deployer.
+DEPLOYMENT defaults to deployments/CHAIN_ID.json in the checkout. It is written after every contract, so the script is
+resumable and idempotent. Before anything is sent, each recorded contract is verified against this checkout's bytecode
+and these parameters.
 
-A file beside it, DEPLOYMENT with the suffix .pending, names the creation that is under way: a run that was cut short
-between sending and writing finds its contract again instead of paying for a second one. It is gone at the end.
+A temporary file, DEPLOYMENT with the suffix .pending, records the creation in flight. A run interrupted between sending
+and recording uses it to recover the contract instead of deploying it twice.
 
 The deployer is the chain's first account, or the keystore file $HYDRA_KEYSTORE with the password in the file
 $HYDRA_PASSWORD_FILE.
@@ -30,22 +30,22 @@ ROOT = Path(__file__).resolve().parent.parent
 ARTIFACTS = ROOT / "node" / "hydra_node" / "chain" / "artifacts"
 PLAN: dict[str, Any] = json.loads((ARTIFACTS / "plan.json").read_text())
 ADMIN_ROLE = bytes(32)
-# Constructor arguments that a function of another name shows; the others' is theirs without the "_" at the end.
-SHOWN_BY = {"supply": "cap"}
+# Getters of constructor arguments, where they differ from the argument's name without its trailing "_".
+GETTERS = {"supply": "cap"}
 
 
 class DeploymentError(Exception):
-    """The deployment cannot go on; the message says why and what to do."""
+    """The deployment cannot proceed. The message gives the cause and a remedy."""
 
 
 def contract_class(name: str) -> Any:
-    """Brownie's container of a contract of this project."""
+    """Return brownie's `ContractContainer` for a contract."""
     return getattr(project.get_loaded_projects()[0], name)
 
 
 @cache
 def artifact(name: str) -> dict[str, Any]:
-    """What `scripts/compile.js` wrote about a contract. Raises `DeploymentError`."""
+    """Load the artifact written by `scripts/compile.js`. Raises `DeploymentError`."""
     path = ARTIFACTS / f"{name}.json"
     if not path.exists():
         raise DeploymentError(f"the plan names {name}, which {ARTIFACTS} does not have; run `make contracts`")
@@ -57,26 +57,26 @@ def artifact(name: str) -> dict[str, Any]:
 
 
 def default_path() -> Path:
-    """The deployment file of the chain that brownie is connected to."""
+    """Return the deployment file of the connected chain."""
     return ROOT / "deployments" / f"{chain.id}.json"
 
 
 def read_record(path: Path) -> dict[str, Any]:
-    """A deployment file of this chain. Raises `DeploymentError`."""
+    """Read a deployment file and check its chain ID. Raises `DeploymentError`."""
     try:
         record: dict[str, Any] = json.loads(path.read_text())
         written_for, _, _ = record["chain_id"], int(record["block"]), record["addresses"].keys()
     except FileNotFoundError:
-        raise DeploymentError(f"there is no deployment file {path}; deploy first, or name another") from None
+        raise DeploymentError(f"there is no deployment file {path}; deploy first, or pass another path") from None
     except (ValueError, TypeError, KeyError, AttributeError):
-        raise DeploymentError(f"the deployment file {path} is damaged; restore it, or name another") from None
+        raise DeploymentError(f"the deployment file {path} is corrupt; restore it, or pass another path") from None
     if written_for != chain.id:
-        raise DeploymentError(f"{path} is of chain {written_for}, this is chain {chain.id}; name another file")
+        raise DeploymentError(f"{path} is for chain {written_for}, this is chain {chain.id}; pass another path")
     return record
 
 
 def load_record(path: Path | None) -> dict[str, Any]:
-    """The deployment so far; a new one starts at the chain's present block, or where its unrecorded creation did."""
+    """Load the deployment, or start a new one at the current block or that of a pending creation."""
     if path is not None and path.exists():
         return read_record(path)
     block = max(chain.height, 0)
@@ -91,7 +91,7 @@ def save_record(path: Path | None, record: dict[str, Any]) -> None:
 
 
 def write_json(path: Path, value: dict[str, Any]) -> None:
-    """Replace the file whole, on the disk: no reader and no crash sees half of it."""
+    """Replace the file atomically, syncing its contents first."""
     path.parent.mkdir(parents=True, exist_ok=True)
     partial = path.with_suffix(".partial")
     with partial.open("w") as file:
@@ -102,12 +102,11 @@ def write_json(path: Path, value: dict[str, Any]) -> None:
 
 
 def pending_path(path: Path) -> Path:
-    """Where the creation under way is noted."""
     return path.with_suffix(".pending")
 
 
 def load_pending(path: Path | None) -> dict[str, Any] | None:
-    """The creation that a run before sent, or was about to send; None: there is none on this chain."""
+    """Return the creation that a previous run left pending on this chain, if any."""
     if path is None or not pending_path(path).exists():
         return None
     pending: dict[str, Any] = json.loads(pending_path(path).read_text())
@@ -118,7 +117,7 @@ def load_pending(path: Path | None) -> dict[str, Any] | None:
 
 
 def runtime_hash(code: bytes, immutables: list[list[int]]) -> str:
-    """The keccak-256 of deployed code without the metadata that ends it, its immutables zero."""
+    """Return the keccak-256 of runtime code without its trailing metadata and with its immutables zeroed."""
     kept = bytearray(code[: max(len(code) - 2 - int.from_bytes(code[-2:], "big"), 0)])
     for offset, length in immutables:
         kept[offset : offset + length] = bytes(len(kept[offset : offset + length]))
@@ -126,21 +125,21 @@ def runtime_hash(code: bytes, immutables: list[list[int]]) -> str:
 
 
 def verify(name: str, address: str, shown: dict[str, Any]) -> None:
-    """That `address` holds the contract that this checkout compiles, and its functions show these values.
+    """Verify that `address` has this checkout's bytecode and that its getters return the given values.
 
-    The hash leaves the immutables out; those that decide anything are constructor arguments, which functions show.
+    The code hash excludes immutables. The relevant ones are constructor arguments, which the getters cover.
     Raises `DeploymentError`.
     """
     code = bytes(web3.eth.get_code(address))
     if not code:
         raise DeploymentError(
-            f"there is no {name} at {address}; the chain was started anew: remove the deployment file, or name another"
+            f"there is no {name} at {address}; the chain was reset: remove the deployment file, or pass another path"
         )
     runtime = artifact(name)["runtime"]
     found = runtime_hash(code, runtime["immutables"])
     if found != runtime["hash"]:
         raise DeploymentError(
-            f"{name} at {address} is not what this checkout compiles: expected code with hash {runtime['hash']}, "
+            f"{name} at {address} does not match this checkout's bytecode: expected code with hash {runtime['hash']}, "
             f"found {found}; check out the version that deployed it, or deploy to a new file"
         )
     contract = web3.eth.contract(address=to_address(address), abi=artifact(name)["abi"])
@@ -148,19 +147,19 @@ def verify(name: str, address: str, shown: dict[str, Any]) -> None:
         value = contract.functions[getter]().call()
         if value != expected:
             raise DeploymentError(
-                f"{name} at {address} was made with {getter} {value}, and not with the plan's {expected}; "
+                f"{name} at {address} was deployed with {getter} {value}, expected the plan's {expected}; "
                 "give the parameters and the file of that deployment, or deploy to a new file"
             )
 
 
-def shown_values(step: dict[str, Any], parameters: dict[str, Any], addresses: dict[str, str]) -> dict[str, Any]:
-    """The known arguments of a step that functions of its contract show, by the function's name."""
+def getter_values(step: dict[str, Any], parameters: dict[str, Any], addresses: dict[str, str]) -> dict[str, Any]:
+    """Return a step's known constructor arguments, keyed by the getter that exposes them."""
     entries = artifact(step["contract"])["abi"]
     getters = {entry["name"] for entry in entries if entry["type"] == "function" and not entry["inputs"]}
     inputs = next((entry["inputs"] for entry in entries if entry["type"] == "constructor"), [])
     shown = {}
     for given, argument in zip(inputs, step["args"], strict=True):
-        getter = SHOWN_BY.get(given["name"], given["name"].removesuffix("_"))
+        getter = GETTERS.get(given["name"], given["name"].removesuffix("_"))
         known = argument.get("address") in addresses or argument.get("parameter") in parameters
         if getter in getters and known:
             shown[getter] = typed(given["type"], resolve(argument, parameters, addresses))
@@ -168,14 +167,14 @@ def shown_values(step: dict[str, Any], parameters: dict[str, Any], addresses: di
 
 
 def typed(kind: str, value: Any) -> Any:
-    """An argument as a function of the contract returns it."""
+    """Convert an argument to the type that its getter returns."""
     if kind == "address":
         return str(to_address(str(value)))
     return int(to_uint(value, kind)) if kind.startswith("uint") else value
 
 
 def check_record(sender: Any, parameters: dict[str, Any], record: dict[str, Any]) -> None:
-    """That the recorded contracts are the plan's and can still be completed, before anything is sent.
+    """Check that the recorded contracts match the plan and that the deployment can still be completed.
 
     Raises `DeploymentError`.
     """
@@ -183,11 +182,11 @@ def check_record(sender: Any, parameters: dict[str, Any], record: dict[str, Any]
     recorded = [step for step in PLAN["deployments"] if step["contract"] in addresses]
     for step in recorded:
         name = step["contract"]
-        verify(name, addresses[name], shown_values(step, parameters, addresses))
+        verify(name, addresses[name], getter_values(step, parameters, addresses))
         for used in (argument["address"] for argument in step["args"] if "address" in argument):
             if used not in addresses:
                 raise DeploymentError(
-                    f"{name} at {addresses[name]} was made for a {used} that the deployment file does not name; "
+                    f"{name} at {addresses[name]} was deployed for a {used} that the deployment file does not list; "
                     "restore the file, or deploy to a new one"
                 )
     for grant in PLAN["grants"]:
@@ -196,7 +195,7 @@ def check_record(sender: Any, parameters: dict[str, Any], record: dict[str, Any]
 
 
 def require_admin(contract: Any, sender: Any) -> None:
-    """That the sender may still grant roles. Raises `DeploymentError`."""
+    """Check that the sender can still grant roles. Raises `DeploymentError`."""
     if not contract.hasRole(ADMIN_ROLE, sender):
         raise DeploymentError(
             f"{contract._name} at {contract.address} was wired to other contracts or by another account than "
@@ -208,7 +207,7 @@ def require_admin(contract: Any, sender: Any) -> None:
 
 
 def resolve(argument: dict[str, str], parameters: dict[str, Any], addresses: dict[str, str]) -> Any:
-    """The value of one constructor argument of the plan."""
+    """Resolve a constructor argument of the plan to its value."""
     if "address" in argument:
         return addresses[argument["address"]]
     return parameters[argument["parameter"]]
@@ -217,7 +216,7 @@ def resolve(argument: dict[str, str], parameters: dict[str, Any], addresses: dic
 def place_contracts(
     sender: Any, parameters: dict[str, Any], path: Path | None
 ) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Deploy what is missing; the rest must verify. Returns the record and the contracts by name."""
+    """Verify the recorded contracts and deploy the missing ones. Return the record and the contracts by name."""
     record = load_record(path)
     check_record(sender, parameters, record)
     addresses: dict[str, str] = record["addresses"]
@@ -225,7 +224,7 @@ def place_contracts(
     for step in PLAN["deployments"]:
         name = step["contract"]
         if name not in addresses:
-            found = find_unrecorded(name, shown_values(step, parameters, addresses), path)
+            found = find_unrecorded(name, getter_values(step, parameters, addresses), path)
             addresses[name] = found or create(sender, step, parameters, record, path)
             save_record(path, record)
         contracts[name] = contract_class(name).at(addresses[name])
@@ -237,7 +236,7 @@ def place_contracts(
 def create(
     sender: Any, step: dict[str, Any], parameters: dict[str, Any], record: dict[str, Any], path: Path | None
 ) -> str:
-    """Send a creation, after noting the address that its contract will have. Returns the address."""
+    """Record a contract's future address as pending, deploy it, and return the address."""
     name, nonce = step["contract"], web3.eth.get_transaction_count(sender.address, "pending")
     expected = str(sender.get_deployment_address(nonce))
     if path is not None:
@@ -250,9 +249,9 @@ def create(
 
 
 def find_unrecorded(name: str, shown: dict[str, Any], path: Path | None) -> str | None:
-    """The address of the contract when a run before created it and was cut short before recording it.
+    """Return the address of a contract that an interrupted run deployed but did not record.
 
-    A creation that was never sent, or that made something else, is none. Raises `DeploymentError` until it is mined.
+    Return None if the transaction was never sent or created something else. Raises `DeploymentError` if it is pending.
     """
     pending = load_pending(path)
     if pending is None or pending["contract"] != name:
@@ -267,13 +266,13 @@ def find_unrecorded(name: str, shown: dict[str, Any], path: Path | None) -> str 
     try:
         verify(name, address, shown)
     except DeploymentError as error:
-        print(f"transaction {nonce} of {sender} did not create the {name} that is wanted, it is created anew: {error}")
+        print(f"transaction {nonce} of {sender} did not create the expected {name}, redeploying: {error}")
         return None
     return str(address)
 
 
 def wire(sender: Any, contracts: dict[str, Any]) -> None:
-    """Grant the plan's roles, then renounce: afterwards nobody can grant anything."""
+    """Grant the plan's roles, then renounce the admin role so that they are final."""
     at_once = {"from": sender, "required_confs": 0}
     sent = []
     for grant in PLAN["grants"]:
@@ -301,7 +300,7 @@ def confirm(sent: list[Any]) -> None:
 
 
 def deploy(sender: Any, parameters: dict[str, Any], path: Path | None = None) -> dict[str, Any]:
-    """Carry the whole plan out. Returns the contracts by name."""
+    """Execute the plan and return the contracts by name."""
     parameters = {"treasury": sender.address, "guardian": sender.address, **parameters, "admin": sender.address}
     missing = set(PLAN["parameters"]) - set(parameters)
     if missing:
@@ -312,7 +311,6 @@ def deploy(sender: Any, parameters: dict[str, Any], path: Path | None = None) ->
 
 
 def deployer() -> Any:
-    """The account that sends everything."""
     keystore = os.environ.get("HYDRA_KEYSTORE")
     if keystore is None:
         return accounts[0]

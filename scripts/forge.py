@@ -1,4 +1,4 @@
-"""Run Forge with the compiler and the home that scripts/brownie_home.py makes: no network, nothing in the user's home.
+"""Run Forge offline, with the compiler and isolated home directory created by scripts/brownie_home.py.
 
 python scripts/forge.py test
 """
@@ -15,7 +15,6 @@ HOME = ROOT / ".home"
 
 
 def main() -> NoReturn:
-    """Become Forge."""
     found = list((ROOT / "node_modules" / "@foundry-rs").glob("forge-*/bin/forge*"))
     if not found:
         raise SystemExit("forge is not installed; run: make test-contracts")
@@ -23,7 +22,7 @@ def main() -> NoReturn:
     environment = {**os.environ, "HOME": str(HOME), "FOUNDRY_DISABLE_NIGHTLY_WARNING": "1"}
     command = [str(found[0]), *sys.argv[1:], "--use", str(compiler)]
     os.chdir(ROOT)
-    # In place of this process: whoever stops it stops Forge.
+    # Replace this process, so that signals reach Forge directly.
     os.execve(command[0], command, environment)
 
 

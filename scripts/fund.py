@@ -1,10 +1,9 @@
-"""Top accounts up with ether and tokens from the deployer; run by brownie.
+"""Brownie script that tops up accounts with ether and tokens from the deployer.
 
     brownie run scripts/fund.py main RECIPIENTS [DEPLOYMENT] --network hydra
 
-RECIPIENTS is a JSON file {ADDRESS: {"ether": "0.5", "tokens": "100"}}: the balances that every address shall have at
-least. Only what is missing is sent, so that a second run sends nothing. DEPLOYMENT and the deployer are those of
-`deploy.py`; the deployer must hold the tokens.
+RECIPIENTS is a JSON file of minimum balances: {ADDRESS: {"ether": "0.5", "tokens": "100"}}. Only the shortfall is sent,
+so the script is idempotent. DEPLOYMENT and the deployer are as in `deploy.py`; the deployer must hold the tokens.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ EXACT = Context(prec=100, traps=[Inexact, InvalidOperation])
 
 
 def to_wei(text: Any, place: str) -> int:
-    """An amount such as "0.5" in wei. Raises `DeploymentError`."""
+    """Convert a decimal amount such as "0.5" to wei. Raises `DeploymentError`."""
     try:
         amount = EXACT.scaleb(EXACT.create_decimal(str(text)), DECIMALS)
         if amount < 0 or amount != amount.to_integral_value(context=EXACT):
@@ -36,13 +35,13 @@ def to_wei(text: Any, place: str) -> int:
 
 
 def from_wei(wei: int) -> str:
-    """The amount as people write it: 0.5."""
+    """Format wei as a decimal amount such as "0.5"."""
     whole, part = divmod(wei, 10**DECIMALS)
     return f"{whole}.{part:0{DECIMALS}}".rstrip("0").rstrip(".")
 
 
 def read_recipients(path: Path) -> dict[str, dict[str, int]]:
-    """The wanted balances in wei by checksummed address. Raises `DeploymentError`."""
+    """Read the target balances in wei, by checksummed address. Raises `DeploymentError`."""
     try:
         listed = json.loads(path.read_text())
     except (OSError, ValueError) as error:
@@ -63,7 +62,7 @@ def read_recipients(path: Path) -> dict[str, dict[str, int]]:
 
 
 def missing_funds(sender: Any, wanted: dict[str, dict[str, int]], token: Any) -> dict[str, dict[str, int]]:
-    """What every address lacks, in wei. Raises `DeploymentError` when the sender cannot pay all of it."""
+    """Return each address's shortfall in wei. Raises `DeploymentError` if the sender cannot cover the total."""
     balance = {"ether": web3.eth.get_balance, "tokens": token.balanceOf}
     lacking = {
         address: {kind: max(amount - balance[kind](address), 0) for kind, amount in amounts.items()}
@@ -82,7 +81,7 @@ def missing_funds(sender: Any, wanted: dict[str, dict[str, int]], token: Any) ->
 
 
 def fund(sender: Any, wanted: dict[str, dict[str, int]], path: Path) -> dict[str, dict[str, int]]:
-    """Top every address up to the wanted balances. Returns what was sent, in wei. Raises `DeploymentError`."""
+    """Top up each address to its target balances and return the amounts sent, in wei. Raises `DeploymentError`."""
     address = read_record(path)["addresses"].get("HydraToken")
     if address is None:
         raise DeploymentError(f"{path} has no HydraToken; finish the deployment first")

@@ -1,10 +1,9 @@
-"""Look a deployment over without changing it; run by brownie.
+"""Brownie script that verifies a deployment without modifying it.
 
     brownie run scripts/inspect_deployment.py main [DEPLOYMENT] --network hydra
 
-Prints every contract with its address, whether it is the one that this checkout compiles, and who holds its roles; then
-the token's supply, the number of jobs and the stakes. Ends with exit status 1 when anything does not fit the plan.
-DEPLOYMENT is that of `deploy.py`.
+Prints each contract's address, bytecode verification result and role holders, then the token supply, job count and
+stakes. Exits with status 1 on any mismatch with the plan. DEPLOYMENT is as in `deploy.py`.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from typing import Any
 
 from brownie import web3
 
-from scripts.deploy import ADMIN_ROLE, PLAN, DeploymentError, artifact, default_path, read_record, shown_values, verify
+from scripts.deploy import ADMIN_ROLE, PLAN, DeploymentError, artifact, default_path, getter_values, read_record, verify
 from scripts.fund import from_wei
 
 STAKED = ("validators", "trainers")  # the order of the contracts' Role
@@ -26,26 +25,26 @@ Holders = dict[tuple[str, bytes], set[str]]
 
 @dataclass
 class Report:
-    """What is printed, and what does not fit."""
+    """The output lines and the mismatches found."""
 
     lines: list[str] = field(default_factory=list)
-    misfits: list[str] = field(default_factory=list)
+    mismatches: list[str] = field(default_factory=list)
 
-    def say(self, line: str) -> None:
+    def add_line(self, line: str) -> None:
         self.lines.append(line)
 
-    def object(self, misfit: str) -> None:
-        self.misfits.append(misfit)
-        self.lines.append(f"    DOES NOT FIT: {misfit}")
+    def add_mismatch(self, mismatch: str) -> None:
+        self.mismatches.append(mismatch)
+        self.lines.append(f"    MISMATCH: {mismatch}")
 
 
 def contract_at(name: str, address: str) -> Any:
-    """The contract for reading. Not brownie's container, which would note it in the project."""
+    """Return a web3 contract. Brownie's container is avoided because it records the address in the project."""
     return web3.eth.contract(address=web3.to_checksum_address(address), abi=artifact(name)["abi"])
 
 
 def roles_of(name: str) -> dict[str, bytes]:
-    """The names of a contract's roles with what stands for them on chain."""
+    """Return a contract's role identifiers by name."""
     names = [entry["name"] for entry in artifact(name)["abi"] if entry["type"] == "function" and not entry["inputs"]]
     return {
         role: ADMIN_ROLE if role == "DEFAULT_ADMIN_ROLE" else bytes(web3.keccak(text=role))
@@ -55,7 +54,7 @@ def roles_of(name: str) -> dict[str, bytes]:
 
 
 def role_holders(addresses: dict[str, str], block: int) -> Holders:
-    """Who holds every role by contract address and role, from all that was ever granted and taken back."""
+    """Replay grant and revoke events into the current holders, by contract address and role."""
     granted, revoked = (web3.keccak(text=f"{name}(bytes32,address,address)") for name in ("RoleGranted", "RoleRevoked"))
     topics = [["0x" + bytes(topic).hex() for topic in (granted, revoked)]]
     logs = web3.eth.get_logs({"fromBlock": block, "address": list(addresses.values()), "topics": topics})
@@ -69,62 +68,62 @@ def role_holders(addresses: dict[str, str], block: int) -> Holders:
 
 
 def report_roles(report: Report, name: str, addresses: dict[str, str], held: Holders) -> None:
-    """The roles of one contract: the plan's holders and no others; nobody is admin."""
+    """Check that a contract has exactly the planned role holders and no admin."""
     names = {address: each for each, address in addresses.items()}
     for role, key in roles_of(name).items():
         planned = {grant["to"] for grant in PLAN["grants"] if (grant["contract"], grant["role"]) == (name, role)}
         holders = {names.get(holder, holder) for holder in held.get((addresses[name], key), set())}
-        report.say(f"    {role:20} {', '.join(sorted(holders)) or 'nobody'}")
+        report.add_line(f"    {role:20} {', '.join(sorted(holders)) or 'nobody'}")
         if role == "DEFAULT_ADMIN_ROLE":
             for holder in sorted(holders):
-                report.object(f"{holder} is still admin of {name}; run deploy.py again")
+                report.add_mismatch(f"{holder} is still admin of {name}; run deploy.py again")
         elif planned:
             for holder in sorted(planned - holders):
-                report.object(f"{role} of {name} is not granted to {holder}; run deploy.py again")
+                report.add_mismatch(f"{role} of {name} is not granted to {holder}; run deploy.py again")
             for holder in sorted(holders - planned):
-                report.object(f"{role} of {name} is granted to {holder}, which the plan does not say")
+                report.add_mismatch(f"{role} of {name} is granted to {holder}, which is not in the plan")
 
 
 def report_contract(report: Report, step: dict[str, Any], addresses: dict[str, str], held: Holders) -> bool:
-    """One contract of the plan. Returns whether it is verified."""
+    """Report on one contract of the plan and return whether it is verified."""
     name = step["contract"]
     if name not in addresses:
-        report.say(f"{name:20} {'missing':42}")
-        report.object(f"the file names no {name}; run deploy.py again")
+        report.add_line(f"{name:20} {'missing':42}")
+        report.add_mismatch(f"the file lists no {name}; run deploy.py again")
         return False
     try:
-        verify(name, addresses[name], shown_values(step, {}, addresses))
+        verify(name, addresses[name], getter_values(step, {}, addresses))
     except DeploymentError as error:
-        report.say(f"{name:20} {addresses[name]} not verified")
-        report.object(str(error))
+        report.add_line(f"{name:20} {addresses[name]} not verified")
+        report.add_mismatch(str(error))
         return False
-    report.say(f"{name:20} {addresses[name]} verified")
+    report.add_line(f"{name:20} {addresses[name]} verified")
     report_roles(report, name, addresses, held)
     return True
 
 
 def report_guardians(report: Report, held: Holders) -> None:
-    """One guardian for all: each may pause entry for good, and nobody can replace it."""
+    """Check that there is only one guardian, since each can pause entry indefinitely and cannot be replaced."""
     guardian = bytes(web3.keccak(text="GUARDIAN_ROLE"))
     guardians = sorted(set().union(*(holders for (_, role), holders in held.items() if role == guardian)))
     if len(guardians) > 1:
-        report.object(f"there are several guardians: {', '.join(guardians)}")
+        report.add_mismatch(f"there are several guardians: {', '.join(guardians)}")
 
 
-def report_books(report: Report, contracts: dict[str, Any]) -> None:
-    """Supply, jobs and stakes, as far as their contracts are verified."""
+def report_balances(report: Report, contracts: dict[str, Any]) -> None:
+    """Report the supply, jobs and stakes of the verified contracts."""
     token, stakes, escrow = (contracts.get(name) for name in ("HydraToken", "StakeManager", "JobEscrow"))
     if token:
         supply, cap = token.functions.totalSupply().call(), token.functions.cap().call()
-        report.say(f"{'token supply':20} {from_wei(supply)} of {from_wei(cap)} HYDRA, the rest is burned")
+        report.add_line(f"{'token supply':20} {from_wei(supply)} of {from_wei(cap)} HYDRA, the rest is burned")
     if escrow:
-        report.say(f"{'jobs':20} {escrow.functions.jobCount().call()}")
+        report.add_line(f"{'jobs':20} {escrow.functions.jobCount().call()}")
     if stakes:
         totals = [stakes.functions.totalStaked(role).call() for role in range(len(STAKED))]
         for role, total in zip(STAKED, totals, strict=True):
-            report.say(f"{'staked by ' + role:20} {from_wei(total)} HYDRA")
+            report.add_line(f"{'staked by ' + role:20} {from_wei(total)} HYDRA")
         if token and token.functions.balanceOf(stakes.address).call() < sum(totals):
-            report.object("StakeManager holds fewer tokens than are staked")
+            report.add_mismatch("StakeManager holds fewer tokens than are staked")
 
 
 def examine(path: Path) -> Report:
@@ -138,10 +137,10 @@ def examine(path: Path) -> Report:
         if report_contract(report, step, addresses, held):
             contracts[step["contract"]] = contract_at(step["contract"], addresses[step["contract"]])
     for name in sorted(set(addresses) - {step["contract"] for step in PLAN["deployments"]}):
-        report.say(f"{name:20} {addresses[name]}")
-        report.object(f"{name} is not part of the plan; check out the version that deployed it")
+        report.add_line(f"{name:20} {addresses[name]}")
+        report.add_mismatch(f"{name} is not part of the plan; check out the version that deployed it")
     report_guardians(report, held)
-    report_books(report, contracts)
+    report_balances(report, contracts)
     return report
 
 
@@ -150,6 +149,6 @@ def main(deployment: str | None = None) -> None:
     path = Path(deployment) if deployment else default_path()
     report = examine(path)
     print("\n".join(report.lines))
-    if report.misfits:
-        sys.exit(f"{path}: {len(report.misfits)} things do not fit")
-    print(f"{path}: everything fits")
+    if report.mismatches:
+        sys.exit(f"{path}: {len(report.mismatches)} mismatches found")
+    print(f"{path}: deployment matches the plan")

@@ -1,9 +1,9 @@
-"""Whether the invariants would notice: each planted bug must make Forge's long walk fail.
+"""Test the invariant suite by fault injection: each planted bug must fail Forge's long random walk.
 
     python scripts/planted_bugs.py [CONTRACT]
 
-Copies contracts and tests below build/planted, breaks one line at a time, and runs the walk that visits every state.
-Exit status 1 if a bug goes unnoticed.
+Copies the contracts and tests to build/planted, breaks one line at a time, and runs the walk that visits every state.
+Exits with status 1 if a bug is not detected.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ COPIED = ("contracts", "tests/forge", "foundry.toml")
 
 @dataclass(frozen=True)
 class Bug:
-    """A line of a contract, and what it becomes."""
+    """A line of a contract and its faulty replacement."""
 
     contract: str
     line: str
@@ -52,31 +52,30 @@ BUGS = (
 
 
 def main() -> int:
-    """Plant every bug in turn; 1 if one goes unnoticed."""
     prepare(None)
     if "[PASS]" not in walk():
         raise SystemExit("the walk fails without a planted bug; see: make invariants")
-    unnoticed = 0
+    missed = 0
     chosen = [bug for bug in BUGS if sys.argv[1:] in ([], [bug.contract])]
     for bug in chosen:
         prepare(bug)
         output = walk()
-        # Not because the broken contracts led the walk elsewhere: an assertion about the books must fail.
-        noticed = "panic: assertion failed" in output
-        if not noticed and "[PASS]" not in output and NEVER_SEEN not in output:
+        # An accounting assertion must fail. It is not enough that the bug makes some state unreachable.
+        detected = "panic: assertion failed" in output
+        if not detected and "[PASS]" not in output and NEVER_SEEN not in output:
             sys.stderr.write(output)
             raise SystemExit(f"forge did not run the walk for {bug}")
-        unnoticed += not noticed
+        missed += not detected
         print(
-            f"{'noticed  ' if noticed else 'UNNOTICED'}  {bug.contract}: {bug.line}  ->  {bug.broken or '(gone)'}",
+            f"{'detected' if detected else 'MISSED  '}  {bug.contract}: {bug.line}  ->  {bug.broken or '(gone)'}",
             flush=True,
         )
-    print(f"{len(chosen) - unnoticed} of {len(chosen)} planted bugs noticed")
-    return 1 if unnoticed else 0
+    print(f"{len(chosen) - missed} of {len(chosen)} planted bugs detected")
+    return 1 if missed else 0
 
 
 def prepare(bug: Bug | None) -> None:
-    """A copy of the sources, with the bug in it."""
+    """Copy the sources and apply the bug."""
     for name in COPIED:
         source, target = ROOT / name, PLANTED / name
         if source.is_dir():
@@ -93,12 +92,12 @@ def prepare(bug: Bug | None) -> None:
     path = PLANTED / "contracts" / f"{bug.contract}.sol"
     text = path.read_text(encoding="utf-8")
     if text.count(bug.line) != 1:
-        raise SystemExit(f"{bug.contract}.sol has {text.count(bug.line)} lines like {bug.line!r}: mend the list")
+        raise SystemExit(f"{bug.contract}.sol has {text.count(bug.line)} lines like {bug.line!r}: update BUGS")
     path.write_text(text.replace(bug.line, bug.broken), encoding="utf-8")
 
 
 def walk() -> str:
-    """What Forge says of the walk."""
+    """Run the random walk and return Forge's output."""
     command = [
         sys.executable,
         str(ROOT / "scripts" / "forge.py"),
@@ -108,7 +107,7 @@ def walk() -> str:
         "--match-test",
         "reach",
     ]
-    # The compiler takes half of the time without optimising, and the books are the same.
+    # Disabling the optimizer halves the compile time and does not affect the accounting.
     environment = {**os.environ, "FOUNDRY_OPTIMIZER": "false"}
     done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
     return done.stdout + done.stderr

@@ -1,8 +1,8 @@
-"""What Slither finds in the contracts, besides what a comment beside the code explains; exit status 1 if anything.
+"""Run Slither on the contracts. Exit with status 1 on any finding that is not suppressed inline.
 
     python scripts/slither.py
 
-Mocks and OpenZeppelin's contracts are left out. Slither compiles with Forge, into folders of its own.
+Mocks and OpenZeppelin's contracts are excluded. Slither compiles with Forge into a separate build directory.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ BUILD = ROOT / "build" / "slither"
 
 
 def main() -> int:
-    """Slither's exit status: 0 without a finding of any impact."""
     forge = next((ROOT / "node_modules" / "@foundry-rs").glob("forge-*/bin"), None)
     if forge is None:
         raise SystemExit("forge is not installed; run: make test-forge")

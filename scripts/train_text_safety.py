@@ -1,8 +1,8 @@
 """Train the text safety head: `python scripts/train_text_safety.py TWEETS.csv.gz [--write]`.
 
-TWEETS has the columns `tweet` and `class` (0 hate, 1 offensive, 2 neither; Davidson et al. 2017). Nine tenths train,
-one is held out. Prints macro-F1 beside that of a plain TF-IDF classifier; with --write, stores the weights in the
-package. No text is ever printed.
+TWEETS has the columns `tweet` and `class` (0 hate, 1 offensive, 2 neither; Davidson et al. 2017). Prints the macro-F1
+of the head and of a TF-IDF baseline on a 10% validation split. --write saves the weights into the package. The tweets
+themselves are never printed.
 """
 
 import argparse
@@ -23,7 +23,7 @@ WEIGHTS = Path(__file__).parents[1] / "validator/hydra_validator/scoring/text_sa
 
 
 def read(path: Path) -> tuple[list[str], np.ndarray, np.ndarray]:
-    """(texts, classes, which are held out): every tenth of a fixed random order."""
+    """Return the texts, their classes and a seeded 10% validation mask."""
     with gzip.open(path, "rt", encoding="utf-8") as file:
         rows = [(row["tweet"], int(row["class"])) for row in csv.DictReader(file)]
     held_out = np.random.default_rng(0).permutation(len(rows)) % 10 == 0
@@ -35,7 +35,7 @@ def train(texts: list[str], classes: np.ndarray) -> Safety:
     seen = np.bincount(found.indices, minlength=found.shape[1])
     rarity = (np.log((1 + len(texts)) / (1 + seen)) + 1).astype(np.float32)
     model = LogisticRegression(class_weight="balanced", C=1.0, max_iter=200).fit(weighted(found, rarity), classes)
-    # What ships is rounded to half precision, and measured so.
+    # The packaged weights are float16, so evaluate them after rounding.
     half = [part.astype(np.float16) for part in (rarity, model.coef_.T, model.intercept_)]
     return Safety(*(part.astype(np.float32) for part in half))
 

@@ -87,7 +87,7 @@ def test_runs_cut_short_after_each_contract_create_none_twice(accounts, path, mo
     assert accounts[0].nonce == start + len(NAMES) + len(PLAN["grants"]) + len(PLAN["renounce"])
     assert json.loads(path.read_text())["block"] == block
     assert sorted(each.name for each in path.parent.iterdir()) == [path.name]
-    assert examine(path).misfits == []
+    assert examine(path).mismatches == []
 
 
 def note_pending(path, deployer, nonce, name="HydraToken"):
@@ -118,7 +118,7 @@ def test_a_transaction_that_created_something_else_is_not_taken_over(accounts, p
         make()
         _, contracts = place_contracts(accounts[0], whole(accounts[0]), path)
         assert contracts["HydraToken"].address != foreign
-        assert "did not create the HydraToken that is wanted" in capsys.readouterr().out
+        assert "did not create the expected HydraToken" in capsys.readouterr().out
 
 
 def test_a_creation_that_waits_to_be_mined_is_not_sent_again(accounts, path, monkeypatch):
@@ -149,7 +149,7 @@ def refused(path, deployer, parameters, pattern):
 def test_foreign_code_is_refused_by_name(accounts, copied):
     foreign = addresses(copied)["StakeManager"]
     rename(copied, "JobEscrow", foreign)
-    pattern = f"JobEscrow at {foreign} is not what this checkout compiles: expected .*0x[0-9a-f]{{64}}, found 0x"
+    pattern = f"JobEscrow at {foreign} does not match this checkout's bytecode: expected .*0x[0-9a-f]{{64}}, found 0x"
     refused(copied, accounts[0], PARAMETERS, pattern)
 
 
@@ -160,32 +160,34 @@ def test_code_that_differs_in_one_instruction_is_refused(accounts, copied, monke
     monkeypatch.setattr(
         web3.eth, "get_code", lambda at: bytes(code) if at == addresses(copied)["JobEscrow"] else read(at)
     )
-    refused(copied, accounts[0], PARAMETERS, "JobEscrow at .* is not what this checkout compiles")
+    refused(copied, accounts[0], PARAMETERS, "JobEscrow at .* does not match this checkout's bytecode")
 
 
 def test_another_address_in_the_constructor_is_refused(accounts, copied):
     """The code is right and works with another token."""
     other = JobEscrow.deploy(accounts[9], accounts[0], accounts[0], {"from": accounts[0]}).address
     rename(copied, "JobEscrow", other)
-    refused(copied, accounts[0], PARAMETERS, f"JobEscrow at {other} was made with token {accounts[9].address}")
+    refused(copied, accounts[0], PARAMETERS, f"JobEscrow at {other} was deployed with token {accounts[9].address}")
 
 
 @pytest.mark.parametrize("parameter", ["supply", "thawSeconds", "activationSeconds", "disputeBond", "disputeSeconds"])
 def test_another_parameter_is_refused(accounts, copied, parameter):
-    refused(copied, accounts[0], {**PARAMETERS, parameter: PARAMETERS[parameter] + 1}, "was made with .* the plan's")
+    refused(
+        copied, accounts[0], {**PARAMETERS, parameter: PARAMETERS[parameter] + 1}, "was deployed with .* the plan's"
+    )
 
 
 def test_a_file_without_a_contract_that_others_use_is_refused(accounts, copied):
     record = json.loads(copied.read_text())
     del record["addresses"]["QualityRounds"]
     copied.write_text(json.dumps(record))
-    refused(copied, accounts[0], PARAMETERS, " at .* was made for a QualityRounds that .* does not name")
+    refused(copied, accounts[0], PARAMETERS, " at .* was deployed for a QualityRounds that .* does not list")
 
 
 def test_a_damaged_file_is_refused(accounts, path):
     for text in ("", "[]", '{"chain_id": 1}'):
         path.write_text(text)
-        refused(path, accounts[0], PARAMETERS, "is damaged")
+        refused(path, accounts[0], PARAMETERS, "is corrupt")
 
 
 def test_there_is_one_file_a_chain_by_default(accounts, path, monkeypatch, tmp_path):
@@ -269,22 +271,22 @@ def test_a_good_deployment_fits(accounts, finished, capsys):
     assert f"{'token supply':20} 1000000 of 1000000 HYDRA, the rest is burned" in lines
     assert f"{'jobs':20} 0" in lines
     assert f"{'staked by trainers':20} 0 HYDRA" in lines
-    assert lines[-1].endswith("everything fits")
+    assert lines[-1].endswith("deployment matches the plan")
     assert accounts[0].nonce == nonce
 
 
 def test_a_deployment_that_is_not_wired_does_not_fit(accounts, path, capsys):
     _, contracts = place_contracts(accounts[0], whole(accounts[0]), path)
-    with pytest.raises(SystemExit, match="things do not fit"):
+    with pytest.raises(SystemExit, match="mismatches found"):
         inspect_main(str(path))
     said = capsys.readouterr().out
     for grant in PLAN["grants"]:
         assert f"{grant['role']} of {grant['contract']} is not granted to {grant['to']}" in said
     for name in PLAN["renounce"]:
         assert f"{accounts[0].address} is still admin of {name}" in said
-    assert len(examine(path).misfits) == len(PLAN["grants"]) + len(PLAN["renounce"])
+    assert len(examine(path).mismatches) == len(PLAN["grants"]) + len(PLAN["renounce"])
     wire(accounts[0], contracts)
-    assert examine(path).misfits == []
+    assert examine(path).mismatches == []
 
 
 def test_what_the_plan_does_not_say_does_not_fit(accounts, path):
@@ -298,10 +300,10 @@ def test_what_the_plan_does_not_say_does_not_fit(accounts, path):
     wire(accounts[0], contracts)
     del record["addresses"][NAMES[-1]]
     path.write_text(json.dumps(record))
-    said = "\n".join(examine(path).misfits)
-    assert f"SLASHER_ROLE of StakeManager is granted to {accounts[5].address}, which the plan does not say" in said
+    said = "\n".join(examine(path).mismatches)
+    assert f"SLASHER_ROLE of StakeManager is granted to {accounts[5].address}, which is not in the plan" in said
     assert "there are several guardians" in said
-    assert f"the file names no {NAMES[-1]}" in said
+    assert f"the file lists no {NAMES[-1]}" in said
     assert accounts[7].address not in said
 
 
@@ -311,8 +313,10 @@ def test_foreign_and_wrong_contracts_do_not_fit(accounts, copied):
         copied, "StakeManager", StakeManager.deploy(accounts[9], 1, *[accounts[0]] * 2, {"from": accounts[0]}).address
     )
     report = examine(copied)
-    assert any("DisputeManager at" in each and "is not what this checkout compiles" in each for each in report.misfits)
-    assert any("StakeManager at" in each and "was made with token" in each for each in report.misfits)
+    assert any(
+        "DisputeManager at" in each and "does not match this checkout's bytecode" in each for each in report.mismatches
+    )
+    assert any("StakeManager at" in each and "was deployed with token" in each for each in report.mismatches)
 
 
 def test_a_missing_file_is_named(path):

@@ -78,8 +78,8 @@ def test_a_finished_deployment_sends_nothing(accounts, chain, tmp_path):
 def test_a_deployment_of_a_chain_started_anew_is_refused(accounts, chain, tmp_path):
     path = tmp_path / "deployment.json"
     path.write_text(json.dumps({"chain_id": chain.id, "block": 0, "addresses": {"HydraToken": accounts[9].address}}))
-    with pytest.raises(DeploymentError, match="started anew"):
+    with pytest.raises(DeploymentError, match="chain was reset"):
         deploy(accounts[0], PARAMETERS, path)
     path.write_text(json.dumps({"chain_id": 1, "block": 0, "addresses": {}}))
-    with pytest.raises(DeploymentError, match="of chain 1"):
+    with pytest.raises(DeploymentError, match="for chain 1"):
         deploy(accounts[0], PARAMETERS, path)

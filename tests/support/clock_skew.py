@@ -1,4 +1,4 @@
-"""Runs a module as on a machine whose clock is wrong: `python clock_skew.py SECONDS MODULE [ARGUMENT ...]`."""
+"""Run a module with a skewed clock: `python -m tests.support.clock_skew SECONDS MODULE [ARGUMENT ...]`."""
 
 import runpy
 import sys

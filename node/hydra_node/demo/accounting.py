@@ -1,7 +1,6 @@
-"""The books: every wei that entered an escrow, a stake or a bond, and where it went.
+"""Token accounting: where every wei that entered an escrow, a stake or a bond went.
 
-Pure: from decoded events to accounts. What the accounts of a contract should still hold is compared with what the token
-says the contract holds.
+Accounts are a pure function of decoded events, and are reconciled with each contract's token balance.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ ZERO_ADDRESS = "0x" + "0" * 40
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """One pot of money, in wei: deposited = paid + refunded + slashed + remaining."""
+    """An escrow, stake or bond, in wei: deposited = paid + refunded + slashed + remaining."""
 
     contract: str
     deposited: int = 0
@@ -35,27 +34,26 @@ class Account:
         return replace(self, **{column: getattr(self, column) + amount})
 
     def to_report(self) -> dict[str, Any]:
-        """As the report shows it; a pot that gave out more than it got is not balanced."""
         return {**asdict(self), "remaining": self.remaining, "balanced": self.remaining >= 0}
 
 
-Entry = tuple[str, str, str, int]  # account's name, its contract, column, wei
+Entry = tuple[str, str, str, int]  # account name, contract, column, wei
 
 
 def accounts(events: Iterable[Event], name_of: Callable[[str], str]) -> dict[str, Account]:
-    """The accounts that the events tell of, by name; `name_of` gives a participant's name for an address."""
-    book: dict[str, Account] = {}
+    """Fold events into accounts, keyed by name. `name_of` maps an address to a participant's name."""
+    by_name: dict[str, Account] = {}
     bonds: dict[int, int] = {}
     for event in events:
         if event.name == "CampaignOpened":
             bonds[event.args["jobId"]] = _bond(event.args["terms"])
         for name, contract, column, amount in _entries(event, name_of, bonds):
-            book[name] = book.get(name, Account(contract)).plus(column, amount)
-    return book
+            by_name[name] = by_name.get(name, Account(contract)).plus(column, amount)
+    return by_name
 
 
 def token_balances(events: Iterable[Event]) -> dict[str, int]:
-    """The balance of every address, in wei, by the token's transfers; the zero address has minus the supply."""
+    """Return each address's balance in wei from `Transfer` events. The zero address holds minus the supply."""
     balances: dict[str, int] = {}
     for event in events:
         if event.name == "Transfer":
@@ -66,23 +64,23 @@ def token_balances(events: Iterable[Event]) -> dict[str, int]:
 
 
 def to_report(
-    book: Mapping[str, Account], held: Mapping[str, int], supply: int, events: Iterable[Event]
+    by_name: Mapping[str, Account], held: Mapping[str, int], supply: int, events: Iterable[Event]
 ) -> dict[str, Any]:
-    """The report's `books`; `held` is what the token says each contract holds, `supply` the token's total supply."""
+    """Reconcile the accounts with the contracts' token balances (`held`) and the total supply."""
     owed = dict.fromkeys(held, 0)
-    for account in book.values():
+    for account in by_name.values():
         owed[account.contract] = owed.get(account.contract, 0) + account.remaining
     balances = token_balances(events)
     contracts = {name: {"owed_wei": owed[name], "held_wei": held.get(name, 0)} for name in owed}
     supply_matches = -balances.get(ZERO_ADDRESS, 0) == supply
     balanced = (
-        bool(book)
+        bool(by_name)
         and supply_matches
-        and all(account.remaining >= 0 for account in book.values())
+        and all(account.remaining >= 0 for account in by_name.values())
         and all(pair["owed_wei"] == pair["held_wei"] for pair in contracts.values())
     )
     return {
-        "accounts": {name: account.to_report() for name, account in sorted(book.items())},
+        "accounts": {name: account.to_report() for name, account in sorted(by_name.items())},
         "contracts": contracts,
         "supply_wei": supply,
         "supply_matches_transfers": supply_matches,

@@ -1,4 +1,4 @@
-"""The demo's training job run plainly in one process, beside the end of the story, for the report to compare with.
+"""Single-process baseline of the demo's training job, for comparison in the report.
 
 python -m hydra_node.demo.baseline --rpc URL --deployment FILE --test FILE --data-dir DIR --out FILE ...
 """
@@ -22,9 +22,7 @@ from hydra_node.storage.kubo.client import IpfsClient
 
 
 def main() -> None:
-    """Train, write the accuracy, and exit."""
-    arguments = _arguments()
-    asyncio.run(_run(arguments))
+    asyncio.run(_run(_arguments()))
 
 
 async def _run(arguments: argparse.Namespace) -> None:
@@ -34,7 +32,7 @@ async def _run(arguments: argparse.Namespace) -> None:
 
 
 def train(arguments: argparse.Namespace, ipfs: IpfsClient) -> float:
-    """The accuracy on the sponsor's test set of the newest training job, trained here. Blocking."""
+    """Train the latest job in this process and return its accuracy on the sponsor's test set. Blocking."""
     from hydra_node.jobs.job import load
     from hydra_node.training.engine.baseline import train_single
 
@@ -42,12 +40,12 @@ def train(arguments: argparse.Namespace, ipfs: IpfsClient) -> float:
     client = ChainClient(Rpc(arguments.rpc, chain_id=deployment.chain_id), deployment)
     history = client.history
     history.refresh()
-    job = load(client, ipfs, Sources(client, history, ipfs, cast={}).job(Kind.TRAINING))
+    job = load(client, ipfs, Sources(client, history, ipfs, participants={}).job(Kind.TRAINING))
     return train_single(job.spec, job.samples, test_samples(ipfs, job.spec, arguments.test)).test_accuracy
 
 
 def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="hydra-node-single")
+    parser = argparse.ArgumentParser(prog="hydra-node-baseline")
     parser.add_argument("--rpc", required=True)
     parser.add_argument("--deployment", type=Path, required=True)
     parser.add_argument("--bootstrap", action="append", default=[])
@@ -61,5 +59,5 @@ if __name__ == "__main__":
     try:
         main()
     except HydraError as error:
-        sys.stderr.write(f"single process: {error}\n")
+        sys.stderr.write(f"baseline: {error}\n")
         sys.exit(2)

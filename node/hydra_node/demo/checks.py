@@ -1,7 +1,4 @@
-"""The demo's promises, each a named check over the report's facts.
-
-A fact that is missing, because a process or a contract was not there, fails the check that needs it, with the reason.
-"""
+"""Named checks over the demo's report. A check whose report section is missing fails and gives the reason."""
 
 from __future__ import annotations
 
@@ -17,14 +14,14 @@ WORTHLESS_ACCEPTED = 0.05
 FLIPPED_ACCEPTED = 0.10
 MIN_ACCURACY = 0.93
 MAX_ACCURACY_LOSS = 0.03
-EQUAL_SHARES = 1
-"""Equal shares of a batch differ by at most this many samples."""
+EVEN_SPLIT_TOLERANCE = 1
+"""The local batches of an even split differ by at most this many samples."""
 SLOW_MACHINE = 0.5
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One promise: what was promised, whether it held, and the figures that say so."""
+    """The outcome of one check, with supporting figures."""
 
     name: str
     passed: bool
@@ -32,80 +29,80 @@ class Check:
 
 
 Result = tuple[bool, str]
-Promise = tuple[str, Callable[[Report], Result]]
+NamedCheck = tuple[str, Callable[[Report], Result]]
 
 
 def evaluate(report: Report) -> list[Check]:
-    """Every promise of the demo, in the order of the story."""
-    return [_evaluate(name, promise, report) for name, promise in promises(report)]
+    """Run all checks, in the order of the demo's stages."""
+    return [_evaluate(name, check, report) for name, check in _checks(report)]
 
 
-def promises(report: Report) -> Sequence[Promise]:
+def _checks(report: Report) -> Sequence[NamedCheck]:
     return [
-        ("every contract of the deployment has its code", _contracts),
-        ("every participant is a process of its own", _processes),
+        ("every contract is deployed", _contracts),
+        ("every participant runs in a separate process", _processes),
         *[
-            (f"contributor {name}: {_wanted(person)}", _accepted(name))
-            for name, person in _people(report, "contributor")
+            (f"contributor {name}: {_expectation(participant)}", _accepted(name))
+            for name, participant in _of_kind(report, "contributor")
         ],
-        ("accepted contributors are paid, and nobody for rejected items only", _contributors_paid),
+        ("accepted contributors are paid, fully rejected ones are not", _contributors_paid),
         ("the scoring round passed with two thirds of the committee's stake", _scoring_round),
         *[
             (f"validator {name}: a copied commitment cannot be revealed and costs stake", _copied_commitment(name))
-            for name, person in _people(report, "validator")
-            if person["adversary"]
+            for name, participant in _of_kind(report, "validator")
+            if participant["adversary"]
         ],
         ("honest validators revealed and were paid", _validators_paid),
         ("the accepted items became a dataset version in the store", _dataset),
         ("every step of the training was committed once, from 0 to the last", _steps),
         ("the training was never restarted from step 0", _no_restart),
         ("members ended bit-identical", _identical),
-        ("the learned policy cut the batches", _learned_shares),
+        ("the learned policy sized the local batches", _learned_policy),
         *[
-            (f"trainer {name}: killed with SIGKILL, came back and worked on", _came_back(name))
-            for name, person in _people(report, "trainer")
-            if person["fate"]
+            (f"trainer {name}: rejoined and resumed training after SIGKILL", _rejoined(name))
+            for name, participant in _of_kind(report, "trainer")
+            if participant["fate"]
         ],
         *[
-            (f"trainer {name}: a machine of another speed got another share", _own_share(name))
-            for name, person in _people(report, "trainer")
-            if person["cpu_limit"] < SLOW_MACHINE and not person["adversary"]
+            (f"trainer {name}: a throttled machine got a different local batch size", _local_batch_differs(name))
+            for name, participant in _of_kind(report, "trainer")
+            if participant["cpu_limit"] < SLOW_MACHINE and not participant["adversary"]
         ],
         *[
-            (f"trainer {name}: false gradients were caught, stake slashed, the rest unpaid", _caught(name))
-            for name, person in _people(report, "trainer")
-            if person["adversary"]
+            (f"trainer {name}: forged gradients were detected, stake slashed, later work unpaid", _caught(name))
+            for name, participant in _of_kind(report, "trainer")
+            if participant["adversary"]
         ],
         ("no honest trainer was accused", _nobody_else_accused),
         ("every trainer's claim equals its verified samples times the rate", _claims_match),
-        ("everyone has claimed what was published", _all_claimed),
+        ("all published rewards were claimed", _all_claimed),
         ("test accuracy is at least 0.93", _accuracy),
-        ("test accuracy is within 3 points of the same job in one process", _accuracy_loss),
-        ("the sponsor got the unspent rest back", _refunded),
-        ("the books balance to the last wei", _books),
+        ("test accuracy is within 3 points of the single-process baseline", _accuracy_loss),
+        ("unspent escrow was refunded to the sponsor", _refunded),
+        ("all accounts balance to the wei", _balanced),
     ]
 
 
-def _evaluate(name: str, promise: Callable[[Report], Result], report: Report) -> Check:
+def _evaluate(name: str, check: Callable[[Report], Result], report: Report) -> Check:
     try:
-        passed, detail = promise(report)
+        passed, detail = check(report)
     except (KeyError, IndexError, TypeError, ValueError, ZeroDivisionError) as error:
         why = report.get("missing", {}).get(error.args[0]) if isinstance(error, KeyError) else None
         return Check(name, False, f"missing: {why or error}")
     return Check(name, bool(passed), detail)
 
 
-def _people(report: Report, kind: str) -> list[tuple[str, Mapping[str, Any]]]:
-    return [(name, person) for name, person in report["cast"].items() if person["kind"] == kind]
+def _of_kind(report: Report, kind: str) -> list[tuple[str, Mapping[str, Any]]]:
+    return [(name, participant) for name, participant in report["cast"].items() if participant["kind"] == kind]
 
 
-def _wanted(person: Mapping[str, Any]) -> str:
+def _expectation(participant: Mapping[str, Any]) -> str:
     return {
         "": "at least 90 % accepted",
         "noise": "at most 5 % of noise accepted",
         "copies": "at most 5 % of copies accepted",
         "flipped-labels": "at most 10 % of flipped labels accepted",
-    }[person["adversary"]]
+    }[participant["adversary"]]
 
 
 def _contracts(report: Report) -> Result:
@@ -131,9 +128,9 @@ def _accepted(name: str) -> Callable[[Report], Result]:
 
 
 def _contributors_paid(report: Report) -> Result:
-    people = report["contributors"]
-    wrong = [name for name, facts in people.items() if (facts["paid_wei"] > 0) != (facts["accepted"] > 0)]
-    return bool(people) and not wrong, f"wrong: {wrong}" if wrong else f"{len(people)} contributors"
+    contributors = report["contributors"]
+    wrong = [name for name, facts in contributors.items() if (facts["paid_wei"] > 0) != (facts["accepted"] > 0)]
+    return bool(contributors) and not wrong, f"wrong: {wrong}" if wrong else f"{len(contributors)} contributors"
 
 
 def _scoring_round(report: Report) -> Result:
@@ -152,7 +149,7 @@ def _copied_commitment(name: str) -> Callable[[Report], Result]:
 
 
 def _validators_paid(report: Report) -> Result:
-    honest = [name for name, person in _people(report, "validator") if not person["adversary"]]
+    honest = [name for name, participant in _of_kind(report, "validator") if not participant["adversary"]]
     facts = [report["validators"][name] for name in honest]
     passed = bool(facts) and all(f["reveals"] == 1 and f["paid_wei"] > 0 and f["slashed_wei"] == 0 for f in facts)
     return passed, ", ".join(f"{name} {f['paid_wei']} wei" for name, f in zip(honest, facts, strict=True))
@@ -177,16 +174,16 @@ def _no_restart(report: Report) -> Result:
 def _identical(report: Report) -> Result:
     digests = report["model"]["final_digests"]
     different = len(set(digests.values()))
-    said = "ended with the same model" if different == 1 else f"ended with {different} different models"
-    return len(digests) >= 2 and different == 1, f"{len(digests)} members {said}"
+    outcome = "ended with the same model" if different == 1 else f"ended with {different} different models"
+    return len(digests) >= 2 and different == 1, f"{len(digests)} members {outcome}"
 
 
-def _learned_shares(report: Report) -> Result:
+def _learned_policy(report: Report) -> Result:
     policy = report["training"]["spec"]["shares"]
     return policy == "rl", f"policy {policy}"
 
 
-def _came_back(name: str) -> Callable[[Report], Result]:
+def _rejoined(name: str) -> Callable[[Report], Result]:
     def check(report: Report) -> Result:
         facts = report["trainers"][name]
         passed = facts["restarts"] >= 1 and facts["steps_after_restart"] > 0
@@ -195,23 +192,23 @@ def _came_back(name: str) -> Callable[[Report], Result]:
     return check
 
 
-def _own_share(name: str) -> Callable[[Report], Result]:
-    """Not that it is smaller: a limited trainer rests in proportion to its processor time, so where all of them wait
-    for a busy processor, it is hardly slower than the others, and steadier."""
+def _local_batch_differs(name: str) -> Callable[[Report], Result]:
+    """Check that the local batch differs, not that it is smaller: a throttled trainer sleeps in proportion to its CPU
+    time, so under CPU contention it is barely slower than the others, and has less variance."""
 
     def check(report: Report) -> Result:
-        cast, trainers = report["cast"], report["trainers"]
-        whole = [facts["shares"] for other, facts in trainers.items() if cast[other]["cpu_limit"] >= SLOW_MACHINE]
+        roles, trainers = report["cast"], report["trainers"]
+        unthrottled = [facts["shares"] for name, facts in trainers.items() if roles[name]["cpu_limit"] >= SLOW_MACHINE]
         pairs = [
-            (share, mean(shares[step] for shares in whole if step in shares))
+            (share, mean(shares[step] for shares in unthrottled if step in shares))
             for step, share in trainers[name]["shares"].items()
-            if any(step in shares for shares in whole)
+            if any(step in shares for shares in unthrottled)
         ]
-        apart = mean(abs(share - others) for share, others in pairs)
+        difference = mean(abs(share - others) for share, others in pairs)
         own, others = (mean(shares) for shares in zip(*pairs, strict=True))
-        return apart > EQUAL_SHARES, (
-            f"{own:.1f} samples a step, whole machines {others:.1f}: {apart:.1f} apart in the same step, "
-            f"expected more than {EQUAL_SHARES}"
+        return difference > EVEN_SPLIT_TOLERANCE, (
+            f"{own:.1f} samples per step, unthrottled {others:.1f}: mean difference {difference:.1f}, "
+            f"expected more than {EVEN_SPLIT_TOLERANCE}"
         )
 
     return check
@@ -228,7 +225,7 @@ def _caught(name: str) -> Callable[[Report], Result]:
 
 
 def _nobody_else_accused(report: Report) -> Result:
-    honest = [name for name, person in _people(report, "trainer") if not person["adversary"]]
+    honest = [name for name, participant in _of_kind(report, "trainer") if not participant["adversary"]]
     accused = [n for n in honest if report["trainers"][n]["banned"] or report["trainers"][n]["slashed_wei"]]
     return bool(honest) and not accused, f"accused: {accused}" if accused else f"{len(honest)} honest trainers"
 
@@ -259,15 +256,14 @@ def _accuracy_loss(report: Report) -> Result:
 
 
 def _refunded(report: Report) -> Result:
-    jobs = [book for name, book in report["books"]["accounts"].items() if name.startswith("escrow of job")]
-    passed = len(jobs) >= 2 and all(book["remaining"] == 0 for book in jobs)
-    return (
-        passed,
-        f"{sum(book['refunded'] for book in jobs)} wei refunded, {sum(b['remaining'] for b in jobs)} wei left",
-    )
+    jobs = [account for name, account in report["books"]["accounts"].items() if name.startswith("escrow of job")]
+    passed = len(jobs) >= 2 and all(job["remaining"] == 0 for job in jobs)
+    return passed, f"{sum(j['refunded'] for j in jobs)} wei refunded, {sum(j['remaining'] for j in jobs)} wei left"
 
 
-def _books(report: Report) -> Result:
-    books = report["books"]
-    wrong = [name for name, book in books["accounts"].items() if not book["balanced"]]
-    return books["balanced"] and not wrong, f"wrong: {wrong}" if wrong else f"{len(books['accounts'])} accounts"
+def _balanced(report: Report) -> Result:
+    accounting = report["books"]
+    wrong = [name for name, account in accounting["accounts"].items() if not account["balanced"]]
+    return accounting[
+        "balanced"
+    ] and not wrong, f"wrong: {wrong}" if wrong else f"{len(accounting['accounts'])} accounts"

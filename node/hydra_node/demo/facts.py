@@ -1,4 +1,4 @@
-"""What the report says, gathered from the chain and the store alone."""
+"""The report's data, collected only from the chain and the block store."""
 
 from __future__ import annotations
 
@@ -28,61 +28,65 @@ from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.journal.journal import MAX_SEGMENT, SegmentDocument, read_segment
 
-Cast = Mapping[str, Mapping[str, Any]]
+ParticipantInfo = Mapping[str, Mapping[str, Any]]
 BUCKETS = 64
 SHARE_POINTS = 30
 
 
-class FactMissingError(HydraError):
-    """Something that the story should have left on chain or in the store is not there."""
+class MissingDataError(HydraError):
+    """Data that the demo should have produced is missing from the chain or the store."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """Where facts come from: the chain's events, the contracts, the store; and who is who."""
+    """The report's data sources: contracts, events, block store and the list of participants."""
 
     client: ChainClient
     history: EventStore
     ipfs: IpfsClient
-    cast: Cast
+    participants: ParticipantInfo
 
     def name_of(self, address: str) -> str:
-        """A participant's name, or the address of somebody unknown."""
-        known = {person["address"].lower(): name for name, person in self.cast.items()}
+        """Return the participant's name, or the address if it is unknown."""
+        known = {participant["address"].lower(): name for name, participant in self.participants.items()}
         return known.get(address.lower(), address)
 
     def job(self, kind: Kind) -> int:
-        """The number of the story's campaign or training job. Raises FactMissingError."""
+        """Return the ID of the latest campaign or training job. Raises MissingDataError."""
         opened = self.history.find("JobOpened", kind=kind)
         if not opened:
-            raise FactMissingError(f"no {kind.name.lower()} was opened")
+            raise MissingDataError(f"no {kind.name.lower()} was opened")
         return int(opened[-1].args["jobId"])
 
-    def people(self, kind: str) -> list[tuple[str, str]]:
-        """(name, address) of every participant of a kind."""
-        return [(name, str(person["address"])) for name, person in self.cast.items() if person["kind"] == kind]
+    def of_kind(self, kind: str) -> list[tuple[str, str]]:
+        """Return (name, address) for every participant of a kind."""
+        return [
+            (name, str(participant["address"]))
+            for name, participant in self.participants.items()
+            if participant["kind"] == kind
+        ]
 
-    def newest_evidence(self, event_name: str, job: int) -> Any:
-        """The document behind the newest tally or settlement of a job. Raises FactMissingError."""
+    def latest_evidence(self, event_name: str, job: int) -> Any:
+        """Return the evidence document of a job's latest tally or settlement. Raises MissingDataError."""
         found = self.history.find(event_name, jobId=job)
         if not found:
-            raise FactMissingError(f"job {job} has no {event_name} on chain")
-        newest = found[-1]
-        cid = evidence_of(self.history, newest) if event_name == "Tallied" else str(newest.args["evidenceCid"])
+            raise MissingDataError(f"job {job} has no {event_name} on chain")
+        latest = found[-1]
+        cid = evidence_of(self.history, latest) if event_name == "Tallied" else str(latest.args["evidenceCid"])
         return self.ipfs.get_node(Cid.parse(cid))
 
     def paid(self, address: str) -> int:
-        """All that the escrows paid to an address, in wei."""
+        """Return the total paid to an address from escrow, in wei."""
         return sum(int(e.args["amount"]) for e in self.history.find("Paid") if _same(e.args["to"], address))
 
     def slashed(self, role: Role, address: str) -> int:
-        """All stake in a role that an address lost, in wei."""
+        """Return the total slashed from an address's stake in a role, in wei."""
         slashed = self.history.find("Slashed", role=role)
         return sum(int(e.args["amount"]) for e in slashed if _same(e.args["operator"], address))
 
 
 def chain_facts(rpc: Rpc, addresses: Mapping[str, str], last: int) -> dict[str, Any]:
-    """Transactions and gas by contract over all blocks, and which contracts have code."""
+    """Return the transaction count, gas used by contract, and which contracts have code."""
     names = {address.lower(): name for name, address in addresses.items()}
     gas: Counter[str] = Counter()
     count = 0
@@ -102,11 +106,11 @@ def chain_facts(rpc: Rpc, addresses: Mapping[str, str], last: int) -> dict[str, 
 
 
 def scoring_facts(sources: Sources) -> dict[str, Any]:
-    """How the scoring round ended and with how much stake behind it, in wei."""
+    """Return the scoring round's outcome and the stake backing it, in wei."""
     campaign = sources.job(Kind.CAMPAIGN)
     opened = sources.history.find("RoundOpened", jobId=campaign)
     if not opened:
-        raise FactMissingError("no scoring round was opened")
+        raise MissingDataError("no scoring round was opened")
     round_id, committee = int(opened[-1].args["roundId"]), opened[-1].args["committee"]
     tallied = sources.history.find("Tallied", roundId=round_id)
     weights = [sources.client.quality.ballot(round_id, member).weight for member in committee]
@@ -119,11 +123,11 @@ def scoring_facts(sources: Sources) -> dict[str, Any]:
 
 
 def contributor_facts(sources: Sources) -> dict[str, Any]:
-    """Items, accepted items, mean score in 0..1 and pay of each contributor."""
+    """Return each contributor's submitted and accepted items, mean score in [0, 1] and payment."""
     campaign = sources.job(Kind.CAMPAIGN)
-    scores = read_scores(sources.newest_evidence("Tallied", campaign))
+    scores = read_scores(sources.latest_evidence("Tallied", campaign))
     facts = {}
-    for name, address in sources.people("contributor"):
+    for name, address in sources.of_kind("contributor"):
         entries = [entry for entry in scores.submissions if _same(entry.contributor, address)]
         buckets = b"".join(entry.buckets for entry in entries)
         revealed = sources.history.find("Revealed", "SubmissionRegistry", jobId=campaign)
@@ -138,7 +142,7 @@ def contributor_facts(sources: Sources) -> dict[str, Any]:
 
 
 def validator_facts(sources: Sources) -> dict[str, Any]:
-    """Commitments, reveals, pay and lost stake of each validator."""
+    """Return each validator's commits, reveals, payment and slashed stake."""
 
     def count(name: str, address: str) -> int:
         return sum(_same(e.args["validator"], address) for e in sources.history.find(name, "QualityRounds"))
@@ -151,18 +155,17 @@ def validator_facts(sources: Sources) -> dict[str, Any]:
             "paid_wei": sources.paid(address),
             "slashed_wei": sources.slashed(Role.VALIDATOR, address),
         }
-        for name, address in sources.people("validator")
+        for name, address in sources.of_kind("validator")
     }
 
 
 def dataset_facts(sources: Sources, dataset: str) -> dict[str, Any]:
-    """The dataset version that the job trains on."""
     manifest = load_manifest(sources.ipfs, Cid.parse(dataset))
     return {"cid": dataset, "items": len(manifest), "version": manifest.version, "submissions": len(manifest.entries)}
 
 
 def claim_facts(sources: Sources) -> dict[str, Any]:
-    """What was published and what was claimed, by job, in wei."""
+    """Return published and claimed rewards by job, in wei."""
     jobs = sorted({int(event.args["jobId"]) for event in sources.history.find("RootPublished")})
     rewards = sources.client.rewards
     return {
@@ -171,9 +174,9 @@ def claim_facts(sources: Sources) -> dict[str, Any]:
 
 
 def posted_segments(sources: Sources, job: int) -> dict[str, list[SegmentDocument]]:
-    """The journal segments that trainers posted, by wallet in lower case; each checked against its digest.
+    """Return the posted journal segments by lowercase trainer address, each verified against its digest.
 
-    One that nobody has is left out: its trainer died before it had shown it, and was not paid for it either.
+    Unavailable segments are skipped: the trainer crashed before serving them and was not paid for them.
     """
     segments: dict[str, list[SegmentDocument]] = defaultdict(list)
     for event in sources.history.find("RecordPosted", jobId=job):
@@ -186,22 +189,22 @@ def posted_segments(sources: Sources, job: int) -> dict[str, list[SegmentDocumen
 
 
 def step_records(segments: Mapping[str, Sequence[SegmentDocument]]) -> dict[int, StepRecord]:
-    """The record of each step. Raises FactMissingError when two trainers show different ones for a step."""
+    """Return the record of each step. Raises MissingDataError on conflicting records."""
     found: dict[int, bytes] = {}
-    for entry in (entry for shown in segments.values() for segment in shown for entry in segment.entries):
+    for entry in (entry for posted in segments.values() for segment in posted for entry in segment.entries):
         if found.setdefault(entry.step, entry.record) != entry.record:
-            raise FactMissingError(f"two trainers show different records of step {entry.step}")
+            raise MissingDataError(f"two trainers posted conflicting records for step {entry.step}")
     parsed = {step: records.decode(raw) for step, raw in sorted(found.items())}
     return {step: record for step, record in parsed.items() if isinstance(record, StepRecord)}
 
 
 def trainer_facts(sources: Sources, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
-    """Work, restarts, shares over time, pay and lost stake of each trainer."""
+    """Return each trainer's work, restarts, local batch sizes over time, payment and slashed stake."""
     job = sources.job(Kind.TRAINING)
-    settled = {entry["account"]: entry for entry in sources.newest_evidence("RoundSettled", job)["trainers"]}
+    settled = {entry["account"]: entry for entry in sources.latest_evidence("RoundSettled", job)["trainers"]}
     peers = {str(e.args["trainer"]).lower(): bytes(e.args["peerKey"]) for e in sources.history.find("TrainerJoined")}
     facts = {}
-    for name, address in sources.people("trainer"):
+    for name, address in sources.of_kind("trainer"):
         work = settled.get(address.lower(), {})
         peer = str(work.get("peer", "")) if address.lower() in peers else ""
         facts[name] = {
@@ -215,8 +218,8 @@ def trainer_facts(sources: Sources, steps: Mapping[int, StepRecord]) -> dict[str
     return facts
 
 
-def chain_of_steps(steps: Mapping[int, StepRecord], planned: int) -> dict[str, Any]:
-    """Whether the records are one run of all steps: numbered 0 to the last, each once, heights rising."""
+def step_continuity(steps: Mapping[int, StepRecord], planned: int) -> dict[str, Any]:
+    """Count the steps and check that they form one run: starting at step 0, with increasing heights."""
     heights = [record.height for _step, record in sorted(steps.items())]
     rising = all(a < b for a, b in itertools.pairwise(heights))
     return {"steps": len(steps), "planned_steps": planned, "restarted_from_step_0": not (0 in steps and rising)}
@@ -228,40 +231,40 @@ def _work_of(peer: str, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
         for step, record in sorted(steps.items())
         if peer in record.contributors
     }
-    restarts, back = _returns([(step, peer in record.members) for step, record in sorted(steps.items())])
+    restarts, last_rejoin = _count_rejoins([(step, peer in record.members) for step, record in sorted(steps.items())])
     every = max(1, len(steps) // SHARE_POINTS)
     return {
         "steps": sum(1 for count in samples.values() if count),
         "samples": sum(samples.values()),
         "restarts": restarts,
-        "steps_after_restart": sum(1 for step, count in samples.items() if restarts and step >= back and count),
+        "steps_after_restart": sum(1 for step, count in samples.items() if restarts and step >= last_rejoin and count),
         "shares": {str(step): count for step, count in samples.items() if step % every == 0},
     }
 
 
-def _returns(present: Iterable[tuple[int, bool]]) -> tuple[int, int]:
-    """How often a member came back after it had been there and gone, and the step of its last return."""
-    returns, back, was, gone = 0, 0, False, False
-    for step, is_there in present:
-        if is_there and gone:
-            returns, back, gone = returns + 1, step, False
-        gone = gone or (was and not is_there)
-        was = is_there
-    return returns, back
+def _count_rejoins(present: Iterable[tuple[int, bool]]) -> tuple[int, int]:
+    """Return how often a member rejoined the view, and the step of its last rejoin."""
+    rejoins, last_rejoin, was, gone = 0, 0, False, False
+    for step, is_member in present:
+        if is_member and gone:
+            rejoins, last_rejoin, gone = rejoins + 1, step, False
+        gone = gone or (was and not is_member)
+        was = is_member
+    return rejoins, last_rejoin
 
 
 def final_checkpoints(sources: Sources, segments: Mapping[str, Sequence[SegmentDocument]]) -> dict[str, str]:
-    """The CID of the final checkpoint that each trainer posted, by name."""
+    """Return the CID of each trainer's final checkpoint, by name."""
     return {
         sources.name_of(wallet): segment.checkpoint
-        for wallet, shown in segments.items()
-        for segment in shown
+        for wallet, posted in segments.items()
+        for segment in posted
         if segment.checkpoint
     }
 
 
 def test_samples(ipfs: IpfsClient, spec: TrainingSpec, path: Path) -> Samples:
-    """The sponsor's test set, which never leaves its file, scaled as the job's dataset is."""
+    """Load the sponsor's private test set, scaled like the job's dataset."""
     table = tables.read_file(path)
     scale = load_manifest(ipfs, Cid.parse(spec.dataset)).schema.scale
     return for_spec(spec, table.features / scale, table.labels)
@@ -276,5 +279,5 @@ def _same(one: object, other: object) -> bool:
 
 
 def spec_event(sources: Sources, job: int) -> Event:
-    """The opening of a job, which names its specification."""
+    """Return the `JobOpened` event, which holds the spec's CID and hash."""
     return sources.history.find("JobOpened", jobId=job)[0]

@@ -1,4 +1,4 @@
-"""The demo's cast: who takes part, with what stake, and who misbehaves how."""
+"""The demo's participants, their funds and adversarial behavior, and the sponsor's terms."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ HYDRA = 10**18
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """One participant: its name (also its wallet's and its folder's), and the tokens it starts with (wei)."""
+    """A participant. `name` also names its wallet and directory; `tokens` is its initial balance in wei."""
 
     name: str
     kind: str
@@ -39,14 +39,14 @@ TRAINERS = (
     Role("steady", "trainer", 200 * HYDRA),
     Role("slow", "trainer", 200 * HYDRA, cpu_limit=1 / 5),
     Role("killed", "trainer", 200 * HYDRA, fate="sigkill"),
-    # A quarter of a machine: what it sends must not outweigh the honest ones, also while one of them is dead.
+    # Throttled so that its gradients cannot outweigh the honest ones, even while one honest trainer is down.
     Role("cheat", "trainer", 200 * HYDRA, adversary="sign-flip", cpu_limit=1 / 4),
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Cast:
-    """Who takes part beside the sponsor."""
+class Participants:
+    """The participants other than the sponsor."""
 
     contributors: tuple[Role, ...] = CONTRIBUTORS
     validators: tuple[Role, ...] = VALIDATORS
@@ -57,12 +57,12 @@ class Cast:
         return (SPONSOR, *self.contributors, *self.validators, *self.trainers)
 
 
-CAST = Cast()
+PARTICIPANTS = Participants()
 
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """What the sponsor offers in the demo; amounts in wei, windows in seconds of chain time (see `Hourglass`)."""
+    """The sponsor's terms. Amounts are in wei, windows in seconds of chain time (see `TimeWarp`)."""
 
     campaign_reward: int = 1_000 * HYDRA
     commit_seconds: int = 90
@@ -77,7 +77,7 @@ class Terms:
     trainer_min_stake: int = 100 * HYDRA
     trainer_penalty: int = 60 * HYDRA
     audit_fee: int = 5 * HYDRA
-    # More than deterring takes: the demo is short, and its cheat shall be caught in it.
+    # Higher than deterrence requires, so that the cheater is caught within this short job.
     audit_rate: float = 0.1
     steps: int = 180
     global_batch: int = 512

@@ -1,8 +1,8 @@
-"""The demo's report, computed by a process of its own from the chain and the store alone.
+"""The demo's report, computed in a separate process from only the chain and the block store.
 
-    python -m hydra_node.demo.report --rpc URL --deployment FILE --cast FILE --test FILE --out FILE ...
+    python -m hydra_node.demo.report --rpc URL --deployment FILE --participants FILE --test FILE --out FILE ...
 
-A part whose facts are missing is left out and named in `missing`; the checks that need it fail.
+Sections that cannot be computed are listed in `missing`, and the checks that depend on them fail.
 """
 
 from __future__ import annotations
@@ -23,19 +23,16 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.demo import accounting, facts
 from hydra_node.demo.checks import evaluate
-from hydra_node.demo.facts import FactMissingError, Sources
+from hydra_node.demo.facts import MissingDataError, Sources
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.storage.ipld.cid import Cid
 
 MAX_CHECKPOINT = 1 << 30
-FETCH_SECONDS = 20.0
 
 
 def main() -> None:
-    """Compute the report, write it, and exit; what is missing is for the checks to say."""
-    arguments = _arguments()
-    asyncio.run(_run(arguments))
+    asyncio.run(_run(_arguments()))
 
 
 async def _run(arguments: argparse.Namespace) -> None:
@@ -47,45 +44,46 @@ async def _run(arguments: argparse.Namespace) -> None:
 
 
 def compute(arguments: argparse.Namespace, host: Host) -> dict[str, Any]:
-    """Every part of the report that the chain and the store can tell."""
     deployment = Deployment.load(arguments.deployment)
     rpc = Rpc(arguments.rpc, chain_id=deployment.chain_id)
     client = ChainClient(rpc, deployment)
     history = client.history
-    cast = json.loads(arguments.cast.read_text(encoding="utf-8"))
+    participants = json.loads(arguments.participants.read_text(encoding="utf-8"))
     report: dict[str, Any] = {
         "wall_s": 0.0,
         "processes": arguments.processes,
         "peak_memory_bytes": arguments.peak_memory,
-        "cast": cast,
+        "cast": participants,
         "missing": {},
         "seconds": {},
     }
-    parts = _Parts(report, Sources(client, history, host.ipfs, cast), arguments.test, arguments.single)
-    parts.add("chain", lambda: facts.chain_facts(rpc, deployment.addresses, client.events.head()))
+    builder = _ReportBuilder(
+        report, Sources(client, history, host.ipfs, participants), arguments.test, arguments.baseline
+    )
+    builder.add("chain", lambda: facts.chain_facts(rpc, deployment.addresses, client.events.head()))
     try:
         history.refresh()
     except HydraError as error:
         report["missing"]["events"] = str(error)
-    parts.add_all()
+    builder.add_all()
     report["wall_s"] = round(time.time() - arguments.started, 1)
     report["checks"] = [asdict(check) for check in evaluate(report)]
     return report
 
 
-class _Parts:
-    """Adds parts to the report; one that cannot be computed is named as missing."""
+class _ReportBuilder:
+    """Builds the report section by section, recording failures in `missing`."""
 
-    def __init__(self, report: dict[str, Any], sources: Sources, test: Path, single: Path) -> None:
+    def __init__(self, report: dict[str, Any], sources: Sources, test: Path, baseline: Path) -> None:
         self._report = report
         self._sources = sources
         self._test = test
-        self._single = single
+        self._baseline = baseline
 
-    def add(self, name: str, part: Callable[[], Any]) -> None:
+    def add(self, name: str, section: Callable[[], Any]) -> None:
         began = time.monotonic()
         try:
-            self._report[name] = part()
+            self._report[name] = section()
         except (HydraError, LookupError, ValueError, TypeError, AttributeError) as error:
             self._report["missing"][name] = f"{type(error).__name__}: {error}"
         self._report["seconds"][name] = round(time.monotonic() - began, 1)
@@ -96,17 +94,17 @@ class _Parts:
         self.add("contributors", lambda: facts.contributor_facts(sources))
         self.add("validators", lambda: facts.validator_facts(sources))
         self.add("claims", lambda: facts.claim_facts(sources))
-        self.add("books", self._books)
+        self.add("books", self._accounting)
         self.add("training", self._training)
 
-    def _books(self) -> dict[str, Any]:
+    def _accounting(self) -> dict[str, Any]:
         sources = self._sources
         events = sources.history.all()
         client = sources.client
-        pots = (client.escrow, client.stakes, client.submissions, client.disputes)
-        held = {contract.NAME: client.token.balance_of(contract.address) for contract in pots}
-        book = accounting.accounts(events, sources.name_of)
-        return accounting.to_report(book, held, client.token.total_supply(), events)
+        custodians = (client.escrow, client.stakes, client.submissions, client.disputes)
+        held = {contract.NAME: client.token.balance_of(contract.address) for contract in custodians}
+        by_name = accounting.accounts(events, sources.name_of)
+        return accounting.to_report(by_name, held, client.token.total_supply(), events)
 
     def _training(self) -> dict[str, Any]:
         from hydra_node.training.config.spec import parse_published
@@ -121,25 +119,25 @@ class _Parts:
         steps = facts.step_records(segments)
         self.add("trainers", lambda: facts.trainer_facts(sources, steps))
         finals = facts.final_checkpoints(sources, segments)
-        model = {**facts.chain_of_steps(steps, spec.steps), "final_digests": finals}
+        model = {**facts.step_continuity(steps, spec.steps), "final_digests": finals}
         self.add("model", lambda: {**model, **self._accuracy(spec, finals)})
         terms = sources.client.training.terms(job)
         return {"job": job, "rate_per_sample_wei": terms.rate_per_sample, "spec": spec.model_dump(mode="json")}
 
     def _accuracy(self, spec: Any, finals: dict[str, str]) -> dict[str, float]:
-        """Accuracy on the sponsor's test set of the swarm's model, and of the same job run in one process."""
+        """Return the test accuracy of the swarm's model and of the single-process baseline."""
         from hydra_node.training.engine.evaluate import accuracy, read_checkpoint
 
         if not finals:
-            raise FactMissingError("no trainer posted a model after the last step")
+            raise MissingDataError("no trainer posted a model after the last step")
         ipfs = self._sources.ipfs
         checkpoint = ipfs.cat(Cid.parse(next(iter(finals.values()))), MAX_CHECKPOINT)
         test = facts.test_samples(ipfs, spec, self._test)
         try:
-            single = json.loads(self._single.read_text(encoding="utf-8"))
+            baseline = json.loads(self._baseline.read_text(encoding="utf-8"))
         except OSError as error:
-            raise FactMissingError(f"the job was not run in one process: {error}") from error
-        return {"test_accuracy": accuracy(spec, read_checkpoint(spec, checkpoint), test), **single}
+            raise MissingDataError(f"the single-process baseline has no result: {error}") from error
+        return {"test_accuracy": accuracy(spec, read_checkpoint(spec, checkpoint), test), **baseline}
 
 
 def _arguments() -> argparse.Namespace:
@@ -148,9 +146,9 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--deployment", type=Path, required=True)
     parser.add_argument("--bootstrap", action="append", default=[])
     parser.add_argument("--data-dir", type=Path, required=True)
-    parser.add_argument("--cast", type=Path, required=True)
+    parser.add_argument("--participants", type=Path, required=True)
     parser.add_argument("--test", type=Path, required=True)
-    parser.add_argument("--single", type=Path, required=True)
+    parser.add_argument("--baseline", type=Path, required=True)
     parser.add_argument("--processes", type=int, required=True)
     parser.add_argument("--peak-memory", type=int, default=0)
     parser.add_argument("--started", type=float, required=True)

@@ -1,7 +1,7 @@
-"""The whole story on one machine: every participant a process of its own, from the first block to balanced books.
+"""The end-to-end demo on one machine, from deployment to final claims, with one process per participant.
 
-The demo starts, kills and restarts processes and reads what they print; it takes no part in what they do. Whatever
-goes wrong is left for the report to find: it is computed in the end by another process, from the chain and the store.
+The runner only starts, kills and restarts processes and reads their output. Failures are detected by the report, which
+a separate process computes from the chain and the block store.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.demo import workspace
-from hydra_node.demo.participants import CAST, SPONSOR, TERMS, Cast, Role
+from hydra_node.demo.participants import PARTICIPANTS, SPONSOR, TERMS, Participants, Role
 from hydra_node.demo.scenario import digits_scenario
 from hydra_node.devnet import bootstrap_peer, brownie, chains, network_file
 from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError, Supervisor
@@ -31,57 +31,56 @@ from hydra_node.errors import HydraError
 
 NODE, VALIDATOR = "hydra_node", "hydra_validator"
 ETHER = 10**18
-LICENCE = "CC0-1.0"
+LICENSE = "CC0-1.0"
 THAW_SECONDS = 30
 ACTIVATION_SECONDS = 2
-PORT_TRIES = 3
+PORT_ATTEMPTS = 3
 TRAINING_SECONDS = 240
 
-Listener = Callable[[str, Event], None]
 Stage = Callable[[str], None]
 
 
-class UnknownPartError(HydraError):
-    """`--without` names nothing that takes part in the demo."""
+class UnknownComponentError(HydraError):
+    """`--without` names an unknown participant or contract."""
 
 
-def called() -> str:
-    """This program as it was called: without its environment activated, a shell does not find it by its name."""
+def program_name() -> str:
+    """Return the command that started this program, which is not on PATH unless its virtualenv is activated."""
     return f"{sys.executable} -m {NODE}" if Path(sys.argv[0]).name == "__main__.py" else sys.argv[0]
 
 
-def parts() -> frozenset[str]:
-    """Everything that a demo can be run without: participants, kinds of them, contracts."""
+def components() -> frozenset[str]:
+    """Return the valid values of `--without`: participants, participant kinds and contracts."""
     contracts = {f"contract:{step['contract']}" for step in json.loads(PLAN.read_text())["deployments"]}
-    kinds = {role.kind for role in CAST.everyone}
-    names = {role.name for role in CAST.everyone}
+    kinds = {role.kind for role in PARTICIPANTS.everyone}
+    names = {role.name for role in PARTICIPANTS.everyone}
     return frozenset(contracts | kinds | {f"{kind}s" for kind in kinds} | names | {"serve"})
 
 
 @dataclass(frozen=True, slots=True)
 class DemoOptions:
-    """What to run. `without` leaves out participants by name or kind, or the code of a contract (contract:NAME)."""
+    """Demo options. `without` omits participants by name or kind, or a contract's code (contract:NAME)."""
 
     chain: str = "embedded"
     seed: int = 1
     out: Path = Path("build/demo-report.json")
     without: frozenset[str] = frozenset()
-    cast: Cast = CAST
+    participants: Participants = PARTICIPANTS
 
     def __post_init__(self) -> None:
-        if unknown := sorted(self.without - parts()):
-            raise UnknownPartError(
-                f"{unknown[0]!r} takes no part in the demo", expected=f"one of {', '.join(sorted(parts()))}"
+        if unknown := sorted(self.without - components()):
+            raise UnknownComponentError(
+                f"unknown demo component {unknown[0]!r}", expected=f"one of {', '.join(sorted(components()))}"
             )
 
     @property
     def workspace(self) -> Path:
-        return workspace.beside(self.out)
+        return workspace.path_for(self.out)
 
 
 @dataclass(slots=True)
 class Network:
-    """What every participant is told on its command line."""
+    """Connection settings passed to every participant."""
 
     rpc_url: str
     deployment: Path
@@ -90,60 +89,62 @@ class Network:
 
 @dataclass(slots=True)
 class Demo:
-    """One run of the story."""
+    """One run of the demo."""
 
     options: DemoOptions
     supervisor: Supervisor
     stage: Stage
     network: Network | None = None
-    hourglass: asyncio.Task[None] | None = None
+    time_warp: asyncio.Task[None] | None = None
     addresses: dict[str, str] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
     started: float = field(default_factory=time.time)
 
     async def run(self) -> dict[str, Any]:
-        """Play the story and return the report, in whatever state things ended. The workspace is held meanwhile."""
+        """Run all stages and return the report, even if some fail. The caller must hold the workspace lock."""
         self._prepare_workspace()
         async with self.supervisor.running():
-            self.stage("a chain comes up and the contracts are deployed")
+            self.stage("the chain starts and the contracts are deployed")
             self.network = await self._network()
             if self.network.bootstrap:
                 folder = self.options.workspace
                 network_file.write(folder, self.network.rpc_url, self.network.bootstrap)
-                self.stage(f"to watch it in the browser, from another terminal: {called()} dashboard --demo {folder}")
-            for act in (self._campaign, self._training, self._claims):
+                self.stage(
+                    f"to watch it in the browser, from another terminal: {program_name()} dashboard --demo {folder}"
+                )
+            for run_stage in (self._campaign, self._training, self._claims):
                 try:
-                    await act()
+                    await run_stage()
                 except ParticipantFailedError as error:
                     self.failures.append(str(error))
-                    self.stage(f"trouble: {error}")
-            assert self.hourglass is not None
-            self.hourglass.cancel()
+                    self.stage(f"stage failed: {error}")
+            assert self.time_warp is not None
+            self.time_warp.cancel()
             self.stage("another process computes the report from the chain and the store")
             return await self._report()
 
     # --- preparation --------------------------------------------------------------------------------------------
 
     def _prepare_workspace(self) -> None:
-        workspace.empty(self.options.workspace)
+        workspace.clear(self.options.workspace)
         self.options.out.unlink(missing_ok=True)
         scenario = digits_scenario(self.options.seed)
-        for role in self._cast.everyone:
+        for role in self._participants.everyone:
             folder = self._folder(role.name)
             folder.mkdir()
-            password = WalletStore(folder / "keystore", kdf=Kdf.LIGHT)
+            keystore = WalletStore(folder / "keystore", kdf=Kdf.LIGHT)
             secret = folder / "password"
             secret.touch(mode=0o600)
             secret.write_text(f"password of {role.name}\n", encoding="utf-8")
-            self.addresses[role.name] = password.new(role.name, f"password of {role.name}").address
+            self.addresses[role.name] = keystore.new(role.name, f"password of {role.name}").address
         scenario.reference.save(self._folder(SPONSOR.name) / "reference.npz")
         scenario.test.save(self._test)
-        for role in self._cast.contributors:
+        for role in self._participants.contributors:
             scenario.contributors[role.name].save(self._folder(role.name) / "data.npz")
 
     @property
-    def _cast(self) -> Cast:
-        return self.options.cast
+    def _participants(self) -> Participants:
+        return self.options.participants
 
     def _folder(self, name: str) -> Path:
         return self.options.workspace / name
@@ -153,14 +154,14 @@ class Demo:
         return self.options.workspace / "test.npz"
 
     @property
-    def _single(self) -> Path:
-        return self.options.workspace / "single.json"
+    def _baseline(self) -> Path:
+        return self.options.workspace / "baseline.json"
 
-    def _wanted(self, role: Role) -> bool:
+    def _is_enabled(self, role: Role) -> bool:
         return not {role.name, role.kind, f"{role.kind}s"} & self.options.without
 
-    def _wanted_of(self, roles: Sequence[Role]) -> list[Role]:
-        return [role for role in roles if self._wanted(role)]
+    def _enabled(self, roles: Sequence[Role]) -> list[Role]:
+        return [role for role in roles if self._is_enabled(role)]
 
     async def _network(self) -> Network:
         chain = await self._chain()
@@ -175,34 +176,34 @@ class Demo:
             await asyncio.to_thread(deployment.check, rpc)
         else:
             deployment = await asyncio.to_thread(deploy, rpc, sender, path, parameters)
-        everyone = self._cast.everyone
+        everyone = self._participants.everyone
         grants = {self.addresses[role.name]: Funds(ether=10 * ETHER, tokens=role.tokens) for role in everyone}
         await asyncio.to_thread(fund, sender, deployment, grants)
         self._remove_contracts(deployment, path)
-        honest = [role for role in self._wanted_of(self._cast.validators) if not role.adversary]
-        contributors = len(self._wanted_of(self._cast.contributors))
-        hourglass = TimeWarp(ChainClient(rpc, deployment), contributors, len(honest))
-        self.hourglass = asyncio.create_task(hourglass.run(), name="hourglass")
-        return Network(chain.rpc_url, path, await self._first_peer())
+        honest = [role for role in self._enabled(self._participants.validators) if not role.adversary]
+        contributors = len(self._enabled(self._participants.contributors))
+        time_warp = TimeWarp(ChainClient(rpc, deployment), contributors, len(honest))
+        self.time_warp = asyncio.create_task(time_warp.run(), name="time-warp")
+        return Network(chain.rpc_url, path, await self._start_bootstrap_peer())
 
     async def _chain(self) -> chains.LocalChain:
         kind = chains.parse_kind(self.options.chain)
         if kind is None:
             return await asyncio.to_thread(chains.attach, self.options.chain)
-        for _ in range(PORT_TRIES):
+        for _ in range(PORT_ATTEMPTS):
             started = await self._start_chain(kind)
             if started is not None:
                 return started
-        raise ParticipantFailedError("the chain ended at once", remedy=f"see {self.supervisor.log_dir / 'chain.log'}")
+        raise ParticipantFailedError("the chain failed to start", remedy=f"see {self.supervisor.log_dir / 'chain.log'}")
 
     async def _start_chain(self, kind: str) -> chains.LocalChain | None:
-        """The chain, or None when it ended at once: its port may have been taken since it was found free."""
+        """Start the chain. Return None if it exits at startup, e.g. after losing a race for its port."""
         data = self.options.workspace / "chain"
         data.mkdir(exist_ok=True)
         spec = chains.ChainSpec(kind, block_time=1, data=data)
-        todo = chains.command(spec)
-        participant = await self.supervisor.start("chain", todo.arguments)
-        ready = asyncio.create_task(asyncio.to_thread(chains.wait_ready, todo.rpc_url, timeout=chains.START_SECONDS))
+        command = chains.command(spec)
+        participant = await self.supervisor.start("chain", command.arguments)
+        ready = asyncio.create_task(asyncio.to_thread(chains.wait_ready, command.rpc_url, timeout=chains.START_SECONDS))
         assert participant.process is not None
         ended = asyncio.create_task(participant.process.wait())
         await asyncio.wait({ready, ended}, return_when=asyncio.FIRST_COMPLETED)
@@ -210,7 +211,7 @@ class Demo:
             ready.cancel()
             return None
         ended.cancel()
-        return chains.LocalChain(todo.rpc_url, await ready)
+        return chains.LocalChain(command.rpc_url, await ready)
 
     def _remove_contracts(self, deployment: Deployment, path: Path) -> None:
         removed = [name.removeprefix("contract:") for name in self.options.without if name.startswith("contract:")]
@@ -218,35 +219,35 @@ class Demo:
             addresses = {**deployment.addresses, **dict.fromkeys(removed, f"0x{0xDEAD:040x}")}
             deployment.model_copy(update={"addresses": addresses}).save(path)
 
-    async def _first_peer(self) -> tuple[str, ...]:
+    async def _start_bootstrap_peer(self) -> tuple[str, ...]:
         if "serve" in self.options.without:
             return ()
         command = _python(NODE, "serve", "--data-dir", str(self._folder("serve")), "--json")
-        peer = await self.supervisor.start("serve", command, bootstrap_peer.apart(self._folder("serve")))
+        peer = await self.supervisor.start("serve", command, bootstrap_peer.isolated_env(self._folder("serve")))
         return (str((await peer.wait_for(_is("serving"), "its address", 60))["address"]),)
 
-    # --- the acts -----------------------------------------------------------------------------------------------
+    # --- stages -------------------------------------------------------------------------------------------------
 
     async def _campaign(self) -> None:
-        self.stage("validators stake; the sponsor opens a campaign for labelled digits")
-        for role in self._wanted_of(self._cast.validators):
+        self.stage("validators stake; the sponsor opens a campaign for labeled digits")
+        for role in self._enabled(self._participants.validators):
             await self._start(
                 role, VALIDATOR, "run", "--stake", f"{TERMS.validator_stake} wei", "--yes", *_adversary(role)
             )
         sponsor = await self._start(SPONSOR, NODE, *self._campaign_arguments())
         campaign = str((await sponsor.wait_for(_is("campaign_created"), "an open campaign", 60))["campaign"])
-        self.stage("contributors commit to their data, honest and dishonest")
-        contributors = self._wanted_of(self._cast.contributors)
+        self.stage("honest and dishonest contributors commit to their data")
+        contributors = self._enabled(self._participants.contributors)
         early = [role for role in contributors if role.adversary != "copies"]
-        await self._all([await self._contribute(role, campaign) for role in early], "committed", 60)
+        await self._wait_all([await self._contribute(role, campaign) for role in early], "committed", 60)
         late = [role for role in contributors if role not in early]
-        await self._all([await self._contribute(role, campaign) for role in late], "committed", 30)
+        await self._wait_all([await self._contribute(role, campaign) for role in late], "committed", 30)
         self.stage("trainers stake and wait for work; contributors reveal")
-        for role in self._wanted_of(self._cast.trainers):
+        for role in self._enabled(self._participants.trainers):
             await self._start(role, NODE, *_training_arguments(role))
         self.stage("validators fetch, score, commit and reveal")
         await sponsor.wait_for(_is("dataset"), "an accepted dataset", 200)
-        await sponsor.wait_end(60)
+        await sponsor.wait_exit(60)
 
     async def _training(self) -> None:
         sponsor = self.supervisor.participants.get(SPONSOR.name)
@@ -257,59 +258,63 @@ class Demo:
         sponsor = await self._start(SPONSOR, NODE, *self._job_arguments(str(dataset["cid"])))
         await sponsor.wait_for(_is("job_created"), "an open training job", 60)
         self.stage("trainers train by All-Reduce, peer to peer")
-        for role in self._wanted_of(self._cast.trainers):
+        for role in self._enabled(self._participants.trainers):
             if role.fate:
                 await self._kill_and_restart(role)
         await sponsor.wait_for(_is("job_settled"), "the settlement of the training", TRAINING_SECONDS)
-        await sponsor.wait_end(60)
+        await sponsor.wait_exit(60)
 
     async def _kill_and_restart(self, role: Role) -> None:
         trainer = self.supervisor.participants[role.name]
         half = TERMS.steps // 2
-        await trainer.wait_for(lambda event: event.get("event") == "step" and event["step"] >= half, "half way", 180)
+        await trainer.wait_for(
+            lambda event: event.get("event") == "step" and event["step"] >= half, "the midpoint", 180
+        )
         await self.supervisor.kill(role.name)
-        self.stage(f"trainer {role.name} is killed with SIGKILL; the others go on; it is started again")
+        self.stage(f"trainer {role.name} is killed with SIGKILL and restarted while the others continue")
         await self.supervisor.restart(role.name)
 
     async def _claims(self) -> None:
-        self.stage("everyone claims; beside it the same job is trained plainly in one process")
-        single = await self._single_process()
+        self.stage("participants claim their rewards while the single-process baseline trains")
+        baseline = await self._start_baseline()
         started = self.supervisor.participants
-        paid = (*self._cast.contributors, *self._cast.trainers)
+        paid = (*self._participants.contributors, *self._participants.trainers)
         running = [started[role.name] for role in paid if role.name in started]
-        await asyncio.gather(*(self._ended(participant) for participant in running))
-        claims = [await self._claim(role) for role in self._wanted_of(self._cast.validators)]
-        await asyncio.gather(*(self._ended(participant) for participant in (*claims, single)))
+        await asyncio.gather(*(self._wait_or_stop(participant) for participant in running))
+        claims = [await self._claim(role) for role in self._enabled(self._participants.validators)]
+        await asyncio.gather(*(self._wait_or_stop(participant) for participant in (*claims, baseline)))
 
-    async def _single_process(self) -> Participant:
-        files = ("--data-dir", str(self._folder("single")), "--test", str(self._test), "--out", str(self._single))
+    async def _start_baseline(self) -> Participant:
+        files = ("--data-dir", str(self._folder("baseline")), "--test", str(self._test), "--out", str(self._baseline))
         arguments = [*self._network_arguments(), *files]
-        return await self.supervisor.start("single", _python("hydra_node.demo.baseline", *arguments))
+        return await self.supervisor.start("baseline", _python("hydra_node.demo.baseline", *arguments))
 
     async def _claim(self, role: Role) -> Participant:
         command = _python(NODE, "claim", *self._network_arguments(), *self._wallet(role), "--json")
         return await self.supervisor.start(f"{role.name}-claim", command)
 
-    async def _ended(self, participant: Participant) -> None:
+    async def _wait_or_stop(self, participant: Participant) -> None:
         try:
-            await participant.wait_end(90)
+            await participant.wait_exit(90)
         except ParticipantFailedError as error:
             self.failures.append(str(error))
             await self.supervisor.stop(participant.name)
 
     async def _report(self) -> dict[str, Any]:
-        cast = {role.name: {**asdict(role), "address": self.addresses[role.name]} for role in self._cast.everyone}
-        cast_file = self.options.workspace / "cast.json"
-        cast_file.write_text(json.dumps(cast), encoding="utf-8")
+        participants = {
+            role.name: {**asdict(role), "address": self.addresses[role.name]} for role in self._participants.everyone
+        }
+        participants_file = self.options.workspace / "participants.json"
+        participants_file.write_text(json.dumps(participants), encoding="utf-8")
         arguments = [
             *self._network_arguments(),
             *("--data-dir", str(self._folder("report"))),
-            *("--cast", str(cast_file), "--test", str(self._test), "--single", str(self._single)),
+            *("--participants", str(participants_file), "--test", str(self._test), "--baseline", str(self._baseline)),
             *("--processes", str(len(self.supervisor.participants) + 1), "--started", str(self.started)),
             *("--peak-memory", str(self.supervisor.peak_memory), "--out", str(self.options.out)),
         ]
         process = await self.supervisor.start("report", _python("hydra_node.demo.report", *arguments))
-        await process.wait_end(180)
+        await process.wait_exit(180)
         try:
             report: dict[str, Any] = json.loads(self.options.out.read_text(encoding="utf-8"))
         except (OSError, ValueError):
@@ -319,17 +324,17 @@ class Demo:
     # --- command lines ------------------------------------------------------------------------------------------
 
     async def _start(self, role: Role, module: str, *arguments: str) -> Participant:
-        if not self._wanted(role):
-            raise ParticipantFailedError(f"{role.name} was left out")
+        if not self._is_enabled(role):
+            raise ParticipantFailedError(f"{role.name} is excluded by --without")
         command = _python(module, *arguments, *self._common(role), "--json")
         return await self.supervisor.start(role.name, command)
 
     async def _contribute(self, role: Role, campaign: str) -> Participant:
         file = str(self._folder(role.name) / "data.npz")
-        arguments = ("data", "submit", "--campaign", campaign, "--file", file, "--licence", LICENCE, "--yes")
+        arguments = ("data", "submit", "--campaign", campaign, "--file", file, "--licence", LICENSE, "--yes")
         return await self._start(role, NODE, *arguments)
 
-    async def _all(self, participants: Sequence[Participant], event: str, timeout: float) -> None:
+    async def _wait_all(self, participants: Sequence[Participant], event: str, timeout: float) -> None:
         waits: list[Awaitable[Event]] = [p.wait_for(_is(event), event, timeout) for p in participants]
         for result in await asyncio.gather(*waits, return_exceptions=True):
             if isinstance(result, ParticipantFailedError):
@@ -356,7 +361,7 @@ class Demo:
     def _campaign_arguments(self) -> list[str]:
         return [
             *("campaign", "create", "--reference", str(self._folder(SPONSOR.name) / "reference.npz")),
-            *("--title", "handwritten digits", "--classes", "10", "--scale", "16", "--licence", LICENCE),
+            *("--title", "handwritten digits", "--classes", "10", "--scale", "16", "--licence", LICENSE),
             *("--reward", f"{TERMS.campaign_reward} wei", "--bond", f"{TERMS.bond} wei"),
             *("--commit-seconds", str(TERMS.commit_seconds), "--reveal-seconds", str(TERMS.reveal_seconds)),
             *("--score-commit-seconds", str(TERMS.score_commit_seconds)),
@@ -373,9 +378,9 @@ class Demo:
             *("--audit-rate", str(TERMS.audit_rate)),
             *("--seed", str(self.options.seed)),
             *("--min-stake", f"{TERMS.trainer_min_stake} wei", "--penalty", f"{TERMS.trainer_penalty} wei"),
-            *("--min-trainers", str(len(self._wanted_of(self._cast.trainers)))),
+            *("--min-trainers", str(len(self._enabled(self._participants.trainers)))),
             *("--audit-fee", f"{TERMS.audit_fee} wei", "--post-seconds", str(TERMS.post_seconds)),
-            *("--timeout", f"{TRAINING_SECONDS * self.supervisor.patience:.0f}", "--yes"),
+            *("--timeout", f"{TRAINING_SECONDS * self.supervisor.timeout_scale:.0f}", "--yes"),
         ]
 
 

@@ -1,7 +1,4 @@
-"""Who takes part in the demo, and with which data: scikit-learn's digits, cut by a seed.
-
-Everything a participant is given is a file in its own folder; nothing else is shared.
-"""
+"""The demo's data: seeded splits of scikit-learn's digits. Each participant gets only the file in its directory."""
 
 from __future__ import annotations
 
@@ -28,7 +25,7 @@ COPY_SIGMA = 0.02
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class Split:
     """Images as uint8 [n, 8, 8] in 0..16, labels int64 [n]."""
 
     images: Pixels
@@ -40,15 +37,15 @@ class Part:
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """The sponsor's test and reference sets and what each contributor submits, in the order of submission."""
+    """The sponsor's test and reference sets, and each contributor's data in submission order."""
 
-    test: Part
-    reference: Part
-    contributors: dict[str, Part]
+    test: Split
+    reference: Split
+    contributors: dict[str, Split]
 
 
 def digits_scenario(seed: int) -> Scenario:
-    """Cut the 1,797 digits into disjoint parts and make the dishonest ones from them.
+    """Split the 1,797 digits into disjoint sets and derive the dishonest submissions from them.
 
     `honest-a`, `honest-b` and, smaller, `honest-c`: disjoint samples of all ten digits. `noise`: random pixels and
     labels. `flipper`: real digits with every label moved to another class. `copier`: items of `honest-a` with Gaussian
@@ -62,9 +59,9 @@ def digits_scenario(seed: int) -> Scenario:
     images = bunch.images[order].astype(np.uint8)
     labels = bunch.target[order].astype(np.int64)
     sizes = [TEST_ITEMS, REFERENCE_ITEMS, HONEST_ITEMS, HONEST_ITEMS, DISHONEST_ITEMS, FEW_ITEMS]
-    borders = np.cumsum(sizes)
+    ends = np.cumsum(sizes)
     test, reference, honest_a, honest_b, flipped, honest_c = (
-        Part(images[end - size : end], labels[end - size : end]) for size, end in zip(sizes, borders, strict=True)
+        Split(images[end - size : end], labels[end - size : end]) for size, end in zip(sizes, ends, strict=True)
     )
     return Scenario(
         test=test,
@@ -74,18 +71,18 @@ def digits_scenario(seed: int) -> Scenario:
             "honest-b": honest_b,
             "honest-c": honest_c,
             "noise": _noise(rng),
-            "flipper": Part(flipped.images, (flipped.labels + rng.integers(1, CLASSES, DISHONEST_ITEMS)) % CLASSES),
+            "flipper": Split(flipped.images, (flipped.labels + rng.integers(1, CLASSES, DISHONEST_ITEMS)) % CLASSES),
             "copier": _copy(rng, honest_a),
         },
     )
 
 
-def _noise(rng: np.random.Generator) -> Part:
+def _noise(rng: np.random.Generator) -> Split:
     images = rng.integers(0, LEVELS + 1, (NOISE_ITEMS, SIDE, SIDE)).astype(np.uint8)
-    return Part(images, rng.integers(0, CLASSES, NOISE_ITEMS).astype(np.int64))
+    return Split(images, rng.integers(0, CLASSES, NOISE_ITEMS).astype(np.int64))
 
 
-def _copy(rng: np.random.Generator, victim: Part) -> Part:
+def _copy(rng: np.random.Generator, victim: Split) -> Split:
     chosen = rng.choice(len(victim.labels), DISHONEST_ITEMS, replace=False)
     noisy = victim.images[chosen] + rng.normal(0, COPY_SIGMA * LEVELS, (DISHONEST_ITEMS, SIDE, SIDE))
-    return Part(np.clip(np.rint(noisy), 0, LEVELS).astype(np.uint8), victim.labels[chosen])
+    return Split(np.clip(np.rint(noisy), 0, LEVELS).astype(np.uint8), victim.labels[chosen])

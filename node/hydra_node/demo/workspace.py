@@ -1,6 +1,6 @@
-"""The folder that one run of the demo works in: marked as the demo's own, and held by one run at a time.
+"""The demo's working directory, identified by a marker file and locked by one run at a time.
 
-A run begins by deleting what an earlier one left. A folder without the mark is somebody else's and is never touched.
+Each run deletes the previous run's files, so a directory without the marker is never touched.
 """
 
 from __future__ import annotations
@@ -14,61 +14,59 @@ from filelock import FileLock, Timeout
 
 from hydra_node.errors import HydraError
 
-MARK = ".made-by-hydra-demo"
+MARKER = ".made-by-hydra-demo"
 
 
 class ForeignDirectoryError(HydraError):
-    """The folder that the demo would empty was not made by a demo."""
+    """The workspace path exists but was not created by the demo."""
 
 
 class DemoRunningError(HydraError):
-    """Another demo works in the same folder."""
+    """Another demo holds the workspace lock."""
 
 
 class InvalidReportPathError(HydraError):
-    """A report cannot be written there."""
+    """The report path is not writable."""
 
 
-def beside(report: Path) -> Path:
-    """Where the demo that writes `report` keeps its files: build/demo-report.json has build/demo-report.files."""
+def path_for(report: Path) -> Path:
+    """Return the workspace of a report: build/demo-report.files for build/demo-report.json."""
     return report.parent / f"{report.stem}.files"
 
 
 @contextmanager
-def held(report: Path) -> Iterator[Path]:
-    """The workspace of `report`, ours alone within the context; nothing in it is deleted yet.
+def locked(report: Path) -> Iterator[Path]:
+    """Create and lock the workspace of `report`, without deleting anything.
 
     Raises InvalidReportPathError, ForeignDirectoryError, DemoRunningError.
     """
     if report.is_dir():
-        raise InvalidReportPathError(f"{report} is a folder", expected="the name of a file for the report")
-    folder = beside(report)
-    if folder.exists() and not (folder / MARK).is_file():
-        raise ForeignDirectoryError(f"{folder} was not made by a demo", remedy="move it away, or choose another --out")
+        raise InvalidReportPathError(f"{report} is a directory", expected="a file path for the report")
+    folder = path_for(report)
+    if folder.exists() and not (folder / MARKER).is_file():
+        raise ForeignDirectoryError(f"{folder} was not created by the demo", remedy="move it, or choose another --out")
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        lock = FileLock(folder / MARK)
+        lock = FileLock(folder / MARKER)
         lock.acquire(timeout=0)
     except Timeout:
-        raise DemoRunningError(
-            f"another demo works in {folder}", remedy="wait for it, or choose another --out"
-        ) from None
+        raise DemoRunningError(f"another demo is using {folder}", remedy="wait, or choose another --out") from None
     except OSError as error:
         raise InvalidReportPathError(
-            f"{folder} cannot be made ({error.strerror})", remedy="choose another --out that you may write to"
+            f"cannot create {folder}: {error.strerror}", remedy="choose a writable path with --out"
         ) from None
     try:
         yield folder
     finally:
         lock.release()
-        # Some versions of the lock remove its file: the mark must outlive the run.
-        (folder / MARK).touch()
+        # Some filelock versions delete the lock file, but the marker must outlive the run.
+        (folder / MARKER).touch()
 
 
-def empty(folder: Path) -> None:
-    """Delete everything in a held workspace but the mark."""
+def clear(folder: Path) -> None:
+    """Delete everything in a locked workspace except the marker."""
     for path in folder.iterdir():
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)
-        elif path.name != MARK:
+        elif path.name != MARKER:
             path.unlink()

@@ -1,1 +1,1 @@
-"""A whole network on one machine: local chain, deployment, participants as processes."""
+"""A local development network: chain, contract deployment, bootstrap peer and process supervision."""

@@ -1,4 +1,4 @@
-"""The devnet's first peer: the one that everybody else starts from, kept in the background beside the chain."""
+"""The devnet's bootstrap peer, which runs as a daemon alongside the chain."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from hydra_node.chain.files import write_private
 from hydra_node.devnet import network_file
-from hydra_node.devnet.daemon import end_process, started_at
+from hydra_node.devnet.daemon import started_at, terminate_process
 from hydra_node.errors import HydraError
 from hydra_node.p2p.address import PeerAddress
 
@@ -20,12 +20,12 @@ _POLL_SECONDS = 0.1
 
 
 class PeerFailedError(HydraError):
-    """The first peer did not start."""
+    """The bootstrap peer failed to start."""
 
 
 def up(directory: Path) -> str:
-    """Start the peer unless it runs; its address, with the port of the last time if that is free. Raises PeerFailedError."""
-    known = running(directory)
+    """Start the peer if needed, on its previous port if free, and return its address. Raises PeerFailedError."""
+    known = running_address(directory)
     if known is not None:
         return known
     host, _, port = (os.environ.get("HYDRA_LISTEN") or "127.0.0.1:0").rpartition(":")
@@ -33,7 +33,7 @@ def up(directory: Path) -> str:
         try:
             return _start(directory, f"{host}:{int(_port(directory).read_text(encoding='utf-8'))}")
         except PeerFailedError:
-            _port(directory).unlink()  # another program's by now
+            _port(directory).unlink()  # another process has taken the port
     return _start(directory, f"{host}:{port}")
 
 
@@ -45,7 +45,7 @@ def _start(directory: Path, listen: str) -> str:
     with log.open("ab") as output:
         process = subprocess.Popen(  # noqa: S603  this package's own command, no shell
             command,
-            env=apart(directory),
+            env=isolated_env(directory),
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -58,17 +58,17 @@ def _start(directory: Path, listen: str) -> str:
     return address
 
 
-def apart(directory: Path) -> dict[str, str]:
-    """The environment of a network's first peer, for which no other network of this machine is the usual one."""
+def isolated_env(directory: Path) -> dict[str, str]:
+    """Return an environment in which the peer does not join this machine's default network."""
     return {**os.environ, "HYDRA_HOME": str(directory)}
 
 
 def down(directory: Path) -> bool:
-    """Stop the peer; False if none was running."""
-    known = running(directory)
+    """Stop the peer. Return False if it was not running."""
+    known = running_address(directory)
     if known is not None:
         record = json.loads(_record(directory).read_text(encoding="utf-8"))
-        end_process(int(record["pid"]), str(record["started"]))
+        terminate_process(int(record["pid"]), str(record["started"]))
     _record(directory).unlink(missing_ok=True)
     network_file.remove(directory)
     return known is not None
@@ -79,12 +79,12 @@ def _record(directory: Path) -> Path:
 
 
 def _port(directory: Path) -> Path:
-    """Outlives the peer: others have saved its address."""
+    """Return the port file, which outlives the peer because other nodes have saved its address."""
     return directory / "peer.port"
 
 
-def running(directory: Path) -> str | None:
-    """The address of the peer, or None when it does not run."""
+def running_address(directory: Path) -> str | None:
+    """Return the peer's address, or None if it is not running."""
     try:
         record = json.loads(_record(directory).read_text(encoding="utf-8"))
     except FileNotFoundError:
@@ -103,4 +103,4 @@ def _address(process: subprocess.Popen[bytes], log: Path) -> str:
             break
         time.sleep(_POLL_SECONDS)
     process.kill()
-    raise PeerFailedError("the first peer did not start", remedy=f"see {log}")
+    raise PeerFailedError("the bootstrap peer failed to start", remedy=f"see {log}")

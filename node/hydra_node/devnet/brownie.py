@@ -1,4 +1,4 @@
-"""Deploying with brownie instead of our own client: what `--chain ganache` does.
+"""Contract deployment with brownie, used by `--chain ganache`.
 
 Needs a checkout with its `.venv-contracts` and `node_modules`, which `make demo CHAIN=ganache` installs.
 """
@@ -19,15 +19,15 @@ TIMEOUT = 300.0
 
 
 class BrownieMissingError(HydraError):
-    """brownie, or the checkout with the contracts, is not here."""
+    """brownie or the contract sources were not found."""
 
 
 class BrownieFailedError(HydraError):
-    """brownie ended with an error."""
+    """brownie exited with an error or timed out."""
 
 
 def deploy(rpc_url: str, deployment: Path, parameters: Parameters, workspace: Path) -> None:
-    """Have brownie run `scripts/deploy.py`, which writes `deployment`. Raises BrownieMissingError, BrownieFailedError."""
+    """Run `scripts/deploy.py`, which writes `deployment`. Raises BrownieMissingError, BrownieFailedError."""
     root = _checkout()
     home = workspace / "brownie-home"
     chain_id = Rpc(rpc_url).chain_id
@@ -53,9 +53,7 @@ def _checkout() -> Path:
     for root in (Path.cwd(), *Path.cwd().parents, Path(__file__).parents[3]):
         if (root / "scripts" / "deploy.py").exists() and (root / ".venv-contracts" / "bin" / "brownie").exists():
             return root
-    raise BrownieMissingError(
-        "brownie is not installed beside the contracts", remedy="in a checkout of Hydra, run: make demo CHAIN=ganache"
-    )
+    raise BrownieMissingError("brownie is not installed", remedy="in a checkout of Hydra, run: make demo CHAIN=ganache")
 
 
 def _run(command: list[str], directory: Path, environment: dict[str, str]) -> None:
@@ -64,7 +62,7 @@ def _run(command: list[str], directory: Path, environment: dict[str, str]) -> No
             command, cwd=directory, env=environment, capture_output=True, text=True, timeout=TIMEOUT, check=False
         )
     except subprocess.TimeoutExpired:
-        raise BrownieFailedError(f"{Path(command[0]).name} did not end in {TIMEOUT:.0f} s") from None
+        raise BrownieFailedError(f"{Path(command[0]).name} timed out after {TIMEOUT:.0f} s") from None
     if done.returncode:
         lines = [line for line in (done.stdout + done.stderr).splitlines() if line.strip()]
-        raise BrownieFailedError(f"{Path(command[0]).name} failed: {lines[-1] if lines else 'it said nothing'}")
+        raise BrownieFailedError(f"{Path(command[0]).name} failed: {lines[-1] if lines else 'no output'}")

@@ -1,4 +1,4 @@
-"""Processes that stay when the command that started them has ended, found again by number and time of start."""
+"""Daemon processes, identified by PID and start time."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ if sys.platform == "win32":
     KILL = signal.SIGTERM
 else:
     KILL = signal.SIGKILL
-"""Ends a process without asking it; on Windows every signal does."""
+"""The signal that kills a process unconditionally. On Windows every signal does."""
 STOP_SECONDS = 10.0
 _POLL_SECONDS = 0.05
 
 
 class ProcessStuckError(HydraError):
-    """A process does not end."""
+    """A process did not exit after being killed."""
 
 
 def started_at(pid: int) -> str | None:
-    """When a live process began: with its number it names one process, as the number alone may be another's by now."""
+    """Return the start time of a process, which guards against PID reuse, or None if it is not running."""
     if Path("/proc/self").exists():
         try:
             stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
@@ -40,8 +40,8 @@ def started_at(pid: int) -> str | None:
     return None
 
 
-def end_process(pid: int, started: str) -> None:
-    """Ask the process that began at `started` to end; kill it if it does not. Raises ProcessStuckError."""
+def terminate_process(pid: int, started: str) -> None:
+    """Terminate a process, and kill it after STOP_SECONDS. Raises ProcessStuckError."""
     for number in (signal.SIGTERM, KILL):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
@@ -50,4 +50,4 @@ def end_process(pid: int, started: str) -> None:
             if started_at(pid) != started:
                 return
             time.sleep(_POLL_SECONDS)
-    raise ProcessStuckError(f"process {pid} does not end", remedy="end it by hand")
+    raise ProcessStuckError(f"process {pid} did not exit", remedy="kill it manually")

@@ -1,9 +1,8 @@
-"""Ganache with a heartbeat: `python -m hydra_node.devnet.ganache SECONDS URL COMMAND...`.
+"""Interval mining for Ganache: `python -m hydra_node.devnet.ganache SECONDS URL COMMAND...`.
 
-Ganache's own `--miner.blockTime` loses transactions: one that arrives while a block with an earlier one of the same
-account is being saved waits for ever as if its nonce had a gap before it (Ganache 7.9.2; archived, so it stays). When
-Ganache mines each transaction as it comes, this does not happen. So it does that, and this process asks for a block
-every SECONDS besides, for the chain's time to go on.
+Ganache's `--miner.blockTime` loses transactions: one that arrives while a block with the sender's previous transaction
+is being saved stays queued forever, as if behind a nonce gap (Ganache 7.9.2; archived, so no fix is coming). Instant
+mining is unaffected, so this wrapper uses it and calls `evm_mine` every SECONDS to keep chain time advancing.
 """
 
 from __future__ import annotations
@@ -15,42 +14,42 @@ import threading
 from collections.abc import Sequence
 from types import FrameType
 
-from hydra_node.devnet.chains import ask
+from hydra_node.devnet.chains import rpc_call
 
-_PATIENCE = 5.0  # seconds; less than whoever ends this process has
+_STOP_SECONDS = 5.0  # shorter than the grace period this process gets from its parent
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run COMMAND until it ends or SIGTERM or SIGINT comes; its exit status, or 0 when it was asked to end."""
+    """Run COMMAND and return its exit status, or 0 if stopped by SIGTERM or SIGINT."""
     seconds, url, *command = argv
     stop = threading.Event()
 
-    def ask_to_stop(_number: int, _frame: FrameType | None) -> None:
+    def request_stop(_number: int, _frame: FrameType | None) -> None:
         stop.set()
 
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, ask_to_stop)
+        signal.signal(number, request_stop)
     ganache = subprocess.Popen(command)  # noqa: S603  what `chains.command` built, without a shell
     try:
-        _beat(ganache, url, float(seconds), stop)
+        _mine_periodically(ganache, url, float(seconds), stop)
     finally:
-        _end(ganache)
+        _terminate(ganache)
     return 0 if stop.is_set() else ganache.returncode
 
 
-def _beat(ganache: subprocess.Popen[bytes], url: str, seconds: float, stop: threading.Event) -> None:
+def _mine_periodically(ganache: subprocess.Popen[bytes], url: str, seconds: float, stop: threading.Event) -> None:
     while ganache.poll() is None and not stop.wait(seconds):
         try:
-            ask(url, "evm_mine")
+            rpc_call(url, "evm_mine")
         except (OSError, ValueError):
-            # It is starting, ending, or busier than a second: the next beat tells.
+            # Ganache is starting, stopping or busy. Retry at the next interval.
             continue
 
 
-def _end(ganache: subprocess.Popen[bytes]) -> None:
+def _terminate(ganache: subprocess.Popen[bytes]) -> None:
     ganache.terminate()
     try:
-        ganache.wait(_PATIENCE)
+        ganache.wait(_STOP_SECONDS)
     except subprocess.TimeoutExpired:
         ganache.kill()
         ganache.wait()

@@ -1,7 +1,7 @@
-"""A development chain that stays up in the background: `hydra-node devnet up | down | status`.
+"""A development chain that runs as a daemon: `hydra-node devnet up | down | status`.
 
-Everything is in one directory: `chain.json` (which process), `chain.log`, `data/` (the chain), `deployment.json` (the
-contracts), `deployer/` (nonces of the deployer).
+One directory holds `chain.json` (process record), `chain.log`, `data/` (chain database), `deployment.json` (contract
+addresses) and `deployer/` (the deployer's nonces).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.files import private_directory, write_private
 from hydra_node.devnet.chains import DEV_MNEMONIC, ChainFailedError, ChainSpec, LocalChain, PortTakenError, launch
-from hydra_node.devnet.daemon import end_process, started_at
+from hydra_node.devnet.daemon import started_at, terminate_process
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 FUND_ETHER = 10**18
 DEFAULT_PORT = 8545
-_POLL_SECONDS = 0.05
 _LOCK_SECONDS = 0.2
 
 
@@ -37,15 +36,15 @@ class DevnetBusyError(HydraError):
 
 
 class DevnetRunningError(HydraError):
-    """The devnet runs already, and not as asked."""
+    """The devnet is already running on a different port."""
 
 
 class DevnetDownError(HydraError):
-    """A running devnet is needed."""
+    """The devnet is not running."""
 
 
 class DevnetCorruptError(HydraError):
-    """The devnet's directory holds something that this version cannot use."""
+    """The devnet's process record is unreadable."""
 
 
 class ChainRecord(BaseModel):
@@ -63,7 +62,7 @@ class ChainRecord(BaseModel):
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """A devnet now. `block` and `timestamp` are the newest block's; `contracts` maps names to addresses."""
+    """Devnet status. `block` and `timestamp` describe the latest block; `contracts` maps names to addresses."""
 
     running: bool
     directory: Path
@@ -112,24 +111,23 @@ def up(
     port: int | None = None,
     parameters: Parameters | None = None,
 ) -> Status:
-    """Start the chain in the background unless it runs, deploy unless that is done, and say what there is.
+    """Start the chain and deploy the contracts, skipping what is already done, and return the status.
 
-    `port` None means wherever it runs already, else 8545 if that is free; 0 any. Raises DevnetRunningError when it runs
-    elsewhere, ChainNotInstalledError, ChainFailedError, DevnetBusyError, and what a deployment raises; the chain is then stopped
-    again if this call started it.
+    `port` None keeps a running chain's port and otherwise prefers 8545; 0 picks a free port. On failure, a chain that
+    this call started is stopped. Raises DevnetRunningError, DevnetBusyError, and launch or deployment errors.
     """
     devnet = Devnet(directory)
-    with _alone(devnet):
+    with _locked(devnet):
         record = _running_record(devnet)
         if record is not None:
             if port and not record.rpc.endswith(f":{port}"):
                 raise DevnetRunningError(
-                    f"the devnet runs at {record.rpc}", remedy="to move it, run first: hydra-node devnet down"
+                    f"the devnet is already running at {record.rpc}", remedy="stop it first: hydra-node devnet down"
                 )
             _deploy_if_missing(devnet, record, parameters)
             return status(directory)
         spec = ChainSpec(kind, block_time=block_time, chain_id=chain_id, port=port or 0, data=devnet.data)
-        chain = launch(spec, devnet.log) if port is not None else _launch_at_the_usual_port(spec, devnet.log)
+        chain = launch(spec, devnet.log) if port is not None else _launch_on_default_port(spec, devnet.log)
         try:
             record = _record(spec, chain)
             write_private(devnet.record, record.model_dump_json(indent=2).encode())
@@ -142,20 +140,19 @@ def up(
 
 
 def down(directory: Path) -> bool:
-    """Stop the chain; its data stays. False if none was running. Raises ProcessStuckError, DevnetBusyError."""
+    """Stop the chain, keeping its data. Return whether it was running. Raises ProcessStuckError, DevnetBusyError."""
     devnet = Devnet(directory)
     if not devnet.record.exists():
         return False
-    with _alone(devnet):
+    with _locked(devnet):
         record = _running_record(devnet)
         if record is not None:
-            end_process(record.pid, record.started)
+            terminate_process(record.pid, record.started)
         devnet.record.unlink(missing_ok=True)
         return record is not None
 
 
 def status(directory: Path) -> Status:
-    """What runs in a directory, and what is deployed there."""
     devnet = Devnet(directory)
     contracts = Deployment.load(devnet.deployment).addresses if devnet.deployment.exists() else None
     record = _running_record(devnet)
@@ -176,10 +173,7 @@ def status(directory: Path) -> Status:
 
 
 def fund(directory: Path, account: str, tokens: int) -> None:
-    """Give an account `tokens` wei of the token, and ether for its gas, from the devnet's deployer.
-
-    Raises DevnetDownError when no devnet runs there.
-    """
+    """Send `tokens` wei of HYDRA, and ether for gas, from the deployer to `account`. Raises DevnetDownError."""
     from hydra_node.chain.contracts.deploy import Funds
     from hydra_node.chain.contracts.deploy import fund as send
 
@@ -188,12 +182,12 @@ def fund(directory: Path, account: str, tokens: int) -> None:
     if record is None:
         raise DevnetDownError(
             "no devnet is running here",
-            remedy="if you joined a network, ask whoever runs it; to start your own: hydra-node devnet up",
+            remedy="if you joined a network, ask its operator for funds; to start your own: hydra-node devnet up",
         )
     send(_deployer(devnet, record), Deployment.load(devnet.deployment), {account: Funds(FUND_ETHER, tokens)})
 
 
-def _launch_at_the_usual_port(spec: ChainSpec, log: Path) -> LocalChain:
+def _launch_on_default_port(spec: ChainSpec, log: Path) -> LocalChain:
     try:
         return launch(replace(spec, port=DEFAULT_PORT), log)
     except PortTakenError:
@@ -229,7 +223,7 @@ def _record(spec: ChainSpec, chain: LocalChain) -> ChainRecord:
     assert chain.process is not None
     started = started_at(chain.process.pid)
     if started is None:
-        raise ChainFailedError("the chain ended as soon as it had started", remedy="see its log")
+        raise ChainFailedError("the chain exited immediately after starting", remedy="see its log")
     return ChainRecord(
         kind=spec.kind,
         pid=chain.process.pid,
@@ -241,20 +235,20 @@ def _record(spec: ChainSpec, chain: LocalChain) -> ChainRecord:
 
 
 def _running_record(devnet: Devnet) -> ChainRecord | None:
-    """The record, if its process is still the one that was started."""
+    """Return the record if the process it describes is still running."""
     try:
         record = ChainRecord.model_validate_json(devnet.record.read_bytes())
     except FileNotFoundError:
         return None
     except (ValidationError, OSError) as error:
         raise DevnetCorruptError(
-            f"{devnet.record} cannot be read", remedy="end the chain by hand if it runs, and delete the file"
+            f"cannot read {devnet.record}", remedy="stop the chain manually if it is running, then delete the file"
         ) from error
     return record if started_at(record.pid) == record.started else None
 
 
 @contextlib.contextmanager
-def _alone(devnet: Devnet) -> Iterator[None]:
+def _locked(devnet: Devnet) -> Iterator[None]:
     lock = FileLock(private_directory(devnet.directory) / "lock")
     try:
         lock.acquire(timeout=_LOCK_SECONDS)

@@ -1,4 +1,4 @@
-"""How to reach a network: what `hydra-node devnet up` writes and other commands take as their default."""
+"""`network.json`: default connection settings for all commands, written by `hydra-node devnet up`."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ NAME = "network.json"
 
 
 class InvalidNetworkFileError(HydraError):
-    """It does not say how to reach a network."""
+    """The network file is malformed."""
 
 
 class Network(BaseModel):
-    """The chain's URL and the addresses of peers to start from."""
+    """The chain's RPC URL and the bootstrap peer addresses."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -26,22 +26,20 @@ class Network(BaseModel):
 
 
 def read(directory: Path) -> Network | None:
-    """The network that was started in `directory`, or None where there is none. Raises InvalidNetworkFileError."""
+    """Read the network file in `directory`, or return None if there is none. Raises InvalidNetworkFileError."""
     path = directory / NAME
     try:
         return Network.model_validate_json(path.read_bytes())
     except FileNotFoundError:
         return None
     except ValidationError:
-        raise InvalidNetworkFileError(f"{path} is damaged", remedy="run: hydra-node devnet up") from None
+        raise InvalidNetworkFileError(f"{path} is corrupt", remedy="run: hydra-node devnet up") from None
 
 
 def write(directory: Path, rpc: str, bootstrap: tuple[str, ...]) -> None:
-    """Keep for the commands of this machine how to reach the network that was started in `directory`."""
     network = Network(rpc=rpc, bootstrap=bootstrap)
     write_private(private_directory(directory) / NAME, network.model_dump_json().encode())
 
 
 def remove(directory: Path) -> None:
-    """Forget a network that has ended."""
     (directory / NAME).unlink(missing_ok=True)

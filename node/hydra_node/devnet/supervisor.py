@@ -1,8 +1,7 @@
-"""Runs the processes of a development network and never leaves one behind.
+"""Process supervision for a development network, leaving no orphans.
 
-Each participant is a child in a session of its own; what it prints on standard output is one JSON object a
-line, which the supervisor keeps as events; standard error goes to a log file. The supervisor tells nobody anything: it
-only starts, watches, kills and restarts, as the owner of the machine could.
+Each participant runs in its own session. Its stdout is parsed as JSON Lines events and its stderr goes to a log file.
+The supervisor sends no input to participants: it only starts, monitors, kills and restarts them.
 """
 
 from __future__ import annotations
@@ -29,28 +28,28 @@ from hydra_node.errors import HydraError
 Event = Mapping[str, Any]
 MAX_LINE_BYTES = 1 << 20
 STOP_SECONDS = 8.0
-_GONE_SECONDS = 1.0
+_REAP_SECONDS = 1.0
 
 
 class ParticipantFailedError(HydraError):
-    """A process of the network ended, or did not say in time what it had to say."""
+    """A participant exited unexpectedly or timed out."""
 
 
 @dataclass(slots=True)
 class Participant:
-    """One supervised process: its command, what it has said, how often it was started again."""
+    """A supervised process with its command, emitted events and start count."""
 
     name: str
     command: tuple[str, ...]
     log: Path
     env: Mapping[str, str]
-    patience: float = 1.0
+    timeout_scale: float = 1.0
     process: asyncio.subprocess.Process | None = None
     events: list[Event] = field(default_factory=list)
     starts: int = 0
-    returning: bool = False
-    """Whenever it ends it is started again: who waits for it goes on waiting."""
-    _news: asyncio.Condition = field(default_factory=asyncio.Condition)
+    auto_restart: bool = False
+    """Whether the process is restarted on exit. Waiters keep waiting across restarts."""
+    _changed: asyncio.Condition = field(default_factory=asyncio.Condition)
     _reader: asyncio.Task[None] | None = None
 
     @property
@@ -62,40 +61,40 @@ class Participant:
         return None if self.process is None else self.process.returncode
 
     def last(self, kind: str) -> Event | None:
-        """The newest event whose `event` is `kind`."""
+        """Return the latest event of the given kind."""
         return next((event for event in reversed(self.events) if event.get("event") == kind), None)
 
-    async def wait_for(self, wanted: Callable[[Event], bool], what: str, timeout: float) -> Event:
-        """The first event, past or future, that `wanted` accepts. Raises ParticipantFailedError at deadline or end."""
+    async def wait_for(self, predicate: Callable[[Event], bool], what: str, timeout: float) -> Event:
+        """Return the first matching event, past or future. Raises ParticipantFailedError on timeout or exit."""
         seen = 0
         try:
-            async with asyncio.timeout(timeout * self.patience):
+            async with asyncio.timeout(timeout * self.timeout_scale):
                 while True:
-                    async with self._news:
+                    async with self._changed:
                         for event in self.events[seen:]:
-                            if wanted(event):
+                            if predicate(event):
                                 return event
                         seen = len(self.events)
-                        if (self._reader is None or self._reader.done()) and not self.returning:
-                            raise self._failed(f"ended with status {self.exit_status} before {what}")
-                        await self._news.wait()
+                        if (self._reader is None or self._reader.done()) and not self.auto_restart:
+                            raise self._failed(f"exited with status {self.exit_status} before {what}")
+                        await self._changed.wait()
         except TimeoutError as error:
-            raise self._failed(f"did not get to {what} in {timeout * self.patience:.0f} s") from error
+            raise self._failed(f"timed out waiting for {what} after {timeout * self.timeout_scale:.0f} s") from error
 
-    async def wait_end(self, timeout: float) -> int:
-        """Its exit status. Raises ParticipantFailedError when it is still running after `timeout` seconds."""
+    async def wait_exit(self, timeout: float) -> int:
+        """Wait for the process to exit and return its status. Raises ParticipantFailedError on timeout."""
         assert self.process is not None
         try:
-            async with asyncio.timeout(timeout * self.patience), self._news:
+            async with asyncio.timeout(timeout * self.timeout_scale), self._changed:
                 while True:
-                    await self._news.wait_for(lambda: self._reader is None or self._reader.done())
-                    if not self.returning:
+                    await self._changed.wait_for(lambda: self._reader is None or self._reader.done())
+                    if not self.auto_restart:
                         return await self.process.wait()
-                    await self._news.wait()
+                    await self._changed.wait()
         except TimeoutError as error:
-            raise self._failed(f"is still running after {timeout * self.patience:.0f} s") from error
+            raise self._failed(f"is still running after {timeout * self.timeout_scale:.0f} s") from error
 
-    def _keep(self, event: Event) -> None:
+    def _append_event(self, event: Event) -> None:
         with self.log.with_suffix(".jsonl").open("a", encoding="utf-8") as events:
             events.write(json.dumps({"at": round(time.time(), 3), **event}) + "\n")
 
@@ -104,7 +103,7 @@ class Participant:
         return ParticipantFailedError(f"{self.name} {what}", remedy=f"see {self.log}" + (f": {tail}" if tail else ""))
 
     async def read(self, stream: asyncio.StreamReader, listener: Callable[[str, Event], None]) -> None:
-        """Keeps every JSON line of the process as an event, and in a file, until the stream ends."""
+        """Record each JSON line as an event, in memory and on disk, until EOF."""
         try:
             while line := await stream.readline():
                 try:
@@ -112,14 +111,14 @@ class Participant:
                 except ValueError:
                     continue
                 if isinstance(event, dict):
-                    self._keep(event)
-                    async with self._news:
+                    self._append_event(event)
+                    async with self._changed:
                         self.events.append(event)
-                        self._news.notify_all()
+                        self._changed.notify_all()
                     listener(self.name, event)
         finally:
-            async with self._news:
-                self._news.notify_all()
+            async with self._changed:
+                self._changed.notify_all()
 
 
 def _tail(log: Path) -> str:
@@ -130,27 +129,24 @@ def _tail(log: Path) -> str:
 
 
 class Supervisor:
-    """Starts participants, restarts them, ends them all when its context is left.
-
-    `patience` is how many times longer than usual they are waited for, as on a machine that has much else to do.
-    """
+    """Starts, restarts and stops participants. `timeout_scale` multiplies wait timeouts, for loaded machines."""
 
     def __init__(
         self,
         log_dir: Path,
         listener: Callable[[str, Event], None] = lambda _name, _event: None,
         *,
-        patience: float = 1.0,
+        timeout_scale: float = 1.0,
     ) -> None:
         self.log_dir = log_dir
-        self.patience = patience
+        self.timeout_scale = timeout_scale
         self.participants: dict[str, Participant] = {}
         self.peak_memory = 0
         self._listener = listener
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[Supervisor]:
-        """Within the context processes may run; on leaving it, in any way, none is left."""
+        """Track peak memory within the context, and stop all participants on exit."""
         self.log_dir.mkdir(parents=True, exist_ok=True)
         memory = asyncio.create_task(self._watch_memory())
         try:
@@ -163,37 +159,37 @@ class Supervisor:
     async def start(self, name: str, command: Sequence[str], env: Mapping[str, str] | None = None) -> Participant:
         """Start `command` (arguments, no shell) as participant `name`."""
         log = self.log_dir / f"{name}.log"
-        participant = Participant(name, tuple(command), log, dict(env or {}), self.patience)
+        participant = Participant(name, tuple(command), log, dict(env or {}), self.timeout_scale)
         self.participants[name] = participant
         await self._launch(participant)
         return participant
 
     async def restart(self, name: str) -> Participant:
-        """Start a participant that has ended once more, with the same command line."""
+        """Restart an exited participant with the same command line."""
         participant = self.participants[name]
         assert not participant.running
         await self._launch(participant)
         return participant
 
-    async def persist(self, name: str, through: Callable[[Participant], bool]) -> None:
-        """Start a participant again whenever it has ended, as a service manager does, until it is `through`."""
+    async def keep_alive(self, name: str, done: Callable[[Participant], bool]) -> None:
+        """Restart a participant whenever it exits, like a service manager, until `done` returns True."""
         participant = self.participants[name]
-        participant.returning = True
+        participant.auto_restart = True
         try:
             while True:
                 assert participant.process is not None and participant._reader is not None
                 await asyncio.wait([participant._reader])
                 await participant.process.wait()
-                if through(participant):
+                if done(participant):
                     return
                 await self._launch(participant)
         finally:
-            async with participant._news:
-                participant.returning = False
-                participant._news.notify_all()
+            async with participant._changed:
+                participant.auto_restart = False
+                participant._changed.notify_all()
 
     async def kill(self, name: str, signal_number: int = KILL) -> None:
-        """Send `signal_number` to the process group; with KILL, return when the process is gone."""
+        """Send `signal_number` to the process group. For KILL, also wait for the process to exit."""
         participant = self.participants[name]
         _signal_group(participant, signal_number)
         self._listener(name, {"event": f"sent {signal.Signals(signal_number).name}"})
@@ -201,7 +197,7 @@ class Supervisor:
             await participant.process.wait()
 
     async def stop(self, *names: str) -> None:
-        """Ask these participants to end, together; kill those that do not within a few seconds."""
+        """Terminate these participants concurrently, and kill any still running after STOP_SECONDS."""
         chosen = [self.participants[name] for name in names]
         for participant in chosen:
             _signal_group(participant, signal.SIGTERM)
@@ -211,7 +207,7 @@ class Supervisor:
         await self.stop(*self.participants)
 
     async def _launch(self, participant: Participant) -> None:
-        environment = {**os.environ, **_FRUGAL, **participant.env}
+        environment = {**os.environ, **_RESOURCE_LIMITS, **participant.env}
         with participant.log.open("ab") as log:
             participant.process = await asyncio.create_subprocess_exec(
                 *participant.command,
@@ -220,7 +216,7 @@ class Supervisor:
                 stderr=log,
                 env=environment,
                 start_new_session=True,
-                preexec_fn=_END_WITH_PARENT,
+                preexec_fn=_PARENT_DEATH_HOOK,
                 limit=MAX_LINE_BYTES,
             )
         participant.starts += 1
@@ -237,7 +233,7 @@ class Supervisor:
         except TimeoutError:
             _signal_group(participant, KILL)
             await process.wait()
-        await asyncio.to_thread(_end_session, process.pid)
+        await asyncio.to_thread(_kill_session, process.pid)
         if participant._reader is not None:
             await asyncio.gather(participant._reader, return_exceptions=True)
 
@@ -252,9 +248,9 @@ class Supervisor:
         return sum(proportional_memory(pid) for pid in [os.getpid(), *pids])
 
 
-# Many processes share few cores: a pool of threads in each would only make them wait for one another. Freed arrays go
-# back to the machine at once; glibc otherwise keeps some 600 megabytes of them in all.
-_FRUGAL = {
+# Many processes share few cores, so per-process thread pools would only contend. The malloc settings return freed
+# arrays to the OS immediately; glibc otherwise retains about 600 MB in total.
+_RESOURCE_LIMITS = {
     **dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1"),
     "MALLOC_ARENA_MAX": "2",
     "MALLOC_MMAP_THRESHOLD_": str(1 << 20),
@@ -263,22 +259,19 @@ _FRUGAL = {
 _PR_SET_PDEATHSIG = 1
 
 
-def _ending_with_parent() -> Callable[[], None] | None:
-    """What a child runs before its program, for the kernel to end it when the supervisor is gone, even by SIGKILL.
-
-    Linux only: elsewhere the children of a killed supervisor go on.
-    """
+def _parent_death_hook() -> Callable[[], None] | None:
+    """Return a `preexec_fn` that terminates the child when the supervisor dies, even by SIGKILL. Linux only."""
     if sys.platform != "linux":
         return None
     prctl = ctypes.CDLL(None, use_errno=True).prctl
     return lambda: prctl(_PR_SET_PDEATHSIG, signal.SIGTERM) and None
 
 
-_END_WITH_PARENT = _ending_with_parent()
+_PARENT_DEATH_HOOK = _parent_death_hook()
 
 
 def proportional_memory(pid: int) -> int:
-    """Bytes of memory of process `pid`, shared pages divided among their users; 0 where the system does not tell."""
+    """Return the proportional set size (PSS) of a process in bytes, or 0 if it is unavailable."""
     with contextlib.suppress(OSError, ValueError):
         for line in Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii").splitlines():
             if line.startswith("Pss:"):
@@ -297,14 +290,14 @@ def _signal_group(participant: Participant, signal_number: int) -> None:
             os.killpg(process.pid, signal_number)
 
 
-def _end_session(leader: int) -> None:
-    """Kill what a process that has ended left behind: its children are still of its session. Blocking."""
+def _kill_session(leader: int) -> None:
+    """Kill the orphans in the session of an exited process. Blocking."""
     deadline = time.monotonic() + STOP_SECONDS
     while (left := _session(leader)) and time.monotonic() < deadline:
         for process in left:
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.kill()
-        psutil.wait_procs(left, timeout=_GONE_SECONDS)
+        psutil.wait_procs(left, timeout=_REAP_SECONDS)
 
 
 def _session(leader: int) -> list[psutil.Process]:

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Iterator
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import books
+from hydra_node.chain.contracts.projection import project_events
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
 from hydra_node.chain.rpc.errors import RpcError
@@ -46,7 +46,7 @@ class TimeWarp:
 
     def skippable_deadlines(self) -> Iterator[int]:
         """Yield the end times of windows in which all expected actions have happened."""
-        projected = books(self._client.history.all())
+        projected = project_events(self._client.history.all())
         for number, campaign in projected.campaigns.items():
             states = [each.state for each in projected.submissions.values() if each.job_id == number]
             if len(states) == self._contributors:

@@ -1,10 +1,8 @@
-"""The demo's economy, and more people in it, while everything that can go wrong does: the books balance to the wei.
+"""Chaos test of the demo with extra participants: all accounts must balance to the wei.
 
-`make chaos SEED=n MINUTES=m` plays it again and again. Each run draws its faults from its seed: participants are killed
-or stand still; the chain's endpoint loses, repeats and garbles requests; blocks of the chain are replaced; bits of
-stored blocks flip; a disk is full for a while; a machine is cut off from all others and the chain; the chain's clock
-runs ahead of everybody's, and every second machine's clock is minutes wrong. Whoever ends before its time is started
-again, as by a service manager.
+`make chaos SEED=n MINUTES=m` runs it repeatedly with seeded faults: killed and paused processes; dropped, duplicated
+and corrupted RPC requests; reorgs; bit flips in stored blocks; full disks; network partitions; chain time ahead of all
+clocks; and minutes of clock skew on half of the machines. Participants that exit early are restarted.
 """
 
 from __future__ import annotations
@@ -23,11 +21,11 @@ from typing import Any
 
 import pytest
 
-from benchmarks.networks import NoNetworksError, Switch
+from benchmarks.networks import NamespacesUnavailableError, Switch
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.demo import runner as demos
 from hydra_node.demo import workspace
-from hydra_node.demo.participants import CAST, HYDRA, SPONSOR, Cast, Role
+from hydra_node.demo.participants import HYDRA, PARTICIPANTS, SPONSOR, Participants, Role
 from hydra_node.demo.participants import TERMS as DEMO_TERMS
 from hydra_node.demo.runner import Demo, DemoOptions, Network
 from hydra_node.devnet.supervisor import Participant, Supervisor
@@ -36,14 +34,14 @@ from tests.support.chain.fault_proxy import FaultProxy, Plan
 
 SEED = int(os.environ.get("HYDRA_SEED", "1"))
 MINUTES = float(os.environ.get("HYDRA_MINUTES", "0"))
-CROWD = Cast(
-    contributors=(*CAST.contributors, Role("honest-c", "contributor", 10 * HYDRA)),
-    trainers=(*CAST.trainers, *(Role(name, "trainer", 200 * HYDRA) for name in ("fifth", "sixth"))),
+CHAOS_PARTICIPANTS = Participants(
+    contributors=(*PARTICIPANTS.contributors, Role("honest-c", "contributor", 10 * HYDRA)),
+    trainers=(*PARTICIPANTS.trainers, *(Role(name, "trainer", 200 * HYDRA) for name in ("fifth", "sixth"))),
 )
-PEOPLE = [role.name for role in CROWD.everyone if role != SPONSOR]
-PATIENCE = 10.0
-WRONG_SECONDS = 300
-"""Nodes allow for twice that, see docs/explanation/p2p.md."""
+FAULT_TARGETS = [role.name for role in CHAOS_PARTICIPANTS.everyone if role != SPONSOR]
+TIMEOUT_SCALE = 10.0
+MAX_SKEW_SECONDS = 300
+"""Nodes tolerate twice this skew, see docs/explanation/p2p.md."""
 LONG = 600
 TERMS = replace(
     DEMO_TERMS,
@@ -53,22 +51,22 @@ TERMS = replace(
     score_reveal_seconds=LONG,
     post_seconds=15,
 )
-"""Time enough to come back, again and again; the demo's hourglass ends the windows sooner."""
+"""Long enough for repeated restarts. `TimeWarp` ends the windows early."""
 BLOCK_SECONDS = 1
 INTERRUPTED = 130
 RPC_FAULTS = 0.01
-"""The part of all requests that something happens to."""
-PROMISES = (
-    *(f"contributor {role.name}" for role in CROWD.contributors),
-    "books balance",
+"""The fraction of requests that get a fault."""
+REQUIRED_CHECKS = (
+    *(f"contributor {role.name}" for role in CHAOS_PARTICIPANTS.contributors),
+    "accounts balance",
     "equals its verified samples times the rate",
     "committed once",
     "never restarted",
     "bit-identical",
     "no honest trainer was accused",
-    "everyone has claimed",
+    "all published rewards were claimed",
 )
-"""What no fault may break."""
+"""The checks that must pass under any fault."""
 
 pytestmark = [
     pytest.mark.timeout(60 * MINUTES + 1200),
@@ -76,21 +74,21 @@ pytestmark = [
 ]
 
 
-class Machines(Supervisor):
-    """One for each participant. Every second has a clock that is up to `WRONG_SECONDS` ahead or behind.
+class ChaosSupervisor(Supervisor):
+    """Gives each participant its own machine. Half have a clock skew of up to `MAX_SKEW_SECONDS`.
 
-    Their network can be cut, if there is one: without it all share this machine's loopback.
+    Without a `network` they all share loopback and cannot be partitioned.
     """
 
     def __init__(self, log_dir: Path, network: Switch | None) -> None:
-        super().__init__(log_dir, patience=PATIENCE)
+        super().__init__(log_dir, timeout_scale=TIMEOUT_SCALE)
         self.network = network
 
     async def start(self, name: str, command: Sequence[str], env: Mapping[str, str] | None = None) -> Participant:
-        chance = random.Random(f"{SEED} {name}")
-        if command[1] == "-m" and name in PEOPLE and chance.random() < 0.5:
-            wrong = str(chance.randint(-WRONG_SECONDS, WRONG_SECONDS))
-            command = [command[0], "-m", "tests.support.clock_skew", wrong, *command[2:]]
+        rng = random.Random(f"{SEED} {name}")
+        if command[1] == "-m" and name in FAULT_TARGETS and rng.random() < 0.5:
+            skew = str(rng.randint(-MAX_SKEW_SECONDS, MAX_SKEW_SECONDS))
+            command = [command[0], "-m", "tests.support.clock_skew", skew, *command[2:]]
         if self.network is not None:
             host = machine(name)
             command = [*(self.network.within(host) if host else ()), *command]
@@ -99,18 +97,18 @@ class Machines(Supervisor):
 
 
 def machine(name: str) -> int:
-    """The host that a participant is on; whoever nothing happens to is on the first."""
-    return PEOPLE.index(name) + 1 if name in PEOPLE else 0
+    """Return a participant's host. Processes exempt from faults run on host 0."""
+    return FAULT_TARGETS.index(name) + 1 if name in FAULT_TARGETS else 0
 
 
 @dataclass
-class StormyDemo(Demo):
-    """A demo whose participants reach the chain through a bad line."""
+class ChaosDemo(Demo):
+    """A demo with fault injection, whose participants reach the chain through a faulty proxy."""
 
     switch: Switch | None = None
     proxy: FaultProxy = field(init=False)
     chain: Rpc = field(init=False)
-    did: Counter[str] = field(default_factory=Counter)
+    injected: Counter[str] = field(default_factory=Counter)
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
 
     async def _network(self) -> Network:
@@ -120,47 +118,47 @@ class StormyDemo(Demo):
         self.proxy = FaultProxy(network.rpc_url, Plan(self.options.seed, RPC_FAULTS), host)
         self.proxy.__enter__()
         network.rpc_url = self.proxy.url
-        self.tasks.append(asyncio.create_task(self._storm()))
+        self.tasks.append(asyncio.create_task(self._inject_faults()))
         return network
 
     async def _start(self, role: Role, module: str, *arguments: str) -> Participant:
         participant = await super()._start(role, module, *arguments)
         if role != SPONSOR:
-            self.tasks.append(asyncio.create_task(self.supervisor.persist(role.name, is_through)))
+            self.tasks.append(asyncio.create_task(self.supervisor.keep_alive(role.name, is_done)))
         return participant
 
     async def _kill_and_restart(self, role: Role) -> None:
-        """The storm does that to everybody."""
+        """Do nothing: fault injection already kills participants."""
 
     async def _claims(self) -> None:
-        """After the storm, and by command: who comes back to a job that has ended waits for the next one."""
-        await self.calm()
-        people = self._wanted_of((*self._cast.contributors, *self._cast.trainers))
-        await self.supervisor.stop(*(role.name for role in people if role.name in self.supervisor.participants))
-        claims = [await self._claim(role) for role in people]
-        await asyncio.gather(*(self._ended(claim) for claim in claims))
+        """Stop the faults and claim by command, since a participant restarted after its job waits for the next one."""
+        await self.stop_faults()
+        roles = self._enabled((*self._participants.contributors, *self._participants.trainers))
+        await self.supervisor.stop(*(role.name for role in roles if role.name in self.supervisor.participants))
+        claims = [await self._claim(role) for role in roles]
+        await asyncio.gather(*(self._wait_or_stop(claim) for claim in claims))
         await super()._claims()
 
-    async def calm(self) -> None:
-        """Nothing more happens to anybody, and who ends is not started again."""
+    async def stop_faults(self) -> None:
+        """Stop injecting faults and restarting participants."""
         for task in self.tasks:
             task.cancel()
         for result in await asyncio.gather(*self.tasks, return_exceptions=True):
             if isinstance(result, Exception):
                 raise result
 
-    async def _storm(self) -> None:
-        chance = random.Random(self.options.seed)
-        faults = ("kill", "stop", "reorganise", "spoil", "fill", *(() if self.switch is None else ("cut off",)))
+    async def _inject_faults(self) -> None:
+        rng = random.Random(self.options.seed)
+        faults = ("kill", "stop", "reorg", "corrupt", "fill", *(() if self.switch is None else ("partition",)))
         while True:
-            await asyncio.sleep(chance.uniform(0.5, 4))
-            running = [p for name, p in self.supervisor.participants.items() if name in PEOPLE and p.running]
+            await asyncio.sleep(rng.uniform(0.5, 4))
+            running = [p for name, p in self.supervisor.participants.items() if name in FAULT_TARGETS and p.running]
             if running:
-                what = chance.choice(faults)
-                await self._do(what, chance.choice(running), chance)
-                self.did[what] += 1
+                what = rng.choice(faults)
+                await self._inject(what, rng.choice(running), rng)
+                self.injected[what] += 1
 
-    async def _do(self, what: str, participant: Participant, chance: random.Random) -> None:
+    async def _inject(self, what: str, participant: Participant, rng: random.Random) -> None:
         assert participant.process is not None
         store = self.options.workspace / participant.name / "data" / "store"
         if what == "kill":
@@ -168,38 +166,38 @@ class StormyDemo(Demo):
         elif what == "stop":
             await self.supervisor.kill(participant.name, signal.SIGSTOP)
             try:
-                await asyncio.sleep(chance.uniform(0.5, 4))
+                await asyncio.sleep(rng.uniform(0.5, 4))
             finally:
                 await self.supervisor.kill(participant.name, signal.SIGCONT)
-        elif what == "cut off":
+        elif what == "partition":
             assert self.switch is not None
-            self.switch.cut(machine(participant.name))
+            self.switch.partition(machine(participant.name))
             try:
-                await asyncio.sleep(chance.uniform(2, 15))
+                await asyncio.sleep(rng.uniform(2, 15))
             finally:
-                self.switch.mend(machine(participant.name))
-        elif what == "reorganise":
-            await asyncio.to_thread(replace_newest_block, self.chain)
-        elif what == "spoil":
+                self.switch.heal(machine(participant.name))
+        elif what == "reorg":
+            await asyncio.to_thread(reorg_head, self.chain)
+        elif what == "corrupt":
             blocks = [path for path in store.glob("blocks/*/*") if path.stat().st_size]
             if blocks:
-                spoil(chance.choice(blocks), chance)
+                flip_bit(rng.choice(blocks), rng)
         elif store.exists():
-            BlockStore(store).limit(0)
+            BlockStore(store).set_quota(0)
             try:
-                await asyncio.sleep(chance.uniform(0.5, 2))
+                await asyncio.sleep(rng.uniform(0.5, 2))
             finally:
-                BlockStore(store).limit(None)
+                BlockStore(store).set_quota(None)
 
 
-def is_through(participant: Participant) -> bool:
-    """Whether it has done everything, was asked to end, or may do nothing more."""
+def is_done(participant: Participant) -> bool:
+    """Return whether the participant finished, was interrupted or was banned."""
     return participant.exit_status in {0, INTERRUPTED} or participant.last("banned") is not None
 
 
-def replace_newest_block(chain: Rpc) -> None:
-    """Another block wins that holds the same transactions. What a replaced block took with it is sent again only where
-    blocks are final after some depth, which they are at once on the chains of one machine: see faults/chain."""
+def reorg_head(chain: Rpc) -> None:
+    """Reorg the head into a block with the same transactions. Dropped transactions are only resent with a nonzero
+    finality depth, which local chains do not have: see faults/chain."""
     chain.request("evm_setIntervalMining", 0)
     try:
         newest = chain.request("eth_getBlockByNumber", "latest", False)
@@ -209,53 +207,53 @@ def replace_newest_block(chain: Rpc) -> None:
         chain.request("evm_setIntervalMining", BLOCK_SECONDS)
 
 
-def spoil(block: Path, chance: random.Random) -> None:
-    """Changes one bit, as a dying disk does."""
+def flip_bit(block: Path, rng: random.Random) -> None:
+    """Flip one bit, like a failing disk."""
     data = bytearray(block.read_bytes())
-    data[chance.randrange(len(data))] ^= 1 << chance.randrange(8)
+    data[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
     block.chmod(0o600)
     block.write_bytes(data)
 
 
-async def play(seed: int, folder: Path, switch: Switch | None) -> None:
-    """One run; raises AssertionError with the promises that were broken."""
-    options = DemoOptions(chain="anvil", seed=seed, out=folder / f"report-{seed}.json", cast=CROWD)
-    machines = Machines(options.workspace / "logs", switch)
-    demo = StormyDemo(options, machines, lambda stage: print(f"  {stage}", flush=True), switch=switch)
-    with workspace.held(options.out):
+async def run_once(seed: int, folder: Path, switch: Switch | None) -> None:
+    """Run the demo once and assert the required checks."""
+    options = DemoOptions(chain="anvil", seed=seed, out=folder / f"report-{seed}.json", participants=CHAOS_PARTICIPANTS)
+    machines = ChaosSupervisor(options.workspace / "logs", switch)
+    demo = ChaosDemo(options, machines, lambda stage: print(f"  {stage}", flush=True), switch=switch)
+    with workspace.locked(options.out):
         try:
             report: dict[str, Any] = await demo.run()
         finally:
-            await demo.calm()
+            await demo.stop_faults()
     demo.proxy.__exit__()
-    print(f"seed {seed}: {dict(demo.did)}, requests {demo.proxy.seen}")
-    checks = [check for check in report["checks"] if any(promise in check["name"] for promise in PROMISES)]
-    assert len(checks) == len(PROMISES)
+    print(f"seed {seed}: {dict(demo.injected)}, requests {demo.proxy.seen}")
+    checks = [check for check in report["checks"] if any(name in check["name"] for name in REQUIRED_CHECKS)]
+    assert len(checks) == len(REQUIRED_CHECKS)
     for check in report["checks"]:
-        print("  ", "kept  " if check["passed"] else "BROKEN", check["name"], check["detail"])
+        print("  ", "passed" if check["passed"] else "FAILED", check["name"], check["detail"])
     broken = [check for check in checks if not check["passed"]]
     assert not broken, f"seed {seed}, {options.workspace}: {broken}, {demo.failures}"
 
 
 @contextlib.contextmanager
 def network() -> Iterator[Switch | None]:
-    """A host for each of the people and one for all else, where this thread is meanwhile."""
+    """Create one host per fault target, plus host 0 for this thread and everything else."""
     with contextlib.ExitStack() as stack:
         try:
-            switch = stack.enter_context(Switch(len(PEOPLE) + 1))
+            switch = stack.enter_context(Switch(len(FAULT_TARGETS) + 1))
             stack.enter_context(switch.joined(0))
-        except NoNetworksError as error:
-            print(f"  nobody will be cut off: {error}")
+        except NamespacesUnavailableError as error:
+            print(f"  partitions are disabled: {error}")
             switch = None
         yield switch
 
 
-async def test_no_wei_and_no_sample_is_lost_whatever_happens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tokens_and_samples_are_conserved_under_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(demos, "TERMS", TERMS)
     end, seed = time.monotonic() + 60 * MINUTES, SEED
     with network() as switch:
         while True:
-            await play(seed, tmp_path, switch)
+            await run_once(seed, tmp_path, switch)
             seed += 1
             if time.monotonic() > end:
                 break

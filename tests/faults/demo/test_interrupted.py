@@ -1,4 +1,4 @@
-"""The demo stopped at bad moments: nothing of it stays behind, and it runs again."""
+"""An interrupted demo leaves no orphans and can be run again."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ MOMENTS = [
     ("trainers train", signal.SIGTERM, 130),
     ("contributors reveal", signal.SIGKILL, -signal.SIGKILL),
 ]
-END_SECONDS = 60.0  # one may be asking a chain that is gone, for half a minute
+END_SECONDS = 60.0  # a participant may retry the stopped chain for 30 s
 
 
 def of_workspace(workspace: Path) -> list[int]:
-    """The processes whose command line names the workspace, or that were started by such a one."""
+    """Return the processes whose command line mentions the workspace, and their descendants."""
     found = []
     for process in psutil.process_iter(["pid", "cmdline"]):
         if process.pid != os.getpid() and any(str(workspace) in part for part in process.info["cmdline"] or []):
@@ -46,7 +46,7 @@ def test_an_interrupted_demo_leaves_nothing_behind(
             with contextlib.suppress(ProcessLookupError):
                 demo.kill()
     if number == signal.SIGKILL:
-        # It could not wait for its children: they are told by the kernel and end by themselves.
+        # The demo could not reap its children. They exit on the kernel's parent-death signal.
         left = [psutil.Process(pid) for pid in of_workspace(tmp_path)]
         psutil.wait_procs(left, timeout=END_SECONDS)
     assert of_workspace(tmp_path) == []

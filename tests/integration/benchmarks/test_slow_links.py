@@ -1,4 +1,4 @@
-"""The slow network that benchmarks measure on is as slow as it says."""
+"""The benchmarks' emulated network has the configured latency."""
 
 import contextlib
 import socket
@@ -7,23 +7,23 @@ import threading
 
 import pytest
 
-from benchmarks.networks import NoNetworksError, SlowLinks
+from benchmarks.networks import NamespacesUnavailableError, SlowLinks
 
 DELAY = 0.02
 MIN_RTT = 148
-"""Where the shortest round trip in microseconds is, in Linux's `struct tcp_info`."""
+"""Offset of the minimum RTT (microseconds) in Linux's `struct tcp_info`."""
 
 
-def keep_the_interpreter(until: threading.Event) -> None:
+def hold_gil(until: threading.Event) -> None:
     while not until.is_set():
         sum(range(1_000_000))
 
 
-def test_tcp_never_sees_a_shorter_way_than_there_is_however_busy_the_machine() -> None:
+def test_min_rtt_is_never_below_the_configured_delay_under_load() -> None:
     with contextlib.ExitStack() as stack:
         try:
             network = stack.enter_context(SlowLinks(2, 12.5e6, DELAY))
-        except NoNetworksError as error:
+        except NamespacesUnavailableError as error:
             pytest.skip(str(error))
         with network.joined(0):
             listener = stack.enter_context(socket.create_server((network.address(0), 0)))
@@ -32,7 +32,7 @@ def test_tcp_never_sees_a_shorter_way_than_there_is_however_busy_the_machine() -
         receiver = stack.enter_context(listener.accept()[0])
         receiver.settimeout(30)
         done = threading.Event()
-        busy = threading.Thread(target=keep_the_interpreter, args=(done,))
+        busy = threading.Thread(target=hold_gil, args=(done,))
         busy.start()
         try:
             for _ in range(30):

@@ -1,4 +1,4 @@
-"""The devnet's first peer, whose address others save."""
+"""The devnet's bootstrap peer keeps a stable address."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from hydra_node.devnet import bootstrap_peer
 from hydra_node.p2p.address import PeerAddress
 
 
-def test_it_comes_back_at_its_address_unless_the_port_is_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restart_reuses_the_address_unless_the_port_is_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("HYDRA_LISTEN", raising=False)
     try:
         address = bootstrap_peer.up(tmp_path)

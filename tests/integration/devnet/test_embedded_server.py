@@ -1,4 +1,4 @@
-"""The embedded chain as people use it: a process, spoken to by web3.py over HTTP."""
+"""The embedded chain as a subprocess, accessed with web3.py over HTTP."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def token(server: Server) -> Any:
     return web3.eth.contract(receipt["contractAddress"], abi=artifact["abi"])
 
 
-def test_it_introduces_itself(server: Server, web3: Web3) -> None:
+def test_client_and_chain_metadata(server: Server, web3: Web3) -> None:
     assert server.ready["chain_id"] == web3.eth.chain_id == 1337
     assert web3.net.version == "1337"
     assert "py-evm" in web3.client_version
@@ -126,7 +126,7 @@ def test_a_transfer_moves_the_value_and_costs_its_gas(web3: Web3) -> None:
     assert past == before
 
 
-def test_blocks_and_transactions_read_the_same_from_every_side(web3: Web3) -> None:
+def test_block_and_transaction_queries_are_consistent(web3: Web3) -> None:
     receipt = send(web3, DEVELOPERS[1])
     block = web3.eth.get_block(receipt["blockNumber"], full_transactions=True)
     assert block == web3.eth.get_block(receipt["blockHash"], full_transactions=True)
@@ -141,7 +141,7 @@ def test_blocks_and_transactions_read_the_same_from_every_side(web3: Web3) -> No
     assert web3.eth.get_block("pending")["number"] == web3.eth.block_number + 1
 
 
-def test_an_estimate_is_enough_to_send_with(web3: Web3, token: Any) -> None:
+def test_gas_estimate_is_sufficient(web3: Web3, token: Any) -> None:
     call = token.functions.transfer(SINK, 7)
     gas = call.estimate_gas({"from": DEVELOPERS[0].address})
     receipt = send(web3, DEVELOPERS[0], gas=gas, to=token.address, data=call._encode_transaction_data(), value=0)
@@ -186,7 +186,7 @@ def test_logs_are_found_by_address_topic_block_and_range(web3: Web3, token: Any)
     assert found[0]["logIndex"] == receipts[0]["logs"][0]["logIndex"]
 
 
-def test_transactions_that_cannot_be_taken_say_why_as_clients_expect(web3: Web3) -> None:
+def test_rejected_transactions_use_standard_error_messages(web3: Web3) -> None:
     alice, pauper = DEVELOPERS[1], Account.create()
     receipt = send(web3, alice)
     used = web3.eth.get_transaction(receipt["transactionHash"])["nonce"]
@@ -208,7 +208,7 @@ def test_transactions_that_cannot_be_taken_say_why_as_clients_expect(web3: Web3)
         web3.eth.send_raw_transaction(waiting)
 
 
-def test_many_transactions_of_one_sender_may_be_under_way(web3: Web3) -> None:
+def test_one_sender_can_have_many_pending_transactions(web3: Web3) -> None:
     bob = DEVELOPERS[4]
     start = web3.eth.get_transaction_count(bob.address)
     hashes = [
@@ -220,7 +220,7 @@ def test_many_transactions_of_one_sender_may_be_under_way(web3: Web3) -> None:
     assert len({receipt["blockNumber"] for receipt in receipts}) <= 2
 
 
-def test_batches_answer_each_request(server: Server, web3: Web3) -> None:
+def test_batch_requests(server: Server, web3: Web3) -> None:
     with web3.batch_requests() as batch:
         batch.add(web3.eth.get_block("latest"))
         batch.add(web3.eth.get_balance(DEVELOPERS[0].address))
@@ -255,13 +255,13 @@ def test_batches_answer_each_request(server: Server, web3: Web3) -> None:
         ),
     ],
 )
-def test_nonsense_is_refused_by_name(server: Server, body: bytes, code: int) -> None:
+def test_invalid_requests_get_specific_errors(server: Server, body: bytes, code: int) -> None:
     answer = requests.post(server.url, data=body, headers={"Content-Type": "application/json"}, timeout=10).json()
     assert answer["error"]["code"] == code, answer
     assert "internal" not in answer["error"]["message"]
 
 
-def test_pages_of_other_sites_get_nothing(server: Server) -> None:
+def test_foreign_origins_are_forbidden(server: Server) -> None:
     body: Any = {"jsonrpc": "2.0", "id": 1, "method": "eth_chainId", "params": []}
     foreign = requests.post(server.url, json=body, headers={"Origin": "https://example.org"}, timeout=10)
     assert foreign.status_code == 403
@@ -292,7 +292,7 @@ def test_two_processes_share_the_chain(server: Server, web3: Web3) -> None:
     assert web3.eth.get_transaction(receipt["transactionHash"])["value"] == 123
 
 
-def test_time_moves_forward_when_told(server: Server, web3: Web3) -> None:
+def test_time_can_be_advanced(server: Server, web3: Web3) -> None:
     before = web3.eth.get_block("latest")["timestamp"]
     assert server.raw("evm_increaseTime", 5000)["result"] >= 5000
     server.raw("evm_mine")
@@ -317,14 +317,14 @@ def test_a_snapshot_undoes_everything_after_it(server: Server, web3: Web3) -> No
     assert server.raw("evm_revert", snapshot)["result"] is False
 
 
-def test_fees_are_low_and_stay(web3: Web3) -> None:
+def test_fees_are_low_and_stable(web3: Web3) -> None:
     history = web3.eth.fee_history(5, "latest", [10, 90])
     assert set(history["baseFeePerGas"]) == {7}
     assert web3.eth.gas_price == web3.eth.max_priority_fee + 7
 
 
-def test_accounts_sign_for_whoever_asks_only_when_unlocked(server: Server) -> None:
-    """Off, nobody spends from them without the key; on, what fails says why in the form of Ganache."""
+def test_send_transaction_requires_unlocked_accounts(server: Server) -> None:
+    """Locked accounts cannot send. Unlocked ones can, and report reverts in Ganache's format."""
     call = {"from": DEVELOPERS[0].address, "to": SINK, "value": hex(5)}
     assert "does not exist" in server.raw("eth_sendTransaction", call)["error"]["message"]
     with serving("--block-time", "0", "--unlocked") as unlocked:
@@ -340,10 +340,10 @@ def test_accounts_sign_for_whoever_asks_only_when_unlocked(server: Server) -> No
         assert failure["error"] == "revert"
         assert failure["reason"].startswith("0x")
         strange = {**call, "from": SINK}
-        assert "not one of this chain's" in unlocked.raw("eth_sendTransaction", strange)["error"]["message"]
+        assert "unknown account" in unlocked.raw("eth_sendTransaction", strange)["error"]["message"]
 
 
-def test_a_block_a_second_dated_by_the_clock() -> None:
+def test_interval_mining_follows_the_clock() -> None:
     with serving("--block-time", "1") as running:
         web3 = running.web3
         first = send(web3, DEVELOPERS[0])
@@ -356,7 +356,7 @@ def test_a_block_a_second_dated_by_the_clock() -> None:
         assert times[-1] <= time.time()
 
 
-def test_what_was_mined_survives_kill_9(tmp_path: Path) -> None:
+def test_mined_blocks_survive_sigkill(tmp_path: Path) -> None:
     with serving("--block-time", "0", "--data", str(tmp_path)) as running:
         receipt = send(running.web3, DEVELOPERS[0], value=42)
         os.kill(running.process.pid, signal.SIGKILL)
@@ -368,7 +368,7 @@ def test_what_was_mined_survives_kill_9(tmp_path: Path) -> None:
         assert send(running.web3, DEVELOPERS[0])["status"] == 1
 
 
-def test_it_ends_cleanly_when_asked(tmp_path: Path) -> None:
+def test_graceful_shutdown(tmp_path: Path) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         with serving("--data", str(tmp_path)) as running:
             running.process.send_signal(number)
@@ -384,7 +384,7 @@ def refused(*options: str) -> str:
     return done.stderr
 
 
-def test_what_it_cannot_start_with_is_one_line_and_status_2(tmp_path: Path, server: Server) -> None:
+def test_startup_errors_print_one_line_and_exit_2(tmp_path: Path, server: Server) -> None:
     data = tmp_path / "data"
     with serving("--data", str(data)):
         locked = refused("--data", str(data))

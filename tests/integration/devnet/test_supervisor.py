@@ -1,4 +1,4 @@
-"""The supervisor with real processes: what it starts, it ends."""
+"""The supervisor with real processes."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def alive(pid: int) -> bool:
     return psutil.pid_exists(pid) and psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
 
 
-async def test_events_are_kept_and_the_ones_before_the_question_count(tmp_path: Path) -> None:
+async def test_wait_for_sees_past_events(tmp_path: Path) -> None:
     heard: list[str] = []
     supervisor = Supervisor(tmp_path, lambda name, event: heard.append(f"{name}:{event['event']}"))
     async with supervisor.running():
@@ -54,15 +54,15 @@ async def test_events_are_kept_and_the_ones_before_the_question_count(tmp_path: 
         for _ in range(2):
             event = await speaker.wait_for(lambda e: e.get("event") == "hello", "a greeting", 30)
             assert event["n"] == 7
-        assert await speaker.wait_end(30) == 0
+        assert await speaker.wait_exit(30) == 0
     assert heard == ["speaker:hello"]
 
 
-async def test_nothing_is_left_behind_even_if_it_ignores_the_request(tmp_path: Path) -> None:
+async def test_process_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
     supervisor = Supervisor(tmp_path)
     async with supervisor.running():
         deaf = await supervisor.start("deaf", python(STUBBORN))
-        await deaf.wait_for(lambda e: e.get("event") == "deaf", "its word", 30)
+        await deaf.wait_for(lambda e: e.get("event") == "deaf", "its event", 30)
         assert deaf.process is not None
         pid = deaf.process.pid
         assert alive(pid)
@@ -70,7 +70,7 @@ async def test_nothing_is_left_behind_even_if_it_ignores_the_request(tmp_path: P
 
 
 @pytest.mark.parametrize("parent_code", [PARENT, PARENT + "time.sleep(600)\n"], ids=["parent-ended", "parent-runs"])
-async def test_children_of_a_participant_end_with_it(tmp_path: Path, parent_code: str) -> None:
+async def test_children_are_killed_with_their_participant(tmp_path: Path, parent_code: str) -> None:
     supervisor = Supervisor(tmp_path)
     async with supervisor.running():
         parent = await supervisor.start("parent", python(parent_code))
@@ -79,7 +79,7 @@ async def test_children_of_a_participant_end_with_it(tmp_path: Path, parent_code
     assert not alive(child)
 
 
-async def test_a_killed_participant_starts_again_with_the_same_command(tmp_path: Path) -> None:
+async def test_restart_uses_the_same_command(tmp_path: Path) -> None:
     supervisor = Supervisor(tmp_path)
     async with supervisor.running():
         first = await supervisor.start("lasting", python(LASTING))
@@ -92,42 +92,42 @@ async def test_a_killed_participant_starts_again_with_the_same_command(tmp_path:
         assert again.starts == 2
 
 
-async def test_an_end_before_the_word_is_named_with_its_cause(tmp_path: Path) -> None:
+async def test_early_exit_is_reported_with_its_cause(tmp_path: Path) -> None:
     supervisor = Supervisor(tmp_path)
     async with supervisor.running():
         failing = await supervisor.start("failing", python(FAILS))
-        with pytest.raises(ParticipantFailedError, match=r"failing ended.*before a word.*the cause of it"):
-            await failing.wait_for(lambda _e: True, "a word", 30)
+        with pytest.raises(ParticipantFailedError, match=r"failing exited.*before an event.*the cause of it"):
+            await failing.wait_for(lambda _e: True, "an event", 30)
 
 
-async def test_a_word_that_does_not_come_in_time_is_named(tmp_path: Path) -> None:
+async def test_wait_for_times_out(tmp_path: Path) -> None:
     supervisor = Supervisor(tmp_path)
     async with supervisor.running():
         silent = await supervisor.start("silent", python(LASTING))
-        with pytest.raises(ParticipantFailedError, match="silent did not get to a word"):
-            await silent.wait_for(lambda _e: True, "a word", 0.2)
+        with pytest.raises(ParticipantFailedError, match="silent timed out waiting for an event"):
+            await silent.wait_for(lambda _e: True, "an event", 0.2)
 
 
 TELLS_MEMORY = Path(f"/proc/{os.getpid()}/smaps_rollup").exists()
 
 
 @pytest.mark.skipif(not TELLS_MEMORY, reason="this system does not tell proportional memory")
-async def test_the_memory_of_the_processes_is_counted(tmp_path: Path) -> None:
+async def test_process_memory_is_tracked(tmp_path: Path) -> None:
     supervisor = Supervisor(tmp_path)
     async with supervisor.running():
         speaker = await supervisor.start("speaker", python(SAYS))
-        await speaker.wait_end(30)
+        await speaker.wait_exit(30)
         assert supervisor._memory_now() > 10_000_000
 
 
-async def test_who_persists_is_started_again_until_it_is_through(tmp_path: Path) -> None:
-    """Whoever waits for it, or for its word, goes on waiting meanwhile."""
+async def test_keep_alive_restarts_until_done(tmp_path: Path) -> None:
+    """Waits for an event or for exit continue across restarts."""
     supervisor = Supervisor(tmp_path)
     async with supervisor.running():
         worker = await supervisor.start("worker", [*python(FAILS_TWICE), str(tmp_path / "lives")])
-        persisting = asyncio.create_task(supervisor.persist("worker", lambda ended: ended.exit_status == 0))
+        persisting = asyncio.create_task(supervisor.keep_alive("worker", lambda ended: ended.exit_status == 0))
         await asyncio.sleep(0)  # it has begun
-        await worker.wait_for(lambda event: event.get("n") == 3, "its third life", 60)
-        assert await worker.wait_end(60) == 0
+        await worker.wait_for(lambda event: event.get("n") == 3, "its third start", 60)
+        assert await worker.wait_exit(60) == 0
         await persisting
     assert worker.starts == 3

@@ -1,4 +1,4 @@
-"""The clock of each local chain can be turned on, and is turned no further than to the end of the window."""
+"""`TimeWarp` advances each local chain to the end of a window, and no further."""
 
 import asyncio
 from pathlib import Path
@@ -20,9 +20,7 @@ FAR = 100
 
 
 @pytest.mark.parametrize("kind", PROGRAMS)
-async def test_a_window_that_nobody_needs_ends_at_once(
-    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_completed_window_is_skipped(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     try:
         chain = launch(ChainSpec(kind, block_time=1), tmp_path / "log")
     except ChainNotInstalledError as missing:
@@ -31,7 +29,7 @@ async def test_a_window_that_nobody_needs_ends_at_once(
         rpc = Rpc(chain.rpc_url)
         end = chain_time(rpc) + WINDOW
         client = SimpleNamespace(rpc=rpc, history=SimpleNamespace(refresh=lambda: None))
-        monkeypatch.setattr(TimeWarp, "unneeded", lambda _self: iter([end]))
+        monkeypatch.setattr(TimeWarp, "skippable_deadlines", lambda _self: iter([end]))
         turning = asyncio.create_task(TimeWarp(cast(ChainClient, client), 1, 1).run())
         reached = await wait_until(rpc, end, 60)
         later = await wait_until(rpc, reached + 3, 60)
@@ -39,10 +37,8 @@ async def test_a_window_that_nobody_needs_ends_at_once(
         assert end <= reached <= later < end + FAR
 
 
-async def test_a_turn_that_a_reorganisation_undid_is_made_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(time_warp, "TURN_SECONDS", 2.0)
+async def test_advance_is_repeated_after_a_reorg(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time_warp, "CONFIRM_SECONDS", 2.0)
     with launch(ChainSpec("embedded", block_time=1), tmp_path / "log") as chain:
         rpc, undone = Rpc(chain.rpc_url), ["evm_increaseTime"]
         end, ask = chain_time(rpc) + WINDOW, rpc.request
@@ -52,7 +48,7 @@ async def test_a_turn_that_a_reorganisation_undid_is_made_again(
 
         monkeypatch.setattr(rpc, "request", request)
         client = SimpleNamespace(rpc=rpc, history=SimpleNamespace(refresh=lambda: None))
-        monkeypatch.setattr(TimeWarp, "unneeded", lambda _self: iter([end]))
+        monkeypatch.setattr(TimeWarp, "skippable_deadlines", lambda _self: iter([end]))
         turning = asyncio.create_task(TimeWarp(cast(ChainClient, client), 1, 1).run())
         assert end <= await wait_until(Rpc(chain.rpc_url), end, 60) < end + FAR
         turning.cancel()

@@ -1,4 +1,4 @@
-"""What benchmarks write becomes one page with a plot for each."""
+"""Rendering benchmark results as a page with plots."""
 
 import json
 import sys
@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import report, result
+from benchmarks import report
+from benchmarks.support import result
 
 
-def test_a_page_has_every_row_and_names_who_was_absent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_lists_all_rows_and_absent_contenders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     rows = [
         result.row("4x100MB", "hydra", "time", "s", [0.3, 0.1, 0.2]),
         result.row("4x100MB", "gloo", "time", "s", [1.0]),

@@ -1,4 +1,4 @@
-"""The demo's books, from events alone."""
+"""The demo's token accounting, derived from events."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def event(contract: str, name: str, **args: Any) -> Event:
     return Event(contract, name, args, 1, b"", b"", 0, 0, 0)
 
 
-def story() -> list[Event]:
+def sample_events() -> list[Event]:
     terms = {"bond": 7}
     return [
         event("HydraToken", "Transfer", **{"from": accounting.ZERO_ADDRESS, "to": SPONSOR, "value": 1000}),
@@ -40,31 +40,31 @@ def report(events: list[Event], held: dict[str, int], supply: int = 1000) -> dic
 HELD = {"JobEscrow": 0, "StakeManager": 40, "SubmissionRegistry": 7}
 
 
-def test_every_wei_is_somewhere() -> None:
-    book = accounting.accounts(story(), lambda address: NAMES[address])
-    assert book["escrow of job 1"].remaining == 0
-    assert book["trainer stake of worker"] == accounting.Account("StakeManager", 90, 0, 20, 30)
-    assert book["bonds of campaign 1"].remaining == 7
-    assert report(story(), HELD)["balanced"]
+def test_every_wei_is_accounted_for() -> None:
+    accounts = accounting.accounts(sample_events(), lambda address: NAMES[address])
+    assert accounts["escrow of job 1"].remaining == 0
+    assert accounts["trainer stake of worker"] == accounting.Account("StakeManager", 90, 0, 20, 30)
+    assert accounts["bonds of campaign 1"].remaining == 7
+    assert report(sample_events(), HELD)["balanced"]
 
 
-def test_a_contract_that_holds_too_little_unbalances_the_books() -> None:
-    assert not report(story(), {**HELD, "StakeManager": 39})["balanced"]
+def test_underfunded_contract_is_unbalanced() -> None:
+    assert not report(sample_events(), {**HELD, "StakeManager": 39})["balanced"]
 
 
-def test_a_contract_that_is_missing_unbalances_the_books() -> None:
+def test_missing_contract_is_unbalanced() -> None:
     held = {name: wei for name, wei in HELD.items() if name != "StakeManager"}
-    assert not report(story(), held)["balanced"]
+    assert not report(sample_events(), held)["balanced"]
 
 
-def test_paying_more_than_was_deposited_unbalances_the_books() -> None:
-    events = [*story(), event("JobEscrow", "Paid", jobId=1, to=WORKER, amount=1)]
+def test_overpayment_is_unbalanced() -> None:
+    events = [*sample_events(), event("JobEscrow", "Paid", jobId=1, to=WORKER, amount=1)]
     assert not report(events, {**HELD, "JobEscrow": -1})["balanced"]
 
 
-def test_tokens_from_nowhere_unbalance_the_books() -> None:
-    assert not report(story(), HELD, supply=1001)["balanced"]
+def test_supply_mismatch_is_unbalanced() -> None:
+    assert not report(sample_events(), HELD, supply=1001)["balanced"]
 
 
-def test_empty_books_do_not_balance() -> None:
+def test_no_accounts_is_unbalanced() -> None:
     assert not report([], {})["balanced"]

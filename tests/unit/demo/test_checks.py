@@ -1,4 +1,4 @@
-"""Each of the demo's promises can fail, and a missing fact fails the promise that needs it."""
+"""Each of the demo's checks can fail, including when its report section is missing."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from hydra_node.demo.checks import evaluate
 
 
-def person(kind: str, adversary: str = "", cpu_limit: float = 1.0, fate: str = "") -> dict[str, Any]:
+def participant(kind: str, adversary: str = "", cpu_limit: float = 1.0, fate: str = "") -> dict[str, Any]:
     return {"kind": kind, "adversary": adversary, "cpu_limit": cpu_limit, "fate": fate}
 
 
@@ -38,17 +38,17 @@ def good_report() -> dict[str, Any]:
     return {
         "processes": 99,
         "cast": {
-            "sponsor": person("sponsor"),
-            "honest": person("contributor"),
-            "noise": person("contributor", "noise"),
-            "copier": person("contributor", "copies"),
-            "flipper": person("contributor", "flipped-labels"),
-            "va": person("validator"),
-            "vc": person("validator", "copy-commitment"),
-            "steady": person("trainer"),
-            "slow": person("trainer", cpu_limit=0.3),
-            "killed": person("trainer", fate="sigkill"),
-            "cheat": person("trainer", "sign-flip"),
+            "sponsor": participant("sponsor"),
+            "honest": participant("contributor"),
+            "noise": participant("contributor", "noise"),
+            "copier": participant("contributor", "copies"),
+            "flipper": participant("contributor", "flipped-labels"),
+            "va": participant("validator"),
+            "vc": participant("validator", "copy-commitment"),
+            "steady": participant("trainer"),
+            "slow": participant("trainer", cpu_limit=0.3),
+            "killed": participant("trainer", fate="sigkill"),
+            "cheat": participant("trainer", "sign-flip"),
         },
         "chain": {"contracts": {"JobEscrow": True}},
         "contributors": {
@@ -83,7 +83,7 @@ def good_report() -> dict[str, Any]:
     }
 
 
-def test_a_good_story_passes_every_check() -> None:
+def test_valid_report_passes_every_check() -> None:
     failed = [check for check in evaluate(good_report()) if not check.passed]
     assert failed == []
 
@@ -114,16 +114,16 @@ BROKEN: list[tuple[tuple[str, ...], Any, str]] = [
     (("trainers", "cheat", "slashed_wei"), 0, "trainer cheat"),
     (("trainers", "steady", "slashed_wei"), 1, "no honest trainer was accused"),
     (("trainers", "steady", "paid_wei"), 199, "every trainer's claim"),
-    (("claims", "2", "claimed_wei"), 5, "everyone has claimed"),
+    (("claims", "2", "claimed_wei"), 5, "all published rewards"),
     (("model", "test_accuracy"), 0.92, "test accuracy is at least"),
     (("model", "single_process_accuracy"), 0.999, "test accuracy is within"),
-    (("books", "accounts", "escrow of job 1", "remaining"), 1, "the sponsor got the unspent rest"),
-    (("books", "balanced"), False, "the books balance"),
+    (("books", "accounts", "escrow of job 1", "remaining"), 1, "unspent escrow was refunded"),
+    (("books", "balanced"), False, "all accounts balance"),
 ]
 
 
 @pytest.mark.parametrize(("path", "value", "named"), BROKEN, ids=[f"{'.'.join(p)}={v}" for p, v, _ in BROKEN])
-def test_each_broken_promise_fails_its_check(path: tuple[str, ...], value: Any, named: str) -> None:
+def test_each_violation_fails_its_check(path: tuple[str, ...], value: Any, named: str) -> None:
     report = good_report()
     place = report
     for key in path[:-1]:
@@ -133,19 +133,17 @@ def test_each_broken_promise_fails_its_check(path: tuple[str, ...], value: Any, 
     assert any(name.startswith(named) for name in failed), failed
 
 
-def test_a_share_is_compared_in_the_same_steps_and_may_be_larger_where_the_machine_was_busy() -> None:
+def test_local_batches_are_compared_per_step_in_both_directions() -> None:
     report = good_report()
     report["trainers"]["killed"]["shares"] = {"1": 60, "2": 9}
     report["trainers"]["slow"]["shares"] = {"0": 30, "1": 70, "3": 99}
     [check] = [check for check in evaluate(report) if check.name.startswith("trainer slow")]
     assert check.passed
-    assert check.detail == (
-        "50.0 samples a step, whole machines 43.3: 16.7 apart in the same step, expected more than 1"
-    )
+    assert check.detail == ("50.0 samples per step, unthrottled 43.3: mean difference 16.7, expected more than 1")
 
 
 @pytest.mark.parametrize("part", ["contributors", "scoring", "validators", "dataset", "trainers", "model", "books"])
-def test_a_part_of_the_story_that_is_missing_fails_a_named_check(part: str) -> None:
+def test_missing_section_fails_a_check(part: str) -> None:
     report = copy.deepcopy(good_report())
     del report[part]
     failed = [check for check in evaluate(report) if not check.passed]
@@ -153,9 +151,9 @@ def test_a_part_of_the_story_that_is_missing_fails_a_named_check(part: str) -> N
     assert all("missing" in check.detail or check.detail for check in failed)
 
 
-def test_why_a_part_is_missing_is_told() -> None:
+def test_missing_section_reports_the_reason() -> None:
     report = good_report()
     del report["model"]
-    report["missing"] = {"model": "FactMissingError: no trainer posted a model after the last step"}
+    report["missing"] = {"model": "MissingDataError: no trainer posted a model after the last step"}
     failed = [check.detail for check in evaluate(report) if not check.passed]
-    assert failed and set(failed) == {"missing: FactMissingError: no trainer posted a model after the last step"}
+    assert failed and set(failed) == {"missing: MissingDataError: no trainer posted a model after the last step"}

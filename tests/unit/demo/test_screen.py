@@ -1,4 +1,4 @@
-"""What the demo says on the screen."""
+"""The demo's terminal output."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from hydra_node.demo.runner import called
-from hydra_node.demo.screen import print_report, sentence
+from hydra_node.demo.runner import program_name
+from hydra_node.demo.screen import print_report, summarize_event
 
 SAID = [
     ({"event": "step", "step": 63, "loss": 0.41234, "share": 128}, "step 63, loss 0.412, share 128"),
@@ -21,12 +21,12 @@ SAID = [
 
 
 @pytest.mark.parametrize(("event", "words"), SAID)
-def test_an_event_is_told_in_a_few_words(event: dict[str, object], words: str) -> None:
-    assert sentence(event) == words
+def test_event_summary(event: dict[str, object], words: str) -> None:
+    assert summarize_event(event) == words
 
 
 @pytest.mark.parametrize(("failed", "words"), [(0, "every check passed;"), (1, "1 check FAILED"), (2, "2 checks")])
-def test_the_last_line_counts_what_failed(failed: int, words: str) -> None:
+def test_last_line_counts_failed_checks(failed: int, words: str) -> None:
     checks = [{"name": "a", "passed": number >= failed, "detail": ""} for number in range(3)]
     console = Console(width=200)
     with console.capture() as told:
@@ -41,8 +41,6 @@ def test_the_last_line_counts_what_failed(failed: int, words: str) -> None:
         ("hydra_node/__main__.py", f"{sys.executable} -m hydra_node"),
     ],
 )
-def test_a_command_is_suggested_as_this_one_was_called(
-    monkeypatch: pytest.MonkeyPatch, program: str, words: str
-) -> None:
+def test_program_name_matches_the_invocation(monkeypatch: pytest.MonkeyPatch, program: str, words: str) -> None:
     monkeypatch.setattr("sys.argv", [program])
-    assert called() == words
+    assert program_name() == words

@@ -7,53 +7,53 @@ from pathlib import Path
 import pytest
 
 from hydra_node.demo import workspace
-from hydra_node.demo.runner import DemoOptions, UnknownPartError
+from hydra_node.demo.runner import DemoOptions, UnknownComponentError
 
 
-def test_what_an_earlier_run_left_is_deleted_and_nothing_beside_it(tmp_path: Path) -> None:
+def test_clear_deletes_only_the_previous_run(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     (tmp_path / "demo").mkdir()
     (tmp_path / "demo" / "thesis.txt").write_text("years of work")
-    with workspace.held(report) as folder:
+    with workspace.locked(report) as folder:
         (folder / "logs").mkdir()
         (folder / "logs" / "chain.log").write_text("old")
         (folder / "link").symlink_to(tmp_path / "demo")
-    with workspace.held(report) as folder:
-        workspace.empty(folder)
-        assert [path.name for path in folder.iterdir()] == [workspace.MARK]
+    with workspace.locked(report) as folder:
+        workspace.clear(folder)
+        assert [path.name for path in folder.iterdir()] == [workspace.MARKER]
     assert (tmp_path / "demo" / "thesis.txt").read_text() == "years of work"
 
 
-def test_a_folder_that_no_demo_made_is_refused(tmp_path: Path) -> None:
+def test_foreign_directory_is_rejected(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
-    workspace.beside(report).mkdir()
-    (workspace.beside(report) / "thesis.txt").write_text("years of work")
-    with pytest.raises(workspace.ForeignDirectoryError, match="was not made by a demo"), workspace.held(report):
+    workspace.path_for(report).mkdir()
+    (workspace.path_for(report) / "thesis.txt").write_text("years of work")
+    with pytest.raises(workspace.ForeignDirectoryError, match="was not created by the demo"), workspace.locked(report):
         pass
-    assert (workspace.beside(report) / "thesis.txt").exists()
+    assert (workspace.path_for(report) / "thesis.txt").exists()
 
 
-def test_reports_in_one_folder_have_workspaces_of_their_own(tmp_path: Path) -> None:
-    assert workspace.beside(tmp_path / "a.json") != workspace.beside(tmp_path / "b.json")
+def test_each_report_has_its_own_workspace(tmp_path: Path) -> None:
+    assert workspace.path_for(tmp_path / "a.json") != workspace.path_for(tmp_path / "b.json")
 
 
-def test_a_second_demo_in_the_same_folder_is_refused(tmp_path: Path) -> None:
+def test_concurrent_demo_is_rejected(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     with (
-        workspace.held(report),
+        workspace.locked(report),
         pytest.raises(workspace.DemoRunningError, match="another demo"),
-        workspace.held(report),
+        workspace.locked(report),
     ):
         pass
 
 
-def test_a_folder_is_no_report(tmp_path: Path) -> None:
-    with pytest.raises(workspace.InvalidReportPathError, match="is a folder"), workspace.held(tmp_path):
+def test_report_path_must_not_be_a_directory(tmp_path: Path) -> None:
+    with pytest.raises(workspace.InvalidReportPathError, match="is a directory"), workspace.locked(tmp_path):
         pass
     assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.parametrize("name", ["nonsense", "contract:Nope", ""])
-def test_leaving_out_what_takes_no_part_is_refused(name: str) -> None:
-    with pytest.raises(UnknownPartError, match="takes no part"):
+def test_unknown_component_is_rejected(name: str) -> None:
+    with pytest.raises(UnknownComponentError, match="unknown demo component"):
         DemoOptions(without=frozenset({name}))

@@ -1,4 +1,4 @@
-"""`python -m hydra_node.devnet.embedded`: the chain as a process of its own.
+"""Run the embedded chain as a standalone process.
 
 Prints one line of JSON when it is ready: {"event": "ready", "rpc": URL, "chain_id": N, "pid": N, "accounts": [...]}.
 """
@@ -38,12 +38,12 @@ _SHUTDOWN_SECONDS = 2.0
 
 
 class PortInUseError(HydraError):
-    """Another program listens where the chain was to listen."""
+    """The listen address cannot be bound."""
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """How the chain is started; without `data` it lives in memory and is gone at the end."""
+    """Command-line options. Without `data` the chain is kept in memory only."""
 
     host: str
     port: int
@@ -58,7 +58,7 @@ class Options:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run until SIGTERM or SIGINT; the exit status."""
+    """Run until SIGTERM or SIGINT and return the exit status."""
     logging.basicConfig(level=logging.WARNING, stream=sys.stderr, format="%(asctime)s %(levelname)s %(message)s")
     options = _parse(argv)
     try:
@@ -72,28 +72,28 @@ def main(argv: list[str] | None = None) -> int:
 def _parse(argv: list[str] | None) -> Options:
     parser = argparse.ArgumentParser(prog="python -m hydra_node.devnet.embedded", description=__doc__)
     parser.add_argument("--host", default="127.0.0.1", help="address to listen on")
-    parser.add_argument("--port", type=_whole(0, 65535), default=8545, help="0 picks a free one")
-    parser.add_argument("--data", type=Path, help="directory to keep the chain in; without it, in memory")
-    parser.add_argument("--block-time", type=_whole(0, 3600), default=1, help="seconds; 0 mines at once")
-    parser.add_argument("--chain-id", type=_whole(1, 2**53 - 1), default=1337)
-    parser.add_argument("--mnemonic", help="of the developer accounts, for phrases that are no secret")
-    parser.add_argument("--accounts", type=_whole(1, 100), default=10, help="how many have ether at the start")
-    parser.add_argument("--balance", type=_whole(0, 10**9), default=1_000_000, help="ether of each")
-    parser.add_argument("--gas-limit", type=_whole(5_000, 10**9), default=GAS_LIMIT, help="of a block")
-    parser.add_argument("--unlocked", action="store_true", help="sign for whoever asks: for tests of contracts")
+    parser.add_argument("--port", type=_bounded_int(0, 65535), default=8545, help="TCP port; 0 picks a free one")
+    parser.add_argument("--data", type=Path, help="data directory (default: in memory)")
+    parser.add_argument("--block-time", type=_bounded_int(0, 3600), default=1, help="in seconds; 0 mines instantly")
+    parser.add_argument("--chain-id", type=_bounded_int(1, 2**53 - 1), default=1337)
+    parser.add_argument("--mnemonic", help="mnemonic of the developer accounts; never pass a secret one")
+    parser.add_argument("--accounts", type=_bounded_int(1, 100), default=10, help="number of prefunded accounts")
+    parser.add_argument("--balance", type=_bounded_int(0, 10**9), default=1_000_000, help="initial ether per account")
+    parser.add_argument("--gas-limit", type=_bounded_int(5_000, 10**9), default=GAS_LIMIT, help="block gas limit")
+    parser.add_argument("--unlocked", action="store_true", help="enable eth_sendTransaction, for contract tests")
     return Options(**vars(parser.parse_args(argv)))
 
 
-def _whole(least: int, most: int) -> type[int]:
-    class WholeNumber(int):
-        def __new__(cls, text: str) -> WholeNumber:
+def _bounded_int(minimum: int, maximum: int) -> type[int]:
+    class BoundedInt(int):
+        def __new__(cls, text: str) -> BoundedInt:
             number = super().__new__(cls, text)
-            if not least <= number <= most:
+            if not minimum <= number <= maximum:
                 raise ValueError(text)
             return number
 
-    WholeNumber.__name__ = f"whole number from {least} to {most}"
-    return WholeNumber
+    BoundedInt.__name__ = f"integer from {minimum} to {maximum}"
+    return BoundedInt
 
 
 async def _serve(options: Options) -> None:
@@ -131,23 +131,23 @@ async def _serve_chain(options: Options, store: BlockStore, listener: socket.soc
             "pid": os.getpid(),
             "accounts": addresses,
         }
-        print(json.dumps(ready), flush=True)  # noqa: T201  the line that whoever started this waits for
-        await _until(stop, producer)
+        print(json.dumps(ready), flush=True)  # noqa: T201  the parent process waits for this line
+        await _produce_until(stop, producer)
     finally:
         await runner.cleanup()
 
 
-async def _until(stop: asyncio.Event, producer: BlockProducer) -> None:
-    """Make blocks until `stop` is set. A failure of the producer ends the process: a chain without blocks is none."""
-    making, stopping = asyncio.create_task(producer.run()), asyncio.create_task(stop.wait())
+async def _produce_until(stop: asyncio.Event, producer: BlockProducer) -> None:
+    """Produce blocks until `stop` is set. A producer failure is fatal, since the chain would otherwise stall."""
+    producing, stopping = asyncio.create_task(producer.run()), asyncio.create_task(stop.wait())
     try:
-        await asyncio.wait({making, stopping}, return_when=asyncio.FIRST_COMPLETED)
-        if making.done():
-            making.result()
+        await asyncio.wait({producing, stopping}, return_when=asyncio.FIRST_COMPLETED)
+        if producing.done():
+            producing.result()
     finally:
-        making.cancel()
+        producing.cancel()
         stopping.cancel()
-        await asyncio.gather(making, stopping, return_exceptions=True)
+        await asyncio.gather(producing, stopping, return_exceptions=True)
 
 
 def _listen(host: str, port: int) -> socket.socket:
@@ -172,7 +172,7 @@ def _database(data: Path | None) -> Path | None:
         data.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise DatabaseUnusableError(
-            f"cannot make the data directory {data}: {error.strerror}", remedy="choose another with --data"
+            f"cannot create the data directory {data}: {error.strerror}", remedy="choose another with --data"
         ) from error
     return data / DATABASE
 

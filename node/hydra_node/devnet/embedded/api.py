@@ -37,13 +37,13 @@ from hydra_node.devnet.embedded.producer import BlockProducer
 
 REVERTED = 3
 PRIORITY_FEE = 10**9
-MAX_MINED_AT_ONCE = 1_000
+MAX_BLOCKS_PER_MINE = 1_000
 MAX_FEE_HISTORY = 1_024
 _ZERO_ADDRESS = bytes(20)
 
 
 class EthApi:
-    """What clients may ask; `methods` maps each name to the callable that takes its positional parameters."""
+    """The Ethereum JSON-RPC API. `methods` maps each name to a handler that takes positional parameters."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class EthApi:
     # Blocks and state
 
     def _header(self, tag: Any) -> BlockHeaderAPI | None:
-        """The header a block parameter names: a tag, a number, or EIP-1898's object. None: no such block."""
+        """Resolve a block parameter (tag, number or EIP-1898 object) to a header, or None if it is unknown."""
         if isinstance(tag, dict):
             if "blockHash" in tag:
                 return self._chain.header(parse_hash(tag["blockHash"], "blockHash"))
@@ -116,7 +116,7 @@ class EthApi:
         return header
 
     def _state(self, tag: Any) -> StateAPI:
-        """The state after a block; for `pending`, after the newest block but as if inside the next one."""
+        """Return a block's post-state. `pending` is the latest state in the context of the next block."""
         if tag == "pending":
             return self._chain.state(self._chain.next_header(self._producer.next_timestamp()))
         return self._chain.state(self._known_header(tag))
@@ -180,7 +180,7 @@ class EthApi:
                 raise RpcError(FAILED, str(error)) from error
             raise RpcError(REVERTED, str(error), data(error.data)) from error
         except ValidationError as error:
-            raise RpcError(FAILED, _known_reason(str(error))) from error
+            raise RpcError(FAILED, _standard_error(str(error))) from error
 
     def _call(self, call: Any, tag: Any = "latest", overrides: Any = None) -> str:
         if overrides:
@@ -223,7 +223,7 @@ class EthApi:
             )
         if transaction.gas > head.gas_limit:
             raise RpcError(FAILED, f"exceeds block gas limit: {transaction.gas} > {head.gas_limit}")
-        if transaction.gas < (needed := _least_gas(transaction.body)):
+        if transaction.gas < (needed := _min_gas(transaction.body)):
             raise RpcError(FAILED, f"intrinsic gas too low: have {transaction.gas}, want {needed}")
         if transaction.max_fee < self._base_fee():
             raise RpcError(
@@ -242,7 +242,7 @@ class EthApi:
         try:
             transaction = self._chain.decode(raw)
         except (RLPException, UnrecognizedTransactionType, ValidationError, BadSignature) as error:
-            raise RpcError(FAILED, _known_reason(f"invalid transaction: {error}")) from error
+            raise RpcError(FAILED, _standard_error(f"invalid transaction: {error}")) from error
         if transaction.body.type_id == 3:
             raise RpcError(FAILED, "blob transactions are not supported by the embedded chain")
         return transaction
@@ -293,8 +293,8 @@ class EthApi:
         if isinstance(options, dict):
             timestamp = options.get("timestamp")
             blocks = parse_quantity(options.get("blocks", 1), "blocks", bits=32)
-        if not 1 <= blocks <= MAX_MINED_AT_ONCE:
-            raise invalid(f"blocks must be 1 to {MAX_MINED_AT_ONCE}")
+        if not 1 <= blocks <= MAX_BLOCKS_PER_MINE:
+            raise invalid(f"blocks must be 1 to {MAX_BLOCKS_PER_MINE}")
         try:
             await self._producer.mine(
                 None if timestamp is None else parse_quantity(timestamp, "timestamp", bits=62), blocks
@@ -320,15 +320,15 @@ class EthApi:
         return await self._producer.revert(parse_quantity(number, "snapshot", bits=64))
 
 
-def _least_gas(transaction: SignedTransactionAPI) -> int:
-    """What a transaction costs before it does anything; for much data, EIP-7623's floor."""
+def _min_gas(transaction: SignedTransactionAPI) -> int:
+    """Return the intrinsic gas or the EIP-7623 calldata floor, whichever is higher."""
     zeros = transaction.data.count(0)
     tokens = zeros + (len(transaction.data) - zeros) * STANDARD_TOKEN_COST
     return max(transaction.intrinsic_gas, GAS_TX + TOTAL_COST_FLOOR_PER_TOKEN * tokens)
 
 
-def _known_reason(message: str) -> str:
-    """py-evm's words in those that Ethereum clients look for."""
+def _standard_error(message: str) -> str:
+    """Translate a py-evm error into the wording that Ethereum client libraries match on."""
     lowered = message.lower()
     if "afford" in lowered or "enough balance" in lowered or "insufficient funds" in lowered:
         return f"insufficient funds for gas * price + value: {message}"

@@ -1,4 +1,4 @@
-"""Running a call without a block: `eth_call` and the gas that a transaction needs."""
+"""Call simulation for `eth_call` and `eth_estimateGas`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _ERROR_STRING = bytes.fromhex("08c379a0")
 
 
 class CallFailedError(Exception):
-    """A call that ended in an error. `data` is what the contract returned with a revert, else None."""
+    """A call failed. `data` is the revert data, or None for other errors."""
 
     def __init__(self, message: str, data: bytes | None) -> None:
         super().__init__(message)
@@ -39,18 +39,17 @@ class Call:
 
 
 def execute(state: StateAPI, call: Call) -> bytes:
-    """The returned bytes. Raises CallFailedError; ValidationError when value or gas is more than there is."""
+    """Run a call and return its output. Raises CallFailedError, or ValidationError for insufficient funds or gas."""
     computation = _run(state, call, call.gas)
     _raise_on_error(computation)
     return bytes(computation.output)
 
 
 def estimate(state: StateAPI, call: Call) -> int:
-    """Gas with which the call succeeds, at most 1.5 % above the least such amount.
+    """Return a sufficient gas limit for the call, at most 1.5% above the minimum.
 
-    As in go-ethereum: a run with all the gas tells what is used, which is nearly always the answer. It is not when
-    calls within the call, which get at most 63/64 of the gas left, hit that limit: then a little more usually does,
-    else bisect. Raises CallFailedError if it fails even with `call.gas`.
+    As in go-ethereum, try the gas used by a full-gas run, then a margin for the 63/64 rule of nested calls, then
+    bisect. Raises CallFailedError if the call fails even with `call.gas`.
     """
     first = _run(state, call, call.gas)
     _raise_on_error(first)
@@ -73,7 +72,7 @@ def estimate(state: StateAPI, call: Call) -> int:
 
 
 def revert_message(output: bytes) -> str:
-    """`execution reverted`, with the reason when the revert carries a string."""
+    """Return `execution reverted`, followed by the reason string if there is one."""
     if output[:4] == _ERROR_STRING:
         try:
             (reason,) = decode(["string"], output[4:])

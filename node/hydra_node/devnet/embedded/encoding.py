@@ -1,4 +1,4 @@
-"""The hexadecimal forms of JSON-RPC: parameters in, results out. Everything from outside is checked here."""
+"""Hex encoding of JSON-RPC results, and parsing and validation of parameters."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ MAX_DATA_BYTES = 131_072
 
 
 class RpcError(Exception):
-    """An error answer of JSON-RPC: code, message and, for reverts, the returned data as hexadecimal."""
+    """A JSON-RPC error response. For reverts, `data` is the hex-encoded revert data."""
 
     def __init__(self, code: int, message: str, data: Any = None) -> None:
         super().__init__(message)
@@ -41,7 +41,7 @@ def address(value: bytes) -> str:
 
 
 def parse_quantity(value: Any, name: str, *, bits: int = 256) -> int:
-    """A number given as hexadecimal text or as a JSON number."""
+    """Parse a hex string or a JSON integer."""
     try:
         number = int(value, 16) if isinstance(value, str) and value.startswith("0x") else value
         if isinstance(number, bool) or not isinstance(number, int):

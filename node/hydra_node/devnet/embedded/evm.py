@@ -1,4 +1,4 @@
-"""py-evm's chain object, without the parts that a single block producer does not need."""
+"""A wrapper around py-evm for a chain with a single block producer."""
 
 from __future__ import annotations
 
@@ -22,27 +22,27 @@ from eth_typing import Address, BlockNumber, Hash32
 from eth_utils.crypto import keccak
 from eth_utils.exceptions import ValidationError
 
-from hydra_node.devnet.embedded.pool import Waiting
+from hydra_node.devnet.embedded.pool import PendingTransaction
 from hydra_node.devnet.embedded.store import BlockStore, PendingWrites, ReadView
 from hydra_node.errors import HydraError
 
 GAS_LIMIT = 30_000_000
-BASE_FEE = 7  # wei: the smallest that the fee rule neither lowers to zero nor moves while blocks are half empty
+BASE_FEE = 7  # wei; EIP-1559 leaves this value unchanged while blocks are at most half full
 COINBASE = Address(bytes(12) + b"embedded")
 _CHAIN_ID_KEY = b"hydra:chain-id"
 _CACHED_BLOCKS = 512
 _CACHED_HEADERS = 8192
 
-Transaction = Waiting[SignedTransactionAPI]
+Transaction = PendingTransaction[SignedTransactionAPI]
 
 
 class ChainMismatchError(HydraError):
-    """The data directory holds another chain than the one asked for."""
+    """The data directory belongs to a different chain ID."""
 
 
 @dataclass(frozen=True, slots=True)
 class Genesis:
-    """What block 0 holds: time in Unix seconds, balances in wei."""
+    """Genesis block parameters. The timestamp is in Unix seconds, balances in wei."""
 
     chain_id: int
     timestamp: int
@@ -53,9 +53,9 @@ class Genesis:
 
 @dataclass(frozen=True, slots=True)
 class SealedBlock:
-    """A block of the canonical chain with everything needed to show it.
+    """A canonical block with its receipts.
 
-    `failures` is what transactions that failed answered, by place. No chain keeps it: a block read again has none.
+    `failures` maps transaction index to revert data. It is not persisted, so it is empty for blocks read from disk.
     """
 
     header: BlockHeaderAPI
@@ -66,8 +66,8 @@ class SealedBlock:
 
 
 @dataclass(frozen=True, slots=True)
-class Built:
-    """A new head, and the transactions that turned out unfit, with the reason."""
+class BuildResult:
+    """The new head block, and the rejected transactions with their reasons."""
 
     block: SealedBlock
     rejected: tuple[tuple[Transaction, str], ...]
@@ -78,7 +78,7 @@ class _Chain(Chain):
 
 
 class EvmChain:
-    """One canonical chain. `build` and `rewind` by one thread at a time; everything else by any thread."""
+    """The canonical chain. Calls to `build` and `rewind` must be serialized; other methods are thread-safe."""
 
     def __init__(self, store: BlockStore, chain_id: int) -> None:
         self.chain_id = chain_id
@@ -92,7 +92,7 @@ class EvmChain:
 
     @classmethod
     def open(cls, store: BlockStore, genesis: Genesis) -> EvmChain:
-        """Continue the chain in `store`, or begin one. Raises ChainMismatchError when the store has another chain id."""
+        """Open the chain in `store`, writing the genesis block if it is new. Raises ChainMismatchError."""
         if _CHAIN_ID_KEY in store:
             found = int.from_bytes(store[_CHAIN_ID_KEY], "big")
             if found != genesis.chain_id:
@@ -115,7 +115,7 @@ class EvmChain:
         return self._reader.chaindb.get_canonical_block_hash(BlockNumber(number))
 
     def header(self, block_hash: bytes) -> BlockHeaderAPI | None:
-        """The header of a canonical block."""
+        """Return the block's header, or None if it is not canonical."""
         try:
             header = self._header_by_hash(Hash32(block_hash))
         except HeaderNotFound:
@@ -134,11 +134,11 @@ class EvmChain:
         block = self._reader.get_block_by_header(header)
         receipts = tuple(block.get_receipts(self._reader.chaindb))
         sealed = SealedBlock(header, tuple(block.transactions), receipts, len(rlp.encode(block)))
-        self._remember(sealed)
+        self._cache_block(sealed)
         return sealed
 
     def find(self, transaction_hash: bytes) -> tuple[SealedBlock, int] | None:
-        """The canonical block that holds a transaction, and its index in it."""
+        """Return the canonical block that contains a transaction, and the transaction's index."""
         try:
             number, index = self._reader.chaindb.get_transaction_index(Hash32(transaction_hash))
         except TransactionNotFound:
@@ -147,10 +147,10 @@ class EvmChain:
         return None if header is None else (self.block(header), index)
 
     def decode(self, raw: bytes) -> Transaction:
-        """A signed transaction from its wire form. Raises ValidationError, rlp.DecodingError, BadSignature."""
+        """Decode a raw signed transaction. Raises ValidationError, rlp.DecodingError, BadSignature."""
         body = PragueVM.get_transaction_builder().decode(raw)
         body.validate()
-        return Waiting(
+        return PendingTransaction(
             hash=body.hash,
             sender=body.sender,
             nonce=body.nonce,
@@ -162,7 +162,7 @@ class EvmChain:
         )
 
     def state(self, header: BlockHeaderAPI, state_root: Hash32 | None = None) -> StateAPI:
-        """The state after `header`'s block, to look at or to run calls on as if inside that block, free of fees."""
+        """Return the post-state of `header`, for reads and for calls in that block's context with a zero base fee."""
         free = header.copy(base_fee_per_gas=0, state_root=state_root or header.state_root)
         return PragueVM.build_state(
             self._reader.chaindb.db,
@@ -172,7 +172,7 @@ class EvmChain:
         )
 
     def next_header(self, timestamp: int) -> BlockHeaderAPI:
-        """The header that the next block starts from. Its randomness is the hash of what came before."""
+        """Return the initial header of the next block. PREVRANDAO is derived from the parent hash."""
         parent = self._head
         number = parent.block_number + 1
         return self._reader.create_header_from_parent(
@@ -184,10 +184,10 @@ class EvmChain:
             parent_beacon_block_root=ZERO_HASH32,
         )
 
-    def build(self, candidates: Sequence[Transaction], timestamp: int, budget: float) -> Built:
+    def build(self, candidates: Sequence[Transaction], timestamp: int, budget: float) -> BuildResult:
         """Execute candidates in order, seal a block, write it, and make it the head.
 
-        After `budget` seconds or when the block is full the rest waits; at least one candidate is tried.
+        At least one candidate is tried. Those that exceed `budget` seconds or the block gas limit stay pending.
         """
         writes = PendingWrites(self._store)
         chain = self._chain_class(writes)
@@ -223,12 +223,12 @@ class EvmChain:
         chain.chaindb.persist_block(block)
         writes.commit()
         sealed = SealedBlock(block.header, tuple(taken), tuple(receipts), len(rlp.encode(block)), failures)
-        self._remember(sealed)
+        self._cache_block(sealed)
         self._head = block.header
-        return Built(sealed, tuple(rejected))
+        return BuildResult(sealed, tuple(rejected))
 
     def rewind(self, block_hash: bytes) -> None:
-        """Make an earlier canonical block the head again and forget the ones after it."""
+        """Reset the head to an earlier canonical block, discarding its descendants."""
         target = self.header(block_hash)
         if target is None:
             raise ValueError("not a block of the canonical chain")
@@ -246,7 +246,7 @@ class EvmChain:
         self._store.write(changes)
         self._head = target
 
-    def _remember(self, block: SealedBlock) -> None:
+    def _cache_block(self, block: SealedBlock) -> None:
         with self._cache_lock:
             self._cache[block.header.hash] = block
             while len(self._cache) > _CACHED_BLOCKS:

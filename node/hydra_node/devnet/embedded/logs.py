@@ -1,4 +1,4 @@
-"""`eth_getLogs`: which blocks to look at, and which of their logs match."""
+"""Log filters for `eth_getLogs`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,6 @@ class LogFilter:
 
     @classmethod
     def parse(cls, addresses: Any, topics: Any) -> LogFilter:
-        """From the JSON forms of `address` and `topics`."""
         if topics is not None and (not isinstance(topics, list) or len(topics) > 4):
             raise invalid("topics must be a list of at most four positions")
         return cls(
@@ -36,7 +35,7 @@ class LogFilter:
         )
 
     def may_match(self, header: BlockHeaderAPI) -> bool:
-        """False when the block's Bloom filter rules a match out."""
+        """Return False if the block's Bloom filter rules out a match."""
         if not header.bloom:
             return False
         positions = (self.addresses, *self.topics)
@@ -61,7 +60,7 @@ class LogFilter:
 
 def check_size(results: list[views.Json]) -> None:
     if len(results) > MAX_RESULTS:
-        raise RpcError(-32005, f"query returned more than {MAX_RESULTS} results: ask for fewer blocks")
+        raise RpcError(-32005, f"query returned more than {MAX_RESULTS} results: use a smaller block range")
 
 
 def _alternatives(value: Any) -> list[Any]:

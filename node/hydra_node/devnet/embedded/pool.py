@@ -1,4 +1,4 @@
-"""Transactions that wait for a block: ordered by arrival, by nonce within one sender, gaps held back."""
+"""The mempool: ordered by arrival and per-sender nonce. Transactions behind a nonce gap stay queued."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ REPLACEMENT_PERCENT = 110
 
 
 class PoolError(Exception):
-    """Why a transaction was not taken in; the message is the one that Ethereum clients know."""
+    """A transaction was rejected. Messages use the wording that Ethereum client libraries match on."""
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting(Generic[Body]):
-    """A transaction as the pool sees it. Amounts in wei; `cost` is the most that it can take from its sender."""
+class PendingTransaction(Generic[Body]):
+    """A pooled transaction. Amounts are in wei; `cost` is the maximum charge to the sender."""
 
     hash: bytes
     sender: bytes
@@ -34,29 +34,29 @@ class Waiting(Generic[Body]):
 
 @dataclass(slots=True)
 class _Entry(Generic[Body]):
-    transaction: Waiting[Body]
+    transaction: PendingTransaction[Body]
     arrival: int
 
 
 @dataclass(slots=True)
 class TransactionPool(Generic[Body]):
-    """Bounded and safe to use from several threads. It knows accounts only through what its callers tell it."""
+    """A bounded, thread-safe transaction pool. Callers supply account nonces and balances."""
 
     capacity: int = MAX_TRANSACTIONS
     per_sender: int = MAX_PER_SENDER
     _senders: dict[bytes, dict[int, _Entry[Body]]] = field(default_factory=dict)
-    _by_hash: dict[bytes, Waiting[Body]] = field(default_factory=dict)
+    _by_hash: dict[bytes, PendingTransaction[Body]] = field(default_factory=dict)
     _arrivals: int = 0
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def __len__(self) -> int:
         return len(self._by_hash)
 
-    def get(self, transaction_hash: bytes) -> Waiting[Body] | None:
+    def get(self, transaction_hash: bytes) -> PendingTransaction[Body] | None:
         return self._by_hash.get(transaction_hash)
 
-    def add(self, transaction: Waiting[Body], *, account_nonce: int, balance: int) -> None:
-        """Take a transaction in, or in place of one with the same nonce if it pays 10 % more.
+    def add(self, transaction: PendingTransaction[Body], *, account_nonce: int, balance: int) -> None:
+        """Add a transaction, replacing one with the same nonce if it raises the fees by at least 10%.
 
         Raises PoolError: already known, nonce too low, insufficient funds, replacement underpriced, pool full.
         """
@@ -73,7 +73,7 @@ class TransactionPool(Generic[Body]):
             queue = self._senders.setdefault(transaction.sender, {})
             replaced = queue.get(transaction.nonce)
             if replaced is None:
-                self._check_room(queue)
+                self._check_capacity(queue)
                 self._arrivals += 1
                 queue[transaction.nonce] = _Entry(transaction, self._arrivals)
             else:
@@ -83,14 +83,14 @@ class TransactionPool(Generic[Body]):
                 replaced.transaction = transaction
             self._by_hash[transaction.hash] = transaction
 
-    def _check_room(self, queue: dict[int, _Entry[Body]]) -> None:
+    def _check_capacity(self, queue: dict[int, _Entry[Body]]) -> None:
         if len(self._by_hash) >= self.capacity:
             raise PoolError("txpool is full")
         if len(queue) >= self.per_sender:
             raise PoolError("txpool is full for this account")
 
     def next_nonce(self, sender: bytes, account_nonce: int) -> int:
-        """The nonce after the last one that has no gap before it."""
+        """Return the sender's first unused nonce, counting pooled transactions."""
         with self._lock:
             queue = self._senders.get(sender, {})
             nonce = account_nonce
@@ -98,13 +98,13 @@ class TransactionPool(Generic[Body]):
                 nonce += 1
             return nonce
 
-    def executable(self, nonce_of: Callable[[bytes], int]) -> list[Waiting[Body]]:
-        """All transactions that can run now, in order; those already overtaken by their account are dropped.
+    def executable(self, nonce_of: Callable[[bytes], int]) -> list[PendingTransaction[Body]]:
+        """Return the executable transactions in order, and drop those with stale nonces.
 
-        A transaction takes the place of the latest arrival among itself and those of its sender before it.
+        A transaction is ordered by the latest arrival among itself and its sender's lower nonces.
         """
         with self._lock:
-            ready: list[tuple[int, int, Waiting[Body]]] = []
+            ready: list[tuple[int, int, PendingTransaction[Body]]] = []
             for sender in list(self._senders):
                 account_nonce = nonce_of(sender)
                 self._drop(
@@ -118,8 +118,8 @@ class TransactionPool(Generic[Body]):
             ready.sort(key=lambda item: item[:2])
             return [transaction for _, _, transaction in ready]
 
-    def discard(self, transactions: Iterable[Waiting[Body]]) -> None:
-        """Forget transactions: mined, or found unfit while a block was built."""
+    def discard(self, transactions: Iterable[PendingTransaction[Body]]) -> None:
+        """Remove mined or rejected transactions."""
         with self._lock:
             self._drop(transactions)
 
@@ -128,7 +128,7 @@ class TransactionPool(Generic[Body]):
             self._senders.clear()
             self._by_hash.clear()
 
-    def _drop(self, transactions: Iterable[Waiting[Body]]) -> None:
+    def _drop(self, transactions: Iterable[PendingTransaction[Body]]) -> None:
         for transaction in transactions:
             if self._by_hash.pop(transaction.hash, None) is None:
                 continue
@@ -138,5 +138,5 @@ class TransactionPool(Generic[Body]):
                 del self._senders[transaction.sender]
 
 
-def _outbids(new: Waiting[Body], old: Waiting[Body]) -> bool:
+def _outbids(new: PendingTransaction[Body], old: PendingTransaction[Body]) -> bool:
     return new.max_fee * 100 >= old.max_fee * REPLACEMENT_PERCENT and new.tip * 100 >= old.tip * REPLACEMENT_PERCENT

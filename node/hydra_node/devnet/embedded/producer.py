@@ -1,4 +1,4 @@
-"""When blocks are made, and which time they carry."""
+"""Block production and timestamps."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import TypeVar
 from eth.abc import SignedTransactionAPI
 from eth_typing import Address
 
-from hydra_node.devnet.embedded.evm import Built, EvmChain
+from hydra_node.devnet.embedded.evm import BuildResult, EvmChain
 from hydra_node.devnet.embedded.pool import TransactionPool
 
 log = logging.getLogger(__name__)
@@ -21,11 +21,11 @@ log = logging.getLogger(__name__)
 Result = TypeVar("Result")
 
 _INSTANT_BUDGET = 1.0
-_SHARE_OF_INTERVAL = 0.8
+_INTERVAL_BUDGET_FRACTION = 0.8
 
 
 class ChainClock:
-    """The wall clock plus what tests moved it forward; seconds."""
+    """The wall clock plus an adjustable offset, in seconds."""
 
     def __init__(self, now: Callable[[], float] = time.time, offset: float = 0.0) -> None:
         self._now = now
@@ -35,7 +35,6 @@ class ChainClock:
         return self._now() + self.offset
 
     def set(self, timestamp: float) -> None:
-        """Make it `timestamp` now."""
         self.offset = timestamp - self._now()
 
 
@@ -48,11 +47,11 @@ class _Snapshot:
 class BlockProducer:
     """Builds blocks from the pool, one at a time, off the event loop.
 
-    With `block_time` > 0 a block is made each `block_time` seconds, empty or not, and never dated ahead of the clock.
-    With 0 a block is made as soon as a transaction can run, from all that can; dates rise by at least a second a
-    block, so a busy chain may run ahead of the clock.
+    With `block_time` > 0, a block is mined at that interval, even if empty, and never timestamped ahead of the clock.
+    With 0, executable transactions are mined immediately. Timestamps increase by at least one second per block, so a
+    busy chain may then run ahead of the clock.
 
-    `built` is set when the next block is there; then a new one takes its place.
+    The `built` event is set and replaced after each block.
     """
 
     def __init__(
@@ -65,7 +64,7 @@ class BlockProducer:
         self._next_timestamp: int | None = None
         self._snapshots: dict[int, _Snapshot] = {}
         self._snapshots_taken = 0
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._arrived = asyncio.Event()
         self.built = asyncio.Event()
         self._builder = ThreadPoolExecutor(max_workers=1, thread_name_prefix="block-builder")
@@ -73,11 +72,10 @@ class BlockProducer:
             clock.set(chain.head.timestamp)
 
     def transaction_arrived(self) -> None:
-        """Tell the producer that the pool has something new."""
         self._arrived.set()
 
     async def run(self) -> None:
-        """Make blocks until cancelled; a block that has begun is finished and written."""
+        """Produce blocks until canceled. A block in progress is completed and persisted."""
         try:
             while True:
                 if self.block_time:
@@ -88,8 +86,8 @@ class BlockProducer:
             await asyncio.to_thread(self._builder.shutdown)
 
     async def mine(self, timestamp: int | None = None, blocks: int = 1) -> None:
-        """Make blocks now. `timestamp` dates the first; the clock moves along if that is ahead of it."""
-        async with self._turn:
+        """Mine blocks now, the first at `timestamp`. The clock advances if a block is ahead of it."""
+        async with self._lock:
             for _ in range(blocks):
                 if timestamp is not None:
                     self.set_next_timestamp(timestamp)
@@ -99,30 +97,29 @@ class BlockProducer:
                     self.clock.set(self.chain.head.timestamp)
 
     def advance(self, seconds: int) -> None:
-        """Make it later, counted from the clock or from the newest block if that is ahead of the clock."""
+        """Advance time from the clock or the head's timestamp, whichever is later."""
         self.clock.set(max(self.clock.now(), self.chain.head.timestamp) + seconds)
 
     def next_timestamp(self) -> int:
-        """The date of a block made now."""
         if self._next_timestamp is not None:
             return self._next_timestamp
         return max(int(self.clock.now()), self.chain.head.timestamp + 1)
 
     def set_next_timestamp(self, timestamp: int) -> None:
-        """Date the next block; time goes on from there. Raises ValueError unless it is after the newest block."""
+        """Set the next block's timestamp, from which time continues. Raises ValueError unless it is after the head."""
         if timestamp <= self.chain.head.timestamp:
-            raise ValueError(f"timestamp {timestamp} is not after the newest block's {self.chain.head.timestamp}")
+            raise ValueError(f"timestamp {timestamp} is not after the latest block's {self.chain.head.timestamp}")
         self._next_timestamp = timestamp
 
     def snapshot(self) -> int:
-        """Remember the present state; the number to revert to it with, until the process ends."""
+        """Take a snapshot and return its ID, which is valid until the process exits."""
         self._snapshots_taken += 1
         self._snapshots[self._snapshots_taken] = _Snapshot(self.chain.head.hash, self.clock.offset)
         return self._snapshots_taken
 
     async def revert(self, number: int) -> bool:
-        """Go back to a snapshot, which is used up with all later ones. False if there is no such snapshot."""
-        async with self._turn:
+        """Revert to a snapshot, invalidating it and all later ones. Return False if it does not exist."""
+        async with self._lock:
             snapshot = self._snapshots.get(number)
             if snapshot is None:
                 return False
@@ -138,31 +135,31 @@ class BlockProducer:
         delay = due - self.clock.now()
         if delay > 0 and self._next_timestamp is None:
             await asyncio.sleep(min(delay, self.block_time))
-        async with self._turn:
+        async with self._lock:
             if self._next_timestamp is not None or self.clock.now() >= self.chain.head.timestamp + self.block_time:
                 await self._build()
 
     async def _next_arrival(self) -> None:
         await self._arrived.wait()
         self._arrived.clear()
-        async with self._turn:
+        async with self._lock:
             built = await self._build(only_with_transactions=True)
         if built is not None:
             self._arrived.set()
 
-    async def _build(self, *, only_with_transactions: bool = False) -> Built | None:
+    async def _build(self, *, only_with_transactions: bool = False) -> BuildResult | None:
         built = await self._in_builder(lambda: self._build_in_thread(only_with_transactions))
         if built is not None:
             self.built.set()
             self.built = asyncio.Event()
         return built
 
-    def _build_in_thread(self, only_with_transactions: bool) -> Built | None:
+    def _build_in_thread(self, only_with_transactions: bool) -> BuildResult | None:
         state = self.chain.state(self.chain.head)
         candidates = self.pool.executable(lambda sender: state.get_nonce(Address(sender)))
         if only_with_transactions and not candidates:
             return None
-        budget = self.block_time * _SHARE_OF_INTERVAL if self.block_time else _INSTANT_BUDGET
+        budget = self.block_time * _INTERVAL_BUDGET_FRACTION if self.block_time else _INSTANT_BUDGET
         timestamp, dated = self.next_timestamp(), self._next_timestamp is not None
         built = self.chain.build(candidates, timestamp, budget)
         if dated:

@@ -28,7 +28,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class RpcServer:
-    """Answers requests with the callables it is given: coroutine functions here, plain ones in worker threads."""
+    """Dispatches requests: coroutine handlers run on the event loop, synchronous ones in worker threads."""
 
     def __init__(self, methods: dict[str, Callable[..., Any]]) -> None:
         self._methods = methods
@@ -40,45 +40,45 @@ class RpcServer:
         app.on_cleanup.append(self._close)
         return app
 
-    async def answer(self, body: bytes) -> bytes | None:
-        """The answer to one HTTP body; None when it held notifications only."""
+    async def handle(self, body: bytes) -> bytes | None:
+        """Return the response to a request body, or None if it contains only notifications."""
         try:
             request = msgspec.json.decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             return _encode(_failure(None, PARSE_ERROR, f"parse error: {error}"))
         if not isinstance(request, list):
-            answer = await self._one(request)
-            return None if answer is None else _encode(answer)
+            response = await self._handle_one(request)
+            return None if response is None else _encode(response)
         if not 1 <= len(request) <= MAX_BATCH:
-            return _encode(_failure(None, INVALID_REQUEST, f"a batch holds 1 to {MAX_BATCH} requests"))
-        answers = [answer for item in request if (answer := await self._one(item)) is not None]
-        return _encode(answers) if answers else None
+            return _encode(_failure(None, INVALID_REQUEST, f"a batch must contain 1 to {MAX_BATCH} requests"))
+        responses = [response for item in request if (response := await self._handle_one(item)) is not None]
+        return _encode(responses) if responses else None
 
     async def _post(self, request: web.Request) -> web.StreamResponse:
-        answer = await self.answer(await request.read())
-        if answer is None:
+        response = await self.handle(await request.read())
+        if response is None:
             return web.Response(status=204)
-        return web.Response(body=answer, content_type="application/json")
+        return web.Response(body=response, content_type="application/json")
 
     async def _close(self, _: web.Application) -> None:
         self._workers.shutdown(wait=False, cancel_futures=True)
 
-    async def _one(self, request: Any) -> dict[str, Any] | None:
+    async def _handle_one(self, request: Any) -> dict[str, Any] | None:
         if not isinstance(request, dict) or not isinstance(request.get("method"), str):
             return _failure(None, INVALID_REQUEST, "invalid request")
-        identity, parameters = request.get("id"), request.get("params") or []
+        request_id, parameters = request.get("id"), request.get("params") or []
         if not isinstance(parameters, list):
-            return _failure(identity, INVALID_PARAMS, "invalid params: expected a list")
+            return _failure(request_id, INVALID_PARAMS, "invalid params: expected a list")
         try:
             result = await self._call(request["method"], parameters)
         except RpcError as error:
-            answer = _failure(identity, error.code, error.message, error.data)
+            response = _failure(request_id, error.code, error.message, error.data)
         except Exception as error:
             log.exception("request %s failed", request["method"])
-            answer = _failure(identity, INTERNAL_ERROR, f"internal error: {type(error).__name__}: {error}")
+            response = _failure(request_id, INTERNAL_ERROR, f"internal error: {type(error).__name__}: {error}")
         else:
-            answer = {"jsonrpc": "2.0", "id": identity, "result": result}
-        return answer if "id" in request else None
+            response = {"jsonrpc": "2.0", "id": request_id, "result": result}
+        return response if "id" in request else None
 
     async def _call(self, name: str, parameters: list[Any]) -> Any:
         method = self._methods.get(name)
@@ -95,16 +95,13 @@ class RpcServer:
 
 @web.middleware
 async def _loopback_origins_only(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Keep web pages of other sites from using a chain on the visitor's machine; let local pages read answers.
-
-    A wallet asks as an extension of the browser, which its owner has installed.
-    """
+    """Allow CORS only for loopback pages and browser extensions (wallets), so websites cannot reach the chain."""
     origin = request.headers.get("Origin")
     if origin is None:
         return await handler(request)
     source = urlsplit(origin)
     if source.hostname not in _LOOPBACK and source.scheme not in _EXTENSIONS:
-        raise web.HTTPForbidden(text="this chain answers pages from this machine only")
+        raise web.HTTPForbidden(text="origin not allowed: expected localhost or a browser extension")
     response = web.Response(status=204) if request.method == "OPTIONS" else await handler(request)
     response.headers["Access-Control-Allow-Origin"] = origin
     response.headers["Access-Control-Allow-Headers"] = "content-type"
@@ -112,12 +109,12 @@ async def _loopback_origins_only(request: web.Request, handler: Handler) -> web.
     return response
 
 
-def _failure(identity: Any, code: int, message: str, data: str | None = None) -> dict[str, Any]:
+def _failure(request_id: Any, code: int, message: str, data: str | None = None) -> dict[str, Any]:
     error: dict[str, Any] = {"code": code, "message": message}
     if data is not None:
         error["data"] = data
-    return {"jsonrpc": "2.0", "id": identity, "error": error}
+    return {"jsonrpc": "2.0", "id": request_id, "error": error}
 
 
-def _encode(answer: Any) -> bytes:
-    return msgspec.json.encode(answer)
+def _encode(response: Any) -> bytes:
+    return msgspec.json.encode(response)

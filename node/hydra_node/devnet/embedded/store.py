@@ -1,4 +1,4 @@
-"""The chain's database: bytes to bytes in one SQLite file, written one block at a time."""
+"""The chain's key-value store on SQLite, with one database transaction per block."""
 
 from __future__ import annotations
 
@@ -25,10 +25,9 @@ class DatabaseUnusableError(HydraError):
 
 
 class BlockStore(BaseDB):
-    """Reads at any time from any thread; writes only whole batches, each atomic and ordered.
+    """A thread-safe store with atomic, ordered batch writes. It holds an exclusive file lock while open.
 
-    The write-ahead log is handed to the operating system at each commit, so a batch survives a process that is
-    killed; the database holds an exclusive lock as long as it is open.
+    Each commit flushes the write-ahead log to the OS, so a batch survives a process crash.
     """
 
     def __init__(self, path: Path | None) -> None:
@@ -92,13 +91,13 @@ class BlockStore(BaseDB):
             self._db.executemany("DELETE FROM entry WHERE key=?", deletions)
 
     def close(self) -> None:
-        """Fold the write-ahead log into the file and let go of the lock."""
+        """Checkpoint the write-ahead log and release the file lock."""
         with self._lock:
             self._db.close()
 
 
 class _Overlay(BaseDB):
-    """Changes in memory over a store that they do not touch yet."""
+    """An in-memory write buffer on top of a store."""
 
     def __init__(self, store: BlockStore) -> None:
         self._store = store
@@ -125,7 +124,7 @@ class _Overlay(BaseDB):
 
 
 class PendingWrites(AtomicDB):
-    """What one block changes, invisible to every reader until `commit`."""
+    """The writes of one block, invisible to readers until `commit`."""
 
     def __init__(self, store: BlockStore) -> None:
         self._overlay = _Overlay(store)
@@ -139,7 +138,7 @@ class PendingWrites(AtomicDB):
 
 
 class ReadView(AtomicDB):
-    """The store for readers. py-evm buffers what a call would write; nothing of it may reach the store."""
+    """A read-only view, which guarantees that the writes py-evm buffers during a call never reach the store."""
 
     def __setitem__(self, key: bytes, value: bytes) -> None:
         raise TypeError("this view of the chain database is read-only")

@@ -1,7 +1,6 @@
-"""Accounts that sign for whoever asks, as Ganache's and Anvil's do: for tests of contracts, not for a kept chain.
+"""`eth_sendTransaction` for unlocked accounts, as in Ganache and Anvil. For contract tests only.
 
-Adds `eth_sendTransaction`. A transaction that fails is reported as Ganache does, with the reason in the error: test
-frameworks look for it there.
+Reverts are reported in Ganache's error format, which test frameworks parse for the reason.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ _FEES = ("gasPrice", "maxFeePerGas", "maxPriorityFeePerGas")
 
 
 class UnlockedAccounts:
-    """Sends from the developer accounts through the methods of a chain that mines at once."""
+    """Signs and sends transactions from the developer accounts, on a chain with instant mining."""
 
     def __init__(
         self, producer: BlockProducer, methods: Mapping[str, Callable[..., Any]], accounts: Sequence[DevAccount]
@@ -32,11 +31,11 @@ class UnlockedAccounts:
         self._keys = {bytes.fromhex(account.address[2:]): account.key for account in accounts}
 
     async def send(self, call: Any) -> str:
-        """`eth_sendTransaction`: sign, send, and wait until it is mined. Raises `RpcError` when it fails there."""
+        """Sign and send a transaction, and wait until it is mined. Raises RpcError if it reverts."""
         fields = parse_object(call, "call")
         key = self._keys.get(parse_address(fields.get("from"), "from"))
         if key is None:
-            raise RpcError(FAILED, "the account is not one of this chain's")
+            raise RpcError(FAILED, f"unknown account {fields['from']}")
         raw = await asyncio.to_thread(self._sign, fields, key)
         tx_hash: str = await self._methods["eth_sendRawTransaction"](raw)
         block, index = await self._mined(bytes.fromhex(tx_hash[2:]))
@@ -49,7 +48,7 @@ class UnlockedAccounts:
     async def _mined(self, tx_hash: bytes) -> tuple[SealedBlock, int]:
         async with asyncio.timeout(MINED_SECONDS):
             while True:
-                # Taken before the look, so that a block that comes meanwhile is not missed.
+                # Take the event before the lookup, so that a block mined in between is not missed.
                 built = self._producer.built
                 found = await asyncio.to_thread(self._producer.chain.find, tx_hash)
                 if found is not None:

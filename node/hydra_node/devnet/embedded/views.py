@@ -20,7 +20,7 @@ Json = dict[str, Any]
 
 
 def contract_address(sender: bytes, nonce: int) -> bytes:
-    """Where a creation by `sender` with `nonce` puts its contract."""
+    """Return the CREATE address for `sender` and `nonce`."""
     return generate_contract_address(Address(sender), nonce)
 
 
@@ -64,7 +64,7 @@ def block_view(block: SealedBlock, *, full: bool) -> Json:
 
 
 def pending_block_view(header: BlockHeaderAPI, waiting: Iterable[SignedTransactionAPI], *, full: bool) -> Json:
-    """The block being gathered: what has no value before sealing is null."""
+    """Format the pending block. Fields that are only known after sealing are null."""
     return {
         **header_view(header),
         "hash": None,
@@ -76,7 +76,7 @@ def pending_block_view(header: BlockHeaderAPI, waiting: Iterable[SignedTransacti
 
 
 def transaction_view(transaction: SignedTransactionAPI) -> Json:
-    """A transaction outside any block."""
+    """Format a transaction that has not been mined."""
     kind = transaction.type_id or 0
     view: Json = {
         "hash": data(transaction.hash),
@@ -144,7 +144,7 @@ def receipt_view(block: SealedBlock, index: int) -> Json:
 
 
 def log_views(block: SealedBlock, index: int) -> list[Json]:
-    """The logs of one transaction; their indices count through the whole block."""
+    """Format the logs of one transaction. Log indices are block-wide."""
     first = sum(len(receipt.logs) for receipt in block.receipts[:index])
     transaction = block.transactions[index]
     return [
@@ -169,7 +169,7 @@ def topics(log: LogAPI) -> list[bytes]:
 
 
 def may_contain(header: BlockHeaderAPI, value: bytes) -> bool:
-    """False when the header's Bloom filter rules an address or a topic out."""
+    """Return False if the header's Bloom filter rules out an address or topic."""
     bits = _bloom_bits(value)
     return header.bloom & bits == bits
 

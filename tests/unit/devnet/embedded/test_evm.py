@@ -89,7 +89,7 @@ def test_a_block_runs_transactions_in_order_and_carries_the_given_time(chain: Ev
     assert built.rejected == ()
 
 
-def test_an_unfit_transaction_is_named_and_the_rest_of_its_sender_waits(chain: EvmChain, alice: LocalAccount) -> None:
+def test_invalid_transaction_is_rejected_and_blocks_its_sender(chain: EvmChain, alice: LocalAccount) -> None:
     bob = Account.from_key(b"\x02" * 32)
     pauper = signed(chain, bob, 0)
     built = chain.build([pauper, signed(chain, bob, 1), signed(chain, alice, 0)], START + 1, budget=5)
@@ -107,12 +107,12 @@ def test_a_full_block_leaves_the_rest_for_the_next(chain: EvmChain, alice: Local
     assert [transaction.hash for transaction in second.block.transactions] == [candidates[1].hash]
 
 
-def test_without_time_left_one_transaction_still_runs(chain: EvmChain, alice: LocalAccount) -> None:
+def test_zero_budget_still_runs_one_transaction(chain: EvmChain, alice: LocalAccount) -> None:
     built = chain.build([signed(chain, alice, nonce) for nonce in range(3)], START + 1, budget=0)
     assert len(built.block.transactions) == 1
 
 
-def test_time_must_rise(chain: EvmChain) -> None:
+def test_timestamps_must_increase(chain: EvmChain) -> None:
     with pytest.raises(Exception, match="timestamp must be strictly later"):
         chain.build([], START, budget=1)
     assert chain.head.block_number == 0
@@ -124,7 +124,7 @@ def test_the_base_fee_stays_low_and_empty_blocks_do_not_move_it(chain: EvmChain,
         assert chain.head.base_fee_per_gas == 7
 
 
-def test_each_block_has_randomness_of_its_own(chain: EvmChain, alice: LocalAccount) -> None:
+def test_prevrandao_differs_per_block(chain: EvmChain, alice: LocalAccount) -> None:
     contract = deployed(chain, alice, RANDAO)
     seen = set()
     for second in range(1, 4):
@@ -134,7 +134,7 @@ def test_each_block_has_randomness_of_its_own(chain: EvmChain, alice: LocalAccou
     assert bytes(32) not in seen
 
 
-def test_a_call_sees_the_time_of_the_newest_block(chain: EvmChain, alice: LocalAccount) -> None:
+def test_call_sees_the_latest_timestamp(chain: EvmChain, alice: LocalAccount) -> None:
     contract = deployed(chain, alice, TIMESTAMP)
     chain.build([], START + 1234, budget=1)
     assert int.from_bytes(call(chain, contract), "big") == START + 1234
@@ -147,7 +147,7 @@ def test_a_revert_keeps_its_data(chain: EvmChain, alice: LocalAccount) -> None:
     assert failure.value.data == bytes.fromhex("deadbeef")
 
 
-def test_an_estimate_is_enough_and_one_less_is_not(chain: EvmChain, alice: LocalAccount) -> None:
+def test_gas_estimate_is_tight(chain: EvmChain, alice: LocalAccount) -> None:
     sender = bytes.fromhex(alice.address[2:])
     for wanted in (
         calls.Call(sender, SINK, 1, b"", 1_000_000),
@@ -160,7 +160,7 @@ def test_an_estimate_is_enough_and_one_less_is_not(chain: EvmChain, alice: Local
             calls.execute(state, calls.Call(wanted.sender, wanted.to, wanted.value, wanted.data, gas - 1))
 
 
-def test_estimating_changes_nothing(chain: EvmChain, alice: LocalAccount) -> None:
+def test_estimate_has_no_side_effects(chain: EvmChain, alice: LocalAccount) -> None:
     sender = bytes.fromhex(alice.address[2:])
     state = chain.state(chain.head)
     before = state.get_balance(Address(sender))
@@ -169,7 +169,7 @@ def test_estimating_changes_nothing(chain: EvmChain, alice: LocalAccount) -> Non
     assert state.get_nonce(Address(sender)) == 0
 
 
-def test_rewinding_brings_back_state_and_forgets_later_blocks(chain: EvmChain, alice: LocalAccount) -> None:
+def test_rewind_restores_state_and_drops_later_blocks(chain: EvmChain, alice: LocalAccount) -> None:
     chain.build([signed(chain, alice, 0)], START + 1, budget=5)
     kept = chain.head
     lost = chain.build([signed(chain, alice, 1, value=50)], START + 2, budget=5).block
@@ -181,7 +181,7 @@ def test_rewinding_brings_back_state_and_forgets_later_blocks(chain: EvmChain, a
     assert chain.hash_at(2) is None
 
 
-def test_a_rewound_chain_goes_on_differently(chain: EvmChain, alice: LocalAccount) -> None:
+def test_rewound_chain_can_fork(chain: EvmChain, alice: LocalAccount) -> None:
     start = chain.head.hash
     for round_number in range(3):
         again = signed(chain, alice, 0, value=10 + round_number)
@@ -193,7 +193,7 @@ def test_a_rewound_chain_goes_on_differently(chain: EvmChain, alice: LocalAccoun
         chain.rewind(start)
 
 
-def test_a_chain_is_found_again_on_disk(tmp_path: Path, alice: LocalAccount) -> None:
+def test_chain_is_reopened_from_disk(tmp_path: Path, alice: LocalAccount) -> None:
     path = tmp_path / "chain.sqlite"
     store = BlockStore(path)
     chain = EvmChain.open(store, genesis(alice))
@@ -209,7 +209,7 @@ def test_a_chain_is_found_again_on_disk(tmp_path: Path, alice: LocalAccount) -> 
     store.close()
 
 
-def test_another_chain_id_is_refused(tmp_path: Path, alice: LocalAccount) -> None:
+def test_chain_id_mismatch_is_rejected(tmp_path: Path, alice: LocalAccount) -> None:
     store = BlockStore(tmp_path / "chain.sqlite")
     EvmChain.open(store, genesis(alice))
     with pytest.raises(ChainMismatchError, match="id 99"):
@@ -217,7 +217,7 @@ def test_another_chain_id_is_refused(tmp_path: Path, alice: LocalAccount) -> Non
     store.close()
 
 
-def test_two_processes_cannot_have_one_database(tmp_path: Path) -> None:
+def test_database_is_locked_exclusively(tmp_path: Path) -> None:
     store = BlockStore(tmp_path / "chain.sqlite")
     with pytest.raises(DataDirLockedError, match="in use"):
         BlockStore(tmp_path / "chain.sqlite")
@@ -225,14 +225,14 @@ def test_two_processes_cannot_have_one_database(tmp_path: Path) -> None:
     BlockStore(tmp_path / "chain.sqlite").close()
 
 
-def test_a_file_of_another_kind_is_named(tmp_path: Path) -> None:
+def test_non_database_file_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "chain.sqlite"
     path.write_bytes(b"not a database, but long enough to have a header " * 40)
     with pytest.raises(DatabaseUnusableError, match="not a chain database"):
         BlockStore(path)
 
 
-def test_what_is_not_committed_is_seen_by_nobody_else() -> None:
+def test_uncommitted_writes_are_isolated() -> None:
     store = BlockStore(None)
     store.write({b"kept": b"1", b"gone": b"1"})
     writes = PendingWrites(store)

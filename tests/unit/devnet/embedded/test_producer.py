@@ -1,4 +1,4 @@
-"""When the embedded chain makes blocks and how they are dated, on a clock that the test moves."""
+"""Block production and timestamps of the embedded chain, with a manual clock."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ START = 1_700_000_000
 ALICE = Account.from_key(b"\x01" * 32)
 
 
-class HandClock:
-    """A wall clock that stands until it is moved."""
+class ManualClock:
+    """A wall clock that only advances when the test moves it."""
 
     def __init__(self) -> None:
         self.time = float(START)
@@ -33,7 +33,7 @@ class Devnet:
     """A chain in memory with its pool, producer and clock."""
 
     def __init__(self, block_time: int) -> None:
-        self.wall = HandClock()
+        self.wall = ManualClock()
         self.chain = EvmChain.open(BlockStore(None), Genesis(99, START, {bytes.fromhex(ALICE.address[2:]): 10**20}))
         self.pool: TransactionPool[Any] = TransactionPool()
         self.clock = ChainClock(self.wall)
@@ -69,7 +69,7 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_a_block_a_second_empty_or_not_and_never_ahead_of_the_clock() -> None:
+async def test_interval_mining_never_runs_ahead_of_the_clock() -> None:
     devnet = Devnet(block_time=1)
     async with devnet.running():
         for second in range(1, 4):
@@ -92,7 +92,7 @@ async def test_transactions_wait_for_the_next_block_and_share_it() -> None:
     assert len(devnet.pool) == 0
 
 
-async def test_at_once_means_without_the_clock_and_without_empty_blocks() -> None:
+async def test_instant_mining_ignores_the_clock_and_skips_empty_blocks() -> None:
     devnet = Devnet(block_time=0)
     async with devnet.running():
         devnet.send(0)
@@ -103,7 +103,7 @@ async def test_at_once_means_without_the_clock_and_without_empty_blocks() -> Non
     assert devnet.timestamp == START + 2
 
 
-async def test_at_once_holds_back_what_has_a_gap_before_it() -> None:
+async def test_instant_mining_waits_for_nonce_gaps() -> None:
     devnet = Devnet(block_time=0)
     async with devnet.running():
         devnet.send(1)
@@ -112,7 +112,7 @@ async def test_at_once_holds_back_what_has_a_gap_before_it() -> None:
     assert devnet.chain.state(devnet.chain.head).get_nonce(bytes.fromhex(ALICE.address[2:])) == 2  # type: ignore[arg-type]  # an address
 
 
-async def test_mining_by_hand_takes_the_clock_along() -> None:
+async def test_manual_mining_advances_the_clock() -> None:
     devnet = Devnet(block_time=1)
     await devnet.producer.mine(blocks=5)
     assert (devnet.number, devnet.timestamp) == (5, START + 5)
@@ -122,24 +122,24 @@ async def test_mining_by_hand_takes_the_clock_along() -> None:
     assert devnet.clock.now() == START + 100
 
 
-async def test_moved_time_is_the_time_of_the_next_block() -> None:
+async def test_advanced_time_applies_to_the_next_block() -> None:
     devnet = Devnet(block_time=1)
     devnet.clock.offset += 3600
     await devnet.producer.mine()
     assert devnet.timestamp == START + 3600
 
 
-async def test_the_next_block_can_be_dated_but_not_before_the_newest() -> None:
+async def test_next_timestamp_must_be_after_the_head() -> None:
     devnet = Devnet(block_time=1)
     devnet.producer.set_next_timestamp(START + 50)
     async with devnet.running():
         await until(lambda: devnet.number == 1)
     assert devnet.timestamp == START + 50
-    with pytest.raises(ValueError, match="not after the newest"):
+    with pytest.raises(ValueError, match="not after the latest"):
         devnet.producer.set_next_timestamp(START + 50)
 
 
-async def test_a_snapshot_brings_back_blocks_and_time_once() -> None:
+async def test_snapshot_restores_blocks_and_time_once() -> None:
     devnet = Devnet(block_time=1)
     await devnet.producer.mine()
     first = devnet.producer.snapshot()
@@ -152,7 +152,7 @@ async def test_a_snapshot_brings_back_blocks_and_time_once() -> None:
     assert not await devnet.producer.revert(first)
 
 
-async def test_a_chain_that_was_ahead_of_the_clock_goes_on_from_there() -> None:
+async def test_clock_resumes_from_a_head_in_the_future() -> None:
     devnet = Devnet(block_time=1)
     await devnet.producer.mine(START + 5000)
     later = BlockProducer(devnet.chain, devnet.pool, ChainClock(devnet.wall), 1)

@@ -1,7 +1,7 @@
-"""One process of `benchmarks.allreduce`: a rank of one contender.
+"""One Hydra or gloo rank of `benchmarks.allreduce`.
 
-It says where it can be reached, hears of the others, and then adds up once for each line that it reads. Times are
-those of the machine's monotonic clock, which all processes share.
+It prints its address, reads those of the other ranks, then runs one All-Reduce per input line. Timestamps come from the
+monotonic clock, which all processes share.
 """
 
 import asyncio
@@ -19,34 +19,34 @@ from hydra_node import allocator
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.record import Ranges
-from hydra_node.collective.protocol.workload import ANYTHING, CommittedStep, Contribution
+from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.vectors import Vector
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.bulk.stream import Payload
-from hydra_node.p2p.bulk.transport import Bulk
+from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
 
 
-def end() -> None:
-    """When whoever started this process is gone: so are the others, and there is nothing to put in order."""
+def exit_now() -> None:
+    """Exit without cleanup: the parent process is gone, and so are the other ranks."""
     os._exit(0)
 
 
-def say(**fields: Any) -> None:
+def emit(**fields: Any) -> None:
     try:
         sys.stdout.write(json.dumps(fields) + "\n")
         sys.stdout.flush()
     except BrokenPipeError:
-        end()
+        exit_now()
 
 
-async def hear() -> Any:
+async def receive() -> Any:
     line = await asyncio.to_thread(sys.stdin.readline)
     if not line:
-        end()
+        exit_now()
     return json.loads(line)
 
 
@@ -54,21 +54,21 @@ def gradient(rank: int, size: int) -> Vector:
     return np.random.default_rng(rank).standard_normal(size, dtype=np.float32)
 
 
-class Watch:
-    """Begins with a round and says how it went."""
+class Stopwatch:
+    """Measures the wall and CPU time of a round."""
 
     def __init__(self) -> None:
         self.started = time.monotonic()
         self.busy = time.process_time()
 
-    def say(self, result: Vector) -> None:
+    def emit(self, result: Vector) -> None:
         ended, busy = time.monotonic(), time.process_time()
         check = float(result[:: len(result) // 100].astype(np.float64).sum())
-        say(started=self.started, ended=ended, cpu=busy - self.busy, check=check)
+        emit(started=self.started, ended=ended, cpu=busy - self.busy, check=check)
 
 
 class Butterfly:
-    """Reduce-scatter and all-gather over payload connections: no digests, no votes, no tolerance."""
+    """Reduce-scatter and all-gather over the bulk transport, without digests, votes or fault tolerance."""
 
     def __init__(self, me: PeerId, peers: tuple[PeerId, ...], size: int) -> None:
         self.me = me
@@ -77,7 +77,7 @@ class Butterfly:
         start, stop = self.layout[me]
         self.shards = {peer: np.empty(stop - start, np.float32) for peer in peers if peer != me}
         self.result = np.empty(size, np.float32)
-        self.bulk: Bulk | None = None
+        self.bulk: BulkTransport | None = None
         self.loop = asyncio.get_running_loop()
         self.arrived: dict[bytes, asyncio.Semaphore] = {b"shard": asyncio.Semaphore(0), b"part": asyncio.Semaphore(0)}
 
@@ -109,37 +109,37 @@ class Butterfly:
 
 
 @contextlib.asynccontextmanager
-async def meet(host: str, entry: str) -> AsyncIterator[tuple[PeerNode, list[PeerAddress]]]:
-    """A node, and where all ranks can be reached."""
+async def rendezvous(host: str, entry: str) -> AsyncIterator[tuple[PeerNode, list[PeerAddress]]]:
+    """Start a node and exchange addresses with all ranks."""
     bootstrap = [] if entry == "-" else [PeerAddress.parse(entry)]
     async with PeerNode.start(Identity.generate(), host, bootstrap=bootstrap) as node:
-        say(address=str(node.address))
-        addresses = [PeerAddress.parse(text) for text in await hear()]
-        node.learn(addresses)
+        emit(address=str(node.address))
+        addresses = [PeerAddress.parse(text) for text in await receive()]
+        node.add_addresses(addresses)
         yield node, addresses
 
 
 async def bare(vector: Vector, encrypted: bool, host: str, entry: str) -> None:
-    async with meet(host, entry) as (node, addresses):
+    async with rendezvous(host, entry) as (node, addresses):
         butterfly = Butterfly(node.peer_id, tuple(address.peer_id for address in addresses), len(vector))
-        async with Bulk.start(node, "butterfly/1", butterfly.read, encrypted=encrypted) as bulk:
+        async with BulkTransport.start(node, "butterfly/1", butterfly.read, encrypted=encrypted) as bulk:
             butterfly.bulk = bulk
-            say(ready=True)
+            emit(ready=True)
             while True:
-                await hear()
-                watch = Watch()
+                await receive()
+                watch = Stopwatch()
                 result = await butterfly.reduce(vector)
-                watch.say(result)
+                watch.emit(result)
 
 
-class Rounds:
-    """A training that computes nothing: each round of the benchmark is a step."""
+class RoundWorkload:
+    """A workload that computes nothing and takes one step per benchmark round."""
 
-    outlook = ANYTHING
+    constraints = UNCONSTRAINED
 
     def __init__(self, vector: Vector) -> None:
         self.vector = vector
-        self.watch: Watch | None = None
+        self.watch: Stopwatch | None = None
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
         first = step * len(members)
@@ -147,26 +147,26 @@ class Rounds:
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
         if step == 0:
-            say(ready=True)
-        await hear()
-        self.watch = Watch()
+            emit(ready=True)
+        await receive()
+        self.watch = Stopwatch()
         return Contribution(self.vector, 1, Telemetry(1, 0.0))
 
     async def apply(self, committed: CommittedStep) -> bytes:
         assert self.watch is not None
-        self.watch.say(committed.vector)
+        self.watch.emit(committed.vector)
         return committed.step.to_bytes(32, "big")
 
     async def state(self) -> tuple[int, bytes]:
-        raise AssertionError("nobody joins a benchmark late")
+        raise AssertionError("unexpected state transfer")
 
     async def restore(self, step: int, state: memoryview) -> bytes:
-        raise AssertionError("nobody joins a benchmark late")
+        raise AssertionError("unexpected state transfer")
 
 
 async def recorded(vector: Vector, options: Options, host: str, entry: str) -> None:
-    async with meet(host, entry) as (node, _):
-        await Collective(node, node.identity, b"benchmark", Rounds(vector), options).run(until_step=10**6)
+    async with rendezvous(host, entry) as (node, _):
+        await Collective(node, node.identity, b"benchmark", RoundWorkload(vector), options).run(until_step=10**6)
 
 
 def gloo(vector: Vector, rank: int, peers: int, store: str) -> None:
@@ -175,12 +175,12 @@ def gloo(vector: Vector, rank: int, peers: int, store: str) -> None:
 
     torch.set_num_threads(1)
     dist.init_process_group("gloo", init_method=f"file://{store}", rank=rank, world_size=peers)
-    say(ready=True)
+    emit(ready=True)
     while sys.stdin.readline():
         work = torch.from_numpy(vector.copy())
-        watch = Watch()
+        watch = Stopwatch()
         dist.all_reduce(work)
-        watch.say(work.div_(peers).numpy())
+        watch.emit(work.div_(peers).numpy())
 
 
 def main() -> None:
@@ -189,7 +189,7 @@ def main() -> None:
     if kind == "gloo":
         gloo(vector, int(rank), int(peers), rest[0])
         return
-    allocator.keep_freed()
+    allocator.retain_freed_memory()
     if kind == "recorded":
         transport, codec, host, entry = rest
         options = Options(min_members=int(peers), encrypted=transport == "tls", codec=cast(Any, codec))

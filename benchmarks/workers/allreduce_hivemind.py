@@ -1,7 +1,7 @@
-"""The hivemind side of `benchmarks.allreduce`, run by a Python that has hivemind: allreduce_hivemind.py PEERS NUMBERS.
+"""The hivemind worker of `benchmarks.allreduce`. Run in hivemind's environment: allreduce_hivemind.py PEERS NUMEL.
 
-All averagers, each with processes of its own, belong to this one. A round begins when all have found their group, so
-only the exchange and the sum are measured.
+This process owns all averagers and their subprocesses. Timing starts after matchmaking, so only the All-Reduce itself
+is measured.
 """
 
 import json
@@ -13,10 +13,10 @@ import hivemind
 import torch
 from hivemind.averaging.control import AveragingStage
 
-PATIENCE = 120.0
+TIMEOUT = 120.0
 
 
-def say(what: Any) -> None:
+def emit(what: Any) -> None:
     sys.stdout.write(json.dumps(what) + "\n")
     sys.stdout.flush()
 
@@ -36,20 +36,20 @@ def main(peers: int, size: int) -> None:
             "request_timeout": 1.0,
         }
         averagers.append(hivemind.DecentralizedAverager([vector], table, prefix="bench", start=True, **options))
-    say({"version": hivemind.__version__})
+    emit({"version": hivemind.__version__})
     while sys.stdin.readline():
-        steps = [averager.step(require_trigger=True, wait=False, timeout=PATIENCE) for averager in averagers]
-        late = time.monotonic() + PATIENCE
+        steps = [averager.step(require_trigger=True, wait=False, timeout=TIMEOUT) for averager in averagers]
+        deadline = time.monotonic() + TIMEOUT
         while any(step.stage is not AveragingStage.AWAITING_TRIGGER for step in steps):
-            if time.monotonic() > late or any(step.done() for step in steps):
-                sys.exit("hivemind's averagers did not find each other")
+            if time.monotonic() > deadline or any(step.done() for step in steps):
+                sys.exit("hivemind matchmaking failed")
             time.sleep(0.01)
         started = time.monotonic()
         for step in steps:
             step.allow_allreduce()
         for step in steps:
-            step.result(PATIENCE)
-        say({"started": started, "ended": time.monotonic()})
+            step.result(TIMEOUT)
+        emit({"started": started, "ended": time.monotonic()})
 
 
 if __name__ == "__main__":

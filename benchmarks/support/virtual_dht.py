@@ -1,5 +1,4 @@
-"""A thousand DHT nodes in one process: the real classes on an event loop whose time is made up, over a network that
-delays and loses datagrams. Seeded; an hour passes as fast as the machine computes it."""
+"""A seeded DHT simulation: real nodes in one process, in virtual time, over a network with latency and packet loss."""
 
 import asyncio
 import hashlib
@@ -14,7 +13,7 @@ from typing import Any
 from unittest.mock import patch
 
 from hydra_node.p2p.dht import lookup, messages, records
-from hydra_node.p2p.dht.lookup_state import Contact, Walk
+from hydra_node.p2p.dht.lookup_state import Contact, LookupState
 from hydra_node.p2p.dht.service import Dht, DhtOptions
 from hydra_node.p2p.identity import Identity
 
@@ -22,13 +21,13 @@ START = 1_700_000_000.0
 Address = tuple[str, int]
 
 
-class Clockwork(selectors.DefaultSelector):
-    """Waiting takes no time: the clock is set forward instead."""
+class VirtualSelector(selectors.DefaultSelector):
+    """A selector that advances the clock instead of blocking."""
 
     now = 0.0
 
     def select(self, timeout: float | None = None) -> Any:
-        assert timeout is not None, "nothing will ever happen any more"
+        assert timeout is not None, "deadlock: no events are scheduled"
         self.now += max(0.0, timeout)
         return []
 
@@ -37,37 +36,37 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     """An event loop in virtual time whose datagrams go through `network`."""
 
     def __init__(self, network: "Network") -> None:
-        self.clockwork = Clockwork()
-        super().__init__(self.clockwork)
+        self.virtual_selector = VirtualSelector()
+        super().__init__(self.virtual_selector)
         self.network = network
 
     def time(self) -> float:
-        return self.clockwork.now
+        return self.virtual_selector.now
 
     async def create_datagram_endpoint(self, protocol_factory: Any, local_addr: Any = None, *_: Any, **__: Any) -> Any:
         protocol = protocol_factory()
-        transport = Wire(self.network, local_addr)
+        transport = VirtualTransport(self.network, local_addr)
         self.network.protocols[local_addr] = protocol
         protocol.connection_made(transport)
         return transport, protocol
 
 
-class PlayIdentity(Identity):
-    """Signs and is verified by a hash, which takes a hundredth of the time. Nobody forges anything here."""
+class FakeIdentity(Identity):
+    """An identity with hash-based fake signatures, which are 100 times faster. The simulation has no forgers."""
 
     def sign(self, message: bytes, *, domain: str = "message") -> bytes:
-        return play_signature(self.peer_id, message, domain)
+        return fake_signature(self.peer_id, message, domain)
 
 
-def play_signature(peer_id: str, message: bytes, domain: str) -> bytes:
+def fake_signature(peer_id: str, message: bytes, domain: str) -> bytes:
     return hashlib.blake2b(message, key=hashlib.sha256(f"{domain} {peer_id}".encode()).digest()).digest()
 
 
-def play_verify(peer_id: str, message: bytes, signature: bytes, *, domain: str) -> bool:
-    return signature == play_signature(peer_id, message, domain)
+def fake_verify(peer_id: str, message: bytes, signature: bytes, *, domain: str) -> bool:
+    return signature == fake_signature(peer_id, message, domain)
 
 
-class Wire(asyncio.DatagramTransport):
+class VirtualTransport(asyncio.DatagramTransport):
     """One node's socket."""
 
     def __init__(self, network: "Network", address: Address) -> None:
@@ -87,14 +86,14 @@ class Wire(asyncio.DatagramTransport):
 
 @dataclass
 class Network:
-    """Loses a share of the datagrams and delivers the others after 10 to 100 ms."""
+    """Drops a fraction `loss` of the datagrams and delivers the rest after 10 to 100 ms."""
 
     draw: random.Random
     loss: float = 0.05
     protocols: dict[Address, asyncio.DatagramProtocol] = field(default_factory=dict)
     carried: int = 0
     size: int = 0
-    """Bytes of all that was carried."""
+    """Total bytes sent."""
     sent: Counter[Address] = field(default_factory=Counter)
     """Datagrams by sender."""
 
@@ -104,7 +103,7 @@ class Network:
         self.sent[source] += 1
         if self.draw.random() >= self.loss:
             loop = asyncio.get_running_loop()
-            # in whole milliseconds: what arrives together takes one turn of the loop
+            # Rounding to milliseconds batches arrivals into fewer loop iterations.
             arrival = round(loop.time() + self.draw.uniform(0.01, 0.1), 3)
             loop.call_at(arrival, self._deliver, data, source, target)
 
@@ -114,11 +113,11 @@ class Network:
             protocol.datagram_received(data, source)
 
 
-class MeasuredWalk(Walk):
-    """Notes how many steps away from the asker the nearest node was found."""
+class MeasuredLookup(LookupState):
+    """A lookup that records the hop count to each node."""
 
-    newest: ContextVar["MeasuredWalk"] = ContextVar("newest")
-    """The last one that a task began."""
+    newest: ContextVar["MeasuredLookup"] = ContextVar("newest")
+    """The current task's latest lookup."""
 
     def __init__(self, target: bytes, own_id: bytes, start: Iterable[Contact], **bounds: int) -> None:
         self.newest.set(self)
@@ -126,22 +125,22 @@ class MeasuredWalk(Walk):
         self.depth = {contact.node_id: 1 for contact in start}
         super().__init__(target, own_id, start, **bounds)
 
-    def answered(self, contact: Contact, nodes: Iterable[Contact]) -> None:
+    def on_response(self, contact: Contact, nodes: Iterable[Contact]) -> None:
         nodes = list(nodes)
         for node in nodes:
             self.depth.setdefault(node.node_id, self.depth[contact.node_id] + 1)
-        super().answered(contact, nodes)
+        super().on_response(contact, nodes)
 
     @property
     def hops(self) -> int:
-        """How far the nearest node was; 0 if none answered."""
+        """The hop count to the closest node, or 0 if no node responded."""
         found = self.nearest()
         return self.depth[found[0].node_id] if found else 0
 
 
 @dataclass(eq=False)
 class Node:
-    """A running node. Dead ones leave without a word."""
+    """A running node."""
 
     name: str
     dht: Dht
@@ -150,7 +149,7 @@ class Node:
 
 
 class World:
-    """All nodes, and what happens to them."""
+    """The simulated nodes and their network."""
 
     def __init__(self, seed: int, loss: float = 0.05) -> None:
         self.draw = random.Random(seed)
@@ -160,19 +159,19 @@ class World:
         self._count = 0
 
     def run(self, scenario: Callable[["World"], Coroutine[Any, Any, None]]) -> None:
-        """Play a scenario to its end."""
+        """Run a scenario to completion."""
         loop = VirtualLoop(self.network)
         with (
-            patch.object(records, "verify", play_verify),
-            patch.object(messages, "verify", play_verify),
-            patch.object(lookup, "Walk", MeasuredWalk),
+            patch.object(records, "verify", fake_verify),
+            patch.object(messages, "verify", fake_verify),
+            patch.object(lookup, "LookupState", MeasuredLookup),
         ):
             try:
-                loop.run_until_complete(self._play(scenario))
+                loop.run_until_complete(self._run_scenario(scenario))
             finally:
                 loop.close()
 
-    async def _play(self, scenario: Callable[["World"], Coroutine[Any, Any, None]]) -> None:
+    async def _run_scenario(self, scenario: Callable[["World"], Coroutine[Any, Any, None]]) -> None:
         try:
             await scenario(self)
         finally:
@@ -180,34 +179,34 @@ class World:
                 await self.kill(node)
 
     async def start(self, bootstrap: Iterable[Address] = (), ahead: float = 0, state: Path | None = None) -> Node:
-        """A new node, in a network of its own, that publishes its name; its clock is `ahead` seconds fast.
+        """Start a node in its own subnet and publish its name. Its clock is `ahead` seconds fast.
 
-        Nodes with the same `state` file are one that comes back, elsewhere.
+        Reusing a `state` file restarts the same node at a new address.
         """
         self._count += 1
         number = self._count
         address = (f"{11 + number // 65536}.{number // 256 % 256}.{number % 256}.1", 4001)
-        identity = PlayIdentity.from_seed(
+        identity = FakeIdentity.from_seed(
             hashlib.sha256(str(state).encode()).digest() if state else self.draw.randbytes(32)
         )
         loop = asyncio.get_running_loop()
         dht = Dht(identity, bootstrap, state, DhtOptions(), clock=lambda: START + ahead + loop.time())
         node = Node(f"name/{number}", dht, address)
         ready = asyncio.Event()
-        node.task = asyncio.create_task(self._live(node, ready))
+        node.task = asyncio.create_task(self._run_node(node, ready))
         await ready.wait()
         self.nodes.append(node)
         return node
 
     async def kill(self, node: Node) -> None:
-        """End a node without a word to the others."""
+        """Crash a node without notifying its peers."""
         self.nodes.remove(node)
         self.network.protocols.pop(node.address, None)
         assert node.task is not None
         node.task.cancel()
         await asyncio.wait([node.task])
 
-    async def _live(self, node: Node, ready: asyncio.Event) -> None:
+    async def _run_node(self, node: Node, ready: asyncio.Event) -> None:
         async with node.dht.open(*node.address):
             ready.set()
             async with asyncio.TaskGroup() as tasks:
@@ -215,7 +214,7 @@ class World:
                 await node.dht.publish(node.name, node.name.encode(), 3600)
 
     async def found(self, reader: Node, name: str) -> bool:
-        """Whether a node finds what was published under a name. How many hops away is added to `hops`."""
+        """Return whether `reader` finds the record for `name`, and append the hop count to `hops`."""
         records = await reader.dht.find(name)
-        self.hops.append(MeasuredWalk.newest.get().hops)
+        self.hops.append(MeasuredLookup.newest.get().hops)
         return any(record.value == name.encode() for record in records)

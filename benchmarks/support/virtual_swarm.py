@@ -1,8 +1,8 @@
-"""The real members of a swarm in virtual time, on links that take their time.
+"""A discrete-event simulation of real swarm members over links with limited bandwidth and latency.
 
-Large messages share a machine's link; small ones wait for small ones only, and hold the large ones up. What a node
-refuses to send for its size is lost here, too, unless `bounded` is false. Vectors are 64 chunks long and stand for
-longer ones. Hashing, adding up and checking signatures take no time.
+Large messages share a machine's link, and small ones take priority over them. Oversized messages are dropped as a real
+node would, unless `bounded` is false. Vectors of 64 chunks stand in for longer ones. Hashing, summation and signature
+verification take no time.
 """
 
 import hashlib
@@ -15,8 +15,8 @@ from functools import partial
 
 import numpy as np
 
-from benchmarks.devices import Device
-from hydra_node.batching.planner import SharePlanner
+from benchmarks.support.devices import Device
+from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
@@ -24,45 +24,45 @@ from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.record import Ranges
 from hydra_node.collective.protocol.workload import Contribution
-from hydra_node.collective.runtime.result_buffer import add_up
-from hydra_node.collective.runtime.send_queue import AGAIN_SECONDS, LARGE
+from hydra_node.collective.runtime.result_buffer import reduce_shard
+from hydra_node.collective.runtime.send_queue import MIN_BULK_BYTES, RETRANSMIT_SECONDS
 from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.piece import Piece, measure
 from hydra_node.collective.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
-from hydra_node.testing.collective.invariants import ToyKeys
+from hydra_node.testing.collective.invariants import FakeKeys
 
 SIZE = MAX_CHUNKS * MIN_CHUNK
 VECTOR = SIZE * DTYPE.itemsize
 PIECE = 64 * 1024
 STATE = 3
-"""Vectors in the state of a training: parameters, and two of AdamW."""
+"""Vectors in the training state: the parameters and two AdamW moments."""
 FP32 = CODECS["fp32"]
 SWARM = hashlib.sha256(b"virtual swarm").digest()
 PROTOCOL = f"collective/1/{SWARM.hex()}"
-BEAT = 2.0
-"""Seconds between signs of life: a quarter as many as usual, because they are most of the messages."""
+HEARTBEAT_SECONDS = 2.0
+"""Heartbeat interval in seconds. It is four times the default, because heartbeats dominate the message count."""
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """`size` bytes a vector; each machine computes `samples` between two agreements, on average."""
+    """`size` is the vector size in bytes; `samples` is the mean per machine between synchronizations."""
 
     size: int = 10_000_000
     samples: int = 64
 
 
 @dataclass(slots=True)
-class Line:
-    """One direction of a machine's link, and until when it is taken by small and by large messages."""
+class Link:
+    """One direction of a machine's link. `small` and `large` are the times until which each queue is busy."""
 
     rate: float
     small: float = 0.0
     large: float = 0.0
 
-    def carry(self, size: float, now: float, *, large: bool) -> float:
-        """When a message that is ready now will be through. Small ones overtake large ones and hold them up."""
+    def transmit(self, size: float, now: float, *, large: bool) -> float:
+        """Enqueue a message and return its completion time. Small messages preempt large ones."""
         seconds = size / self.rate
         if large:
             self.large = max(now, self.large) + seconds
@@ -74,28 +74,28 @@ class Line:
 
 @dataclass(slots=True)
 class Machine:
-    """A member on its machine. `sent` are bytes by kind of message, `left` when a piece of a vector left for whom.
+    """A member and its links. `sent` counts bytes by message type; `left` holds delivery times for deduplication.
 
-    Large messages take turns, a piece each; `waiting` are those whose turn comes, and a piece may be `sending`.
+    Large messages in `waiting` are sent round-robin, one piece at a time. `sending` is set while a piece is being sent.
     """
 
     name: str
     device: Device
     member: Member
-    up: Line
-    down: Line
+    up: Link
+    down: Link
     step: int = 0
     busy_until: float = 0.0
     woken_for: float = float("inf")
     sent: Counter[str] = field(default_factory=Counter)
     left: dict[object, float] = field(default_factory=dict)
-    waiting: deque["Sending"] = field(default_factory=deque)
+    waiting: deque["Transfer"] = field(default_factory=deque)
     sending: bool = False
 
 
 @dataclass(slots=True)
-class Sending:
-    """A large message on its way, of which `rest` bytes have not left yet."""
+class Transfer:
+    """A large message in transmission, with `rest` bytes still to send."""
 
     target: Machine
     message: msg.Message
@@ -105,7 +105,7 @@ class Sending:
 
 @dataclass(slots=True)
 class Step:
-    """A committed step: until when it took, who is in it, and for how long its machines computed in all."""
+    """A committed step: completion time, contributor count and total compute seconds."""
 
     at: float
     contributors: int
@@ -113,11 +113,11 @@ class Step:
 
 
 class StalledError(Exception):
-    """Members agree on nothing any more."""
+    """The swarm has stopped committing steps."""
 
 
 class Swarm:
-    """`refused` counts messages by kind that no node would send; `steps` are the committed ones."""
+    """A simulated swarm. `refused` counts oversized messages by type; `steps` lists the committed steps."""
 
     def __init__(self, devices: Sequence[Device], job: Job, *, bounded: bool = True) -> None:
         self.now = 0.0
@@ -127,7 +127,7 @@ class Swarm:
         self._job = job
         self._bounded = bounded
         self._vector = measure(np.ones(SIZE, DTYPE), SIZE)
-        self._planner = SharePlanner("rl")
+        self._planner = BatchPlanner("rl")
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._newest: msg.Message | None = None
@@ -135,43 +135,41 @@ class Swarm:
         options = Options(
             min_members=len(devices),
             max_members=len(devices),
-            beat=BEAT,
+            heartbeat_interval=HEARTBEAT_SECONDS,
             history_bytes=Options().history_bytes * VECTOR // job.size,
         )
         for place, device in enumerate(devices):
             name = name_of(place)
-            member = Member(name, 1_700_000_000_000_000_000, SWARM, ToyKeys(name), options)
-            self.machines[name] = Machine(name, device, member, Line(device.up), Line(device.down))
+            member = Member(name, 1_700_000_000_000_000_000, SWARM, FakeKeys(name), options)
+            self.machines[name] = Machine(name, device, member, Link(device.up), Link(device.down))
         for machine in self.machines.values():
             others = tuple(name for name in self.machines if name != machine.name)
             self._at(0.0, partial(self._feed, machine, ev.Discovered(others)))
 
-    def run(self, steps: int, patience: float = 1800.0) -> None:
-        """Until so many more steps are applied everywhere; raises Stalled if none is within `patience` seconds."""
+    def run(self, steps: int, timeout: float = 1800.0) -> None:
+        """Run until all members apply `steps` more steps. Raises StalledError after `timeout` seconds without one."""
         wanted = len(self.steps) + steps
         last = self.now
         while any(machine.step < wanted for machine in self.machines.values()):
             self.now, _, action = heapq.heappop(self._queue)
             action()
             last = max(last, self.steps[-1].at if self.steps else 0.0)
-            if self.now > last + patience:
-                raise StalledError(
-                    f"{len(self.machines)} members commit nothing; refused for their size: {self.refused}"
-                )
+            if self.now > last + timeout:
+                raise StalledError(f"{len(self.machines)} members stalled; oversized messages: {self.refused}")
 
     # the network
 
     def _transmit(self, source: Machine, action: ev.Send) -> None:
         message, target = action.message, self.machines[action.to]
         if isinstance(message, msg.Value):
-            # the only piece of a vector that is hashed where it comes in alone
+            # The only vector message that is hashed solely on receipt, so it must pass through the decoder.
             body, numbers = msg.encode(message, FP32)
             message = msg.decode(body, b"".join(numbers), FP32)
         kind = type(message).__name__
         payload = self._payload(message)
         key = _key(message, action.to)
         if key is not None:
-            if self.now < source.left.get(key, float("-inf")) + AGAIN_SECONDS:
+            if self.now < source.left.get(key, float("-inf")) + RETRANSMIT_SECONDS:
                 return
             source.left[key] = float("inf")
         try:
@@ -179,8 +177,8 @@ class Swarm:
         except FrameTooLargeError:
             self.refused[kind] += 1
             return
-        if size >= LARGE:
-            source.waiting.append(Sending(target, message, size, size))
+        if size >= MIN_BULK_BYTES:
+            source.waiting.append(Transfer(target, message, size, size))
             if not source.sending:
                 self._send_next(source)
         else:
@@ -189,45 +187,45 @@ class Swarm:
     def _send(
         self, source: Machine, target: Machine, message: msg.Message, size: int, *, large: bool, last: bool
     ) -> float:
-        """Seconds until these bytes have left."""
+        """Transmit `size` bytes and return the seconds until they have left the sender."""
         source.sent[type(message).__name__] += size
-        seconds = source.up.carry(size, self.now, large=large) - self.now
+        seconds = source.up.transmit(size, self.now, large=large) - self.now
         arrive = partial(self._arrive, source, target, message, size, large=large, last=last)
         self._at(seconds + source.device.delay(target.device), arrive)
         return seconds
 
     def _send_next(self, source: Machine) -> None:
-        """Sends a piece of the next large message, but no part for an attempt that was given up before it began."""
+        """Send one piece of the next large message, skipping unstarted parts of abandoned attempts."""
         source.sending = False
         while source.waiting and not source.sending:
-            going = source.waiting.popleft()
-            message, target = going.message, going.target
-            if going.rest == going.size and isinstance(message, msg.Part) and _outdated(message, source.member):
+            transfer = source.waiting.popleft()
+            message, target = transfer.message, transfer.target
+            if transfer.rest == transfer.size and isinstance(message, msg.Part) and _outdated(message, source.member):
                 source.left.pop(_key(message, target.name), None)
                 continue
-            piece = min(PIECE, going.rest)
-            going.rest -= piece
+            piece = min(PIECE, transfer.rest)
+            transfer.rest -= piece
             source.sending = True
-            seconds = self._send(source, target, message, piece, large=True, last=not going.rest)
+            seconds = self._send(source, target, message, piece, large=True, last=not transfer.rest)
             self._at(seconds, partial(self._send_next, source))
-            if going.rest:
-                source.waiting.append(going)
+            if transfer.rest:
+                source.waiting.append(transfer)
 
     def _arrive(
         self, source: Machine, target: Machine, message: msg.Message, size: int, *, large: bool, last: bool
     ) -> None:
-        """These bytes are here, unless others are before them; with the last ones the message is whole."""
-        through = max(self.now, target.down.carry(size, self.now - size / target.device.down, large=large))
+        """Queue bytes on the receiver's downlink, and deliver the message after its last piece."""
+        through = max(self.now, target.down.transmit(size, self.now - size / target.device.down, large=large))
         if not last:
             return
         key = _key(message, target.name)
         if key is not None:
-            # a sender is done when the receiver has taken everything
+            # A send completes when the receiver has read everything.
             source.left[key] = through
         self._at(through - self.now, partial(self._feed, target, ev.Received(source.name, message)))
 
     def _header(self, message: msg.Message) -> int:
-        """The encoded size of all but the payload; encoded once for all to whom it is sent."""
+        """Return the encoded size without the payload, cached across the recipients of a broadcast."""
         if message is not self._newest:
             body, _ = msg.encode(message, FP32)
             if self._bounded:
@@ -236,7 +234,7 @@ class Swarm:
         return self._size
 
     def _payload(self, message: msg.Message) -> int:
-        if isinstance(message, msg.Measured):
+        if isinstance(message, msg.VectorMessage):
             return round(len(message.payload) / SIZE * self._job.size)
         if isinstance(message, msg.Chunk):
             return STATE * self._job.size
@@ -245,14 +243,14 @@ class Swarm:
             return results * self._job.size + records
         return 0
 
-    # members and what they ask for
+    # member events and actions
 
     def _feed(self, machine: Machine, event: ev.Event) -> None:
         for action in machine.member.handle(event, self.now):
             if isinstance(action, ev.Send):
                 self._transmit(machine, action)
             elif isinstance(action, ev.Sum):
-                total: Piece = add_up(action, np.empty(action.length, DTYPE), FP32)
+                total: Piece = reduce_shard(action, np.empty(action.length, DTYPE), FP32)
                 self._at(0.0, partial(self._feed, machine, ev.Summed(action, total)))
             else:
                 self._work(machine, action)
@@ -267,22 +265,22 @@ class Swarm:
             self._feed(machine, ev.Tick())
 
     def _work(self, machine: Machine, action: ev.Action) -> None:
-        """The training, one thing after the other."""
+        """Simulate a workload call. Calls on one machine run sequentially."""
         match action:
-            case ev.AskPlan(step, members, telemetry):
+            case ev.RequestPlan(step, members, telemetry):
                 event: ev.Event = ev.Planned(step, self._plan(step, members, telemetry))
                 seconds = 0.0
-            case ev.AskContribution(step, ranges):
+            case ev.RequestContribution(step, ranges):
                 samples = sum(stop - start for start, stop in ranges)
                 seconds = samples * machine.device.per_sample
-                work = Contribution(self._vector.numbers, samples, Telemetry(samples, max(seconds, 1e-6)))
+                work = Contribution(self._vector.values, samples, Telemetry(samples, max(seconds, 1e-6)))
                 event = ev.Contributed(step, ranges, work, self._vector)
             case ev.Apply(committed):
                 machine.step = committed.step + 1
                 self._note(committed.record.contributors, committed.record.samples, committed.step)
                 event, seconds = ev.Applied(committed.step, _digest(committed.step + 1)), 0.0
-            case ev.AskState():
-                event, seconds = ev.StateTaken(machine.step, bytes(8)), 0.0
+            case ev.RequestSnapshot():
+                event, seconds = ev.SnapshotTaken(machine.step, bytes(8)), 0.0
             case ev.Restore(step, _):
                 machine.step = step
                 event, seconds = ev.Restored(step, _digest(step)), 0.0
@@ -293,7 +291,7 @@ class Swarm:
 
     def _plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
         total = self._job.samples * len(self.machines)
-        shares = self._planner.plan(total, members, telemetry).shares
+        shares = self._planner.plan(total, members, telemetry).sizes
         ends = itertools.accumulate(shares.values(), initial=step * total)
         return {
             name: ((start, start + share),) if share else ()
@@ -301,7 +299,7 @@ class Swarm:
         }
 
     def _note(self, contributors: tuple[str, ...], samples: tuple[int, ...], step: int) -> None:
-        """A step counts as long as the last member that applies it."""
+        """Record a step, which completes when the last member applies it."""
         computed = sum(
             count * self.machines[name].device.per_sample for name, count in zip(contributors, samples, strict=True)
         )
@@ -315,27 +313,27 @@ class Swarm:
 
 
 def name_of(place: int) -> str:
-    """As long as a real peer's."""
+    """Return a fake peer ID of realistic length."""
     return f"12D3KooW{place:044d}"
 
 
 def _digest(step: int) -> bytes:
-    """Of the state before a step."""
+    """Return the digest of the state before `step`."""
     return hashlib.sha256(step.to_bytes(8, "big")).digest()
 
 
 def _outdated(part: msg.Part, member: Member) -> bool:
-    """Whether the member that sends a part is past the attempt that it is for."""
+    """Return whether the sender has moved past the part's attempt."""
     if member.log is None or member.slot is None or member.slot.round is None or part.height != member.log.height:
         return member.log is None or part.view != member.log.view.number
     return part.attempt < member.slot.round.plan.attempt
 
 
 def _key(message: msg.Message, to: str) -> object:
-    """What is not sent to the same peer again while it is on its way (as in `collective.outbox`)."""
+    """Return the key that deduplicates in-flight messages, as in `collective.runtime.send_queue`."""
     match message:
         case msg.Shard():
-            return to, message.binding.step, message.start
+            return to, message.commitment.step, message.start
         case msg.Part():
             return to, message.height, message.view, message.attempt, message.owner
         case msg.Value():

@@ -1,7 +1,7 @@
-"""The torchft side of `benchmarks.allreduce`, run by a Python that has torchft: allreduce_torchft.py PEERS NUMBERS.
+"""The torchft worker of `benchmarks.allreduce`. Run in torchft's environment: allreduce_torchft.py PEERS NUMEL.
 
-Each rank is a process and a replica group of its own, on gloo. The quorum, which torchft finds during the forward pass,
-is there when a round begins; the sum and the vote on it are measured.
+Each rank is a separate process and replica group, on gloo. Timing covers the All-Reduce and the commit vote, but not
+the quorum, which torchft overlaps with the forward pass.
 """
 
 import importlib.metadata
@@ -18,26 +18,26 @@ from torch.distributed import TCPStore
 from torchft import Manager, ProcessGroupGloo
 from torchft.coordination import LighthouseServer
 
-PATIENCE = timedelta(seconds=120)
+TIMEOUT = timedelta(seconds=120)
 
 
-def say(what: Any) -> None:
+def emit(what: Any) -> None:
     sys.stdout.write(json.dumps(what) + "\n")
     sys.stdout.flush()
 
 
 def rank(number: int, peers: int, size: int, lighthouse: str, orders: Connection) -> None:
-    """Adds up whenever it is told to."""
+    """Run one All-Reduce for each request from the parent."""
     torch.set_num_threads(1)
     store = TCPStore("localhost", 0, is_master=True, wait_for_workers=False)
     vector = torch.randn(size, generator=torch.Generator().manual_seed(number))
     manager = Manager(
-        pg=ProcessGroupGloo(timeout=PATIENCE),
+        pg=ProcessGroupGloo(timeout=TIMEOUT),
         load_state_dict=lambda _: None,
         state_dict=dict,
         min_replica_size=peers,
-        timeout=PATIENCE,
-        quorum_timeout=PATIENCE,
+        timeout=TIMEOUT,
+        quorum_timeout=TIMEOUT,
         rank=0,
         world_size=1,
         store_addr="localhost",
@@ -54,7 +54,7 @@ def rank(number: int, peers: int, size: int, lighthouse: str, orders: Connection
         orders.recv()
         manager.allreduce(total).wait()
         if not manager.should_commit():
-            sys.exit("torchft threw a step away")
+            sys.exit("torchft did not commit a step")
         orders.send(time.monotonic())
 
 
@@ -68,14 +68,14 @@ def main(peers: int, size: int) -> None:
         processes.Process(target=rank, args=arguments, daemon=True).start()
         theirs.close()
         ranks.append(mine)
-    say({"version": importlib.metadata.version("torchft")})
+    emit({"version": importlib.metadata.version("torchft")})
     while sys.stdin.readline():
         for each in ranks:
             each.recv()
         started = time.monotonic()
         for each in ranks:
             each.send(None)
-        say({"started": started, "ended": max(each.recv() for each in ranks)})
+        emit({"started": started, "ended": max(each.recv() for each in ranks)})
 
 
 if __name__ == "__main__":

@@ -1,12 +1,12 @@
-"""One trainer of `benchmarks.local_steps`: it says where it can be reached, and at the end how it went."""
+"""One trainer of `benchmarks.local_steps`. It prints its address at startup and its results on exit."""
 
 import asyncio
-import json
 import sys
 import time
 from pathlib import Path
 
-from benchmarks.local_steps import TRAINERS, rows_of, spec_of
+from benchmarks.local_steps import TRAINERS, build_spec, split_text
+from benchmarks.support.processes import emit
 from hydra_node import allocator
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.record import Ranges
@@ -19,8 +19,8 @@ from hydra_node.training.engine.evaluate import evaluate
 from hydra_node.training.engine.workload import TrainingWorkload
 
 
-class Timed(TrainingWorkload):
-    """Knows how long it has computed, and since when: the first step's beginning."""
+class TimedWorkload(TrainingWorkload):
+    """Tracks compute time and the wall time since the start of the first step."""
 
     began = ended = computing = 0.0
 
@@ -37,23 +37,19 @@ class Timed(TrainingWorkload):
         return digest
 
 
-def say(**facts: object) -> None:
-    print(json.dumps(facts), flush=True)
-
-
-async def main(text: str, agreements: int, host: str, bootstrap: list[str]) -> None:
-    spec = spec_of(text, agreements)
-    train, held_out = rows_of(text, spec)
+async def main(text: str, outer_steps: int, host: str, bootstrap: list[str]) -> None:
+    spec = build_spec(text, outer_steps)
+    train, validation = split_text(text, spec)
     identity = Identity.generate()
     async with PeerNode.start(identity, host, 0, [PeerAddress.parse(each) for each in bootstrap]) as node:
-        say(address=str(node.address))
-        with Timed(spec, train, str(node.peer_id)) as workload:
-            options = Options(min_members=TRAINERS, codec=spec.codec, clip_slack=spec.clip, floor=60.0)
+        emit(address=str(node.address))
+        with TimedWorkload(spec, train, str(node.peer_id)) as workload:
+            options = Options(min_members=TRAINERS, codec=spec.codec, clip_slack=spec.clip, min_timeout=60.0)
             await Collective(node, identity, b"local steps", workload, options).run(spec.steps)
-            loss = evaluate(spec, workload.training.parameters, held_out).loss
-            say(computing=workload.computing / (workload.ended - workload.began), loss=loss)
+            loss = evaluate(spec, workload.training.parameters, validation).loss
+            emit(computing=workload.computing / (workload.ended - workload.began), loss=loss)
 
 
 if __name__ == "__main__":
-    allocator.keep_freed()
+    allocator.retain_freed_memory()
     asyncio.run(main(Path(sys.argv[1]).read_text(), int(sys.argv[2]), sys.argv[3], sys.argv[4:]))

@@ -5,13 +5,13 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 BLOCK = 30_000_000
-"""Gas that fits into a block of the development chain."""
+"""The block gas limit of the development chain."""
 
 
 def table() -> dict[str, int]:
-    """Gas by action."""
+    """Return the gas used, by action."""
     rows = re.findall(
         r"^\| ([^|]+) \| ([\d,]+) \|", (ROOT / "docs/reference/gas.md").read_text(encoding="utf-8"), re.MULTILINE
     )
@@ -19,7 +19,7 @@ def table() -> dict[str, int]:
 
 
 def bound(contract: str, constant: str) -> int:
-    """A bound that a contract sets."""
+    """Read an integer constant from a contract's source."""
     source = (ROOT / "contracts" / f"{contract}.sol").read_text(encoding="utf-8")
     found = re.search(rf"constant {constant} = (\d+);", source)
     assert found is not None, f"{contract} has no {constant}"
@@ -27,26 +27,26 @@ def bound(contract: str, constant: str) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Bill:
-    """What goes onto the chain."""
+class ChainUsage:
+    """A transaction count and its total gas."""
 
     transactions: int
     gas: int
 
     @property
     def blocks(self) -> float:
-        """How many blocks it fills."""
+        """The equivalent number of full blocks."""
         return self.gas / BLOCK
 
 
-def settlement(trainers: int, validators: int) -> Bill:
-    """A round: each trainer posts its record, and validators attest until two thirds have."""
+def settlement(trainers: int, validators: int) -> ChainUsage:
+    """Return the cost of a round: one record per trainer, and attestations from two thirds of the validators."""
     gas = table()
     attesting = math.ceil(validators * 2 / 3)
     used = trainers * gas["record"] + (attesting - 1) * gas["attestation"] + gas["attestation that settles a round"]
-    return Bill(trainers + attesting, used)
+    return ChainUsage(trainers + attesting, used)
 
 
-def claims(trainers: int) -> Bill:
-    """Everybody claims once, for all rounds together."""
-    return Bill(trainers, trainers * table()["claim, first"])
+def claims(trainers: int) -> ChainUsage:
+    """Return the cost of one cumulative claim per trainer."""
+    return ChainUsage(trainers, trainers * table()["claim, first"])

@@ -1,7 +1,7 @@
-"""The hivemind side of `benchmarks.dht`, run by a Python that has hivemind: dht_hivemind.py PEERS DEAD TTL.
+"""The hivemind worker of `benchmarks.dht`. Run in hivemind's environment: dht_hivemind.py PEERS DEAD TTL.
 
-Ends without a word where hivemind is not installed. Reads lines `store KEY PEER PEER ...` or `get KEY PEER PEER ...`
-from standard input, has all these peers do it at once, and prints {"seconds": ..., "found": ...}.
+Reads `store KEY PEER PEER ...` or `get KEY PEER PEER ...` from stdin, runs it on those peers concurrently, and prints
+{"seconds": ..., "found": ...}. Exits silently if hivemind is not installed.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ except ImportError:
 
 
 async def main(peers: int, dead: int, ttl: float) -> None:
-    """Start the peers, each a process with a go-libp2p daemon beside it, then serve."""
+    """Start the peers, each a process with its own go-libp2p daemon, then serve requests."""
     nodes: list[Any] = []
     try:
         for _ in range(peers):
@@ -25,7 +25,7 @@ async def main(peers: int, dead: int, ttl: float) -> None:
             nodes.append(await asyncio.to_thread(hivemind.DHT, initial_peers=start, start=True))
         for node in nodes[peers - dead :]:
             node.kill()
-        say({"version": hivemind.__version__})
+        emit({"version": hivemind.__version__})
         while line := await asyncio.to_thread(sys.stdin.readline):
             operation, key, *numbers = line.split()
             chosen = [int(number) for number in numbers]
@@ -34,14 +34,14 @@ async def main(peers: int, dead: int, ttl: float) -> None:
                 found = await store(nodes, key, chosen, ttl)
             else:
                 found = await get(nodes, key, chosen)
-            say({"seconds": time.perf_counter() - begun, "found": found})
+            emit({"seconds": time.perf_counter() - begun, "found": found})
     finally:
         for node in nodes:
             node.shutdown()
 
 
 async def store(nodes: list[Any], key: str, writers: list[int], ttl: float) -> int:
-    """Each writer stores a subkey of its own; how many were stored."""
+    """Store one subkey per writer and return the number of successes."""
     expires = hivemind.utils.get_dht_time() + ttl
 
     async def one(number: int) -> bool:
@@ -53,7 +53,7 @@ async def store(nodes: list[Any], key: str, writers: list[int], ttl: float) -> i
 
 
 async def get(nodes: list[Any], key: str, readers: list[int]) -> int:
-    """Each reader reads the key; how many values came to all of them together."""
+    """Read the key from each reader and return the total number of values found."""
 
     async def one(number: int) -> int:
         result = await nodes[number].get(key, latest=True, return_future=True)
@@ -62,8 +62,7 @@ async def get(nodes: list[Any], key: str, readers: list[int]) -> int:
     return sum(await asyncio.gather(*map(one, readers)))
 
 
-def say(value: dict[str, Any]) -> None:
-    """One JSON object a line."""
+def emit(value: dict[str, Any]) -> None:
     sys.stdout.write(json.dumps(value) + "\n")
     sys.stdout.flush()
 

@@ -1,29 +1,23 @@
-"""A member of `benchmarks.soak`: soak_worker [BOOTSTRAP]. Takes tiny steps until it is killed; tells what it holds."""
+"""One member of `benchmarks.soak`, given an optional bootstrap address. It trains until killed."""
 
 import asyncio
 import gc
-import json
 import sys
-from typing import Any
 
 import torch
 from torch import nn
 from torch.utils.data import TensorDataset
 
 import hydra_node
+from benchmarks.support.processes import emit
 
-FOR_EVER = 100_000_000
+MAX_STEPS = 100_000_000
 PERIOD = 100
 """Steps between two reports."""
 
 
-def say(**what: Any) -> None:
-    sys.stdout.write(json.dumps(what) + "\n")
-    sys.stdout.flush()
-
-
 def tasks() -> int:
-    """Tasks of all event loops of this process that have not ended."""
+    """Count the unfinished tasks of all event loops in this process."""
     return sum(type(each) is asyncio.Task and not each.done() for each in gc.get_objects())
 
 
@@ -34,15 +28,15 @@ def main(*bootstrap: str) -> None:
     data = TensorDataset(features, (features.sum(dim=1) > 0).long())
     model = nn.Linear(8, 2)
     optimizer = torch.optim.AdamW(model.parameters(), lr=1e-3)
-    job = hydra_node.SwarmJob("soak", FOR_EVER, global_batch=24, bootstrap=bootstrap)
+    job = hydra_node.SwarmJob("soak", MAX_STEPS, global_batch=24, bootstrap=bootstrap)
     with hydra_node.Swarm.join(job) as swarm:
-        say(address=swarm.address)
+        emit(address=swarm.address)
         for given, wanted in swarm.batches(data):
             nn.functional.cross_entropy(model(given), wanted).backward()
             swarm.step(optimizer)
             optimizer.zero_grad()
             if swarm.steps % PERIOD == 0:
-                say(step=swarm.steps, tasks=tasks())
+                emit(step=swarm.steps, tasks=tasks())
 
 
 if __name__ == "__main__":

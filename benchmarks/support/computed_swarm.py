@@ -1,11 +1,11 @@
-"""What a step of a swarm should cost, computed from who sends what to whom: for swarms too large to be driven.
+"""An analytical cost model of one step, for swarms too large to simulate.
 
-Who sends how much follows from the real layout, and how large messages are from the real encoders. Nobody is late or
-left out, signs of life cost no time, and a phase ends when its slowest member is done. A step takes as long as
+Traffic follows from the real sharding and message sizes from the real encoders. The model has no stragglers, heartbeats
+take no time, and each phase ends when its slowest member finishes. The step time is
 
-    plan + computing + shards + decision + sums from group to group + parts + votes
+    plan + compute + reduce-scatter + decision + inter-group reduction + all-gather + votes
 
-where a swarm of one group decides while parts are under way.
+With a single group, the decision overlaps with the all-gather.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,19 +15,19 @@ from typing import Any
 
 import numpy as np
 
-from benchmarks.devices import Device
-from benchmarks.virtual_swarm import FP32, SIZE, SWARM, Job, name_of
+from benchmarks.support.devices import Device
+from benchmarks.support.virtual_swarm import FP32, SIZE, SWARM, Job, name_of
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.record import Binding, StepRecord
-from hydra_node.collective.tensor.sharding import Layout, choose_owners, layout
+from hydra_node.collective.protocol.record import Commitment, StepRecord
+from hydra_node.collective.tensor.sharding import ShardLayout, choose_owners, layout
 from hydra_node.collective.tensor.vectors import MAX_CHUNKS
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
 
-RUN = 1_700_000_000_000_000_000
+INCARNATION = 1_700_000_000_000_000_000
 STEP = 1000
 DIGEST = bytes(32)
 SIGNATURE = bytes(64)
@@ -36,30 +36,27 @@ FENCE: dict[str, Any] = {"height": STEP, "view": 1, "attempt": 0}
 
 
 def names(count: int) -> tuple[str, ...]:
-    """The members of a swarm."""
     return tuple(name_of(place) for place in range(count))
 
 
-def binding(peer: str) -> Binding:
-    """What a member signs of its contribution."""
-    return Binding(SWARM, STEP, peer, RUN, RANGES, 64, SIZE, (DIGEST,) * MAX_CHUNKS, SIGNATURE)
+def commitment(peer: str) -> Commitment:
+    return Commitment(SWARM, STEP, peer, INCARNATION, RANGES, 64, SIZE, (DIGEST,) * MAX_CHUNKS, SIGNATURE)
 
 
 def plan(members: int) -> msg.Plan:
-    """A leader's plan."""
     everyone = names(members)
     return msg.Plan(**FENCE, step=STEP, participants=everyone, owners=everyone, ranges=dict.fromkeys(everyone, RANGES))
 
 
-def decision(members: int) -> msg.Decide:
-    """A leader's decision in which everybody's work is."""
+def decision(members: int) -> msg.Accept:
+    """Build a decision that includes every member's contribution."""
     everyone = names(members)
     record = StepRecord(
         **FENCE,
         swarm=SWARM,
         step=STEP,
         members=everyone,
-        incarnations=(RUN,) * members,
+        incarnations=(INCARNATION,) * members,
         ranges=dict.fromkeys(everyone, RANGES),
         size=SIZE,
         contributors=everyone,
@@ -72,26 +69,26 @@ def decision(members: int) -> msg.Decide:
         state_digest=DIGEST,
         previous_digest=DIGEST,
     )
-    return msg.Decide(**FENCE, record=record)
+    return msg.Accept(**FENCE, record=record)
 
 
 def report(senders: int) -> msg.Report:
-    """What an owner that holds so many contributions tells the leader."""
-    received = tuple(msg.Received.of(binding(peer), 1.5) for peer in names(senders))
+    """Build a shard owner's report of `senders` contributions."""
+    received = tuple(msg.ShardReceipt.of(commitment(peer), 1.5) for peer in names(senders))
     return msg.Report(**FENCE, received=received, state_digest=DIGEST, telemetry=Telemetry(64, 0.1, 0.1, 0.1))
 
 
 VOTE = msg.Vote(**FENCE, digest=DIGEST, signature=SIGNATURE)
-STATUS = msg.Status(incarnation=RUN, genesis=DIGEST, height=STEP, view=1, promised=0)
+STATUS = msg.Status(incarnation=INCARNATION, genesis=DIGEST, height=STEP, view=1, promised=0)
 
 
 def body(message: msg.Message) -> int:
-    """Bytes of a message without its payload."""
+    """Return the size of a message without its payload, in bytes."""
     return len(msg.encode(message, FP32)[0])
 
 
-def travels(message: msg.Message) -> bool:
-    """Whether a node sends a message of this size, and another one accepts it."""
+def fits_limits(message: msg.Message) -> bool:
+    """Return whether a message is within the size limits of both sender and receiver."""
     encoded, _ = msg.encode(message, FP32)
     try:
         encode_head(1, Head(MessageType.ONE_WAY, SWARM.hex(), 0, encoded, 0))
@@ -101,31 +98,31 @@ def travels(message: msg.Message) -> bool:
     return True
 
 
-def largest(works: Callable[[int], bool], most: int) -> int:
-    """The largest number up to `most` that works, if all smaller ones do."""
-    low, high = 1, most
+def find_max(works: Callable[[int], bool], upper: int) -> int:
+    """Binary-search the largest number up to `upper` for which the monotonic predicate `works` holds."""
+    low, high = 1, upper
     while low < high:
         middle = (low + high + 1) // 2
         low, high = (middle, high) if works(middle) else (low, middle - 1)
     return low
 
 
-def beats(members: int) -> float:
-    """Bytes a second that a member sends to say that it lives."""
-    return (members - 1) * body(STATUS) / Options().beat
+def heartbeat_rate(members: int) -> float:
+    """Return a member's outgoing heartbeat traffic, in bytes per second."""
+    return (members - 1) * body(STATUS) / Options().heartbeat_interval
 
 
 @dataclass(frozen=True, slots=True)
-class Expected:
-    """The seconds of a step, those of its computing, and the bytes that each member sends in it, the leader first."""
+class StepEstimate:
+    """A step's total and compute time in seconds, and the bytes sent by each member, leader first."""
 
     seconds: float
     computing: float
     sent: list[float]
 
 
-def expected(devices: Sequence[Device], job: Job) -> Expected:
-    """A step of these machines, the first of which leads."""
+def estimate_step(devices: Sequence[Device], job: Job) -> StepEstimate:
+    """Estimate the cost of one step. The first device is the leader."""
     count = len(devices)
     members = names(count)
     up = np.array([device.up for device in devices])
@@ -144,13 +141,13 @@ def expected(devices: Sequence[Device], job: Job) -> Expected:
     adding, giving = (float((sizes / up).max()) + hop for sizes in (shards, parts))
     finishing = deciding + chain + giving if len(groups.groups) > 1 else max(deciding, giving)
     seconds = planning + computing + adding + finishing + votes / float(up.min()) + hop
-    sent = shards + onward + parts + votes + beats(count) * seconds
+    sent = shards + onward + parts + votes + heartbeat_rate(count) * seconds
     sent[0] += sum(told)
-    return Expected(float(seconds), computing, sent.tolist())
+    return StepEstimate(float(seconds), computing, sent.tolist())
 
 
-def _numbers(groups: Layout, members: Sequence[str]) -> list[tuple[int, int, int]]:
-    """How many numbers each member sends: of its contribution, of unfinished sums, of results."""
+def _numbers(groups: ShardLayout, members: Sequence[str]) -> list[tuple[int, int, int]]:
+    """Return the number of elements that each member sends as (shards, partial sums, results)."""
     owned = {}
     for group in groups.groups:
         for owner in group.owners:

@@ -1,4 +1,4 @@
-"""The form that all benchmarks share: rows of figures, and the file that `benchmarks.report` reads."""
+"""The result format shared by all benchmarks and read by `benchmarks.report`."""
 
 import datetime
 import importlib.metadata
@@ -14,17 +14,17 @@ from typing import Any
 from blake3 import blake3
 
 Row = dict[str, Any]
-OTHERS = "a Python that has the programs to compare with (make bench installs them in .venv-others)"
+OTHERS = "Python interpreter with the third-party contenders (make bench installs them in .venv-others)"
 
 
 def row(case: str, contender: str, metric: str, unit: str, values: Sequence[float]) -> Row:
-    """What one contender showed in one case."""
+    """Summarize one contender's measurements for one case."""
     figures = {"min": min(values), "median": statistics.median(values), "max": max(values), "n": len(values)}
     return {"case": case, "contender": contender, "metric": metric, "unit": unit, **figures}
 
 
 def write(path: Path | None, bench: str, rows: Sequence[Row], packages: Iterable[str] = (), **more: Any) -> None:
-    """Write the rows to `path`, if one was asked for, with the day, the machine and the versions of `packages`."""
+    """Write the rows to `path`, if given, with the date, machine details and versions of `packages`."""
     if path is None:
         return
     versions = {name: version(name) for name in ("hydra-node", *packages)}
@@ -35,7 +35,7 @@ def write(path: Path | None, bench: str, rows: Sequence[Row], packages: Iterable
 
 
 def version(package: str) -> str:
-    """The installed version, or that it is absent."""
+    """Return the installed version, or "absent"."""
     try:
         return importlib.metadata.version(package)
     except importlib.metadata.PackageNotFoundError:
@@ -43,7 +43,7 @@ def version(package: str) -> str:
 
 
 def machine() -> dict[str, Any]:
-    """What figures depend on."""
+    """Describe the hardware and software that affect the results."""
     return {
         "system": f"{platform.system()} {platform.release().split('-')[0]}",
         "processor": platform.machine(),
@@ -54,7 +54,7 @@ def machine() -> dict[str, Any]:
 
 
 def hashing() -> float:
-    """GB of BLAKE3 that a core does in a second: much of the work here, and processors differ in it by three times."""
+    """Measure single-core BLAKE3 throughput in GB/s. It is a major cost and varies threefold between CPUs."""
     data, times = bytes(16 * 1024 * 1024), []
     for _ in range(5):
         started = time.perf_counter()
