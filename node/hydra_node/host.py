@@ -1,4 +1,4 @@
-"""What every participant runs: a peer, a block store, and a Kubo RPC of its own through which its agents reach both."""
+"""The services every participant runs: a peer, a block store, and a local Kubo RPC server that exposes both."""
 
 import contextlib
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
@@ -10,16 +10,16 @@ from typing import Self
 from filelock import FileLock, Timeout
 
 from hydra_node.p2p.address import PeerAddress, parse_port
-from hydra_node.p2p.dht.service import STATE_FILE, left_behind
+from hydra_node.p2p.dht.service import STATE_FILE, load_state
 from hydra_node.p2p.errors import DirectoryBusyError, InvalidAddressError
 from hydra_node.p2p.exchange.banlist import BanList
 from hydra_node.p2p.exchange.blocks import BlockExchange, ExchangeOptions
 from hydra_node.p2p.exchange.download import Downloads
-from hydra_node.p2p.exchange.provider import Announcer
+from hydra_node.p2p.exchange.provider import PinProvider
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.p2p.transport.peerstore import BOOK_FILE, read_addresses
+from hydra_node.p2p.transport.peerstore import PEERSTORE_FILE, read_addresses
 from hydra_node.storage.blockstore.fetching import FetchingReader
 from hydra_node.storage.blockstore.maintenance import Maintenance
 from hydra_node.storage.blockstore.store import BlockStore
@@ -27,17 +27,22 @@ from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.storage.kubo.server import ConnectedPeer, KuboRpcServer, Traffic
 
 API_FILE = "api"
-"""In a running participant's directory: the multiaddr of its Kubo RPC, as Kubo writes it into its own."""
+"""File in the data directory that holds the Kubo RPC multiaddr while the host runs, as in a Kubo repository."""
 
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """A running participant; its files are in `directory`.
+    """A running IPFS node that provides its pinned content to peers and fetches missing blocks from them.
 
-    `ipfs` is synchronous: asyncio callers use `asyncio.to_thread`.
-
-    `api` is the multiaddr of the Kubo RPC. What is pinned in the store is announced to the other peers, and what is
-    missing is fetched from them.
+    Attributes:
+        directory: Data directory.
+        identity: The peer's key pair.
+        node: Peer connections and the DHT.
+        store: Local block store.
+        exchange: Block exchange with other peers.
+        ipfs: Synchronous client of the Kubo RPC server. From asyncio code, call it with `asyncio.to_thread`.
+        api: Multiaddr of the Kubo RPC server.
+        address: Address that other peers can dial.
     """
 
     directory: Path
@@ -51,7 +56,7 @@ class Host:
 
     @property
     def peer_id(self) -> PeerId:
-        """The participant's peer id."""
+        """This host's peer ID."""
         return self.identity.peer_id
 
     @classmethod
@@ -66,19 +71,29 @@ class Host:
         upload_limit: float | None = None,
         options: NodeOptions | None = None,
     ) -> AsyncIterator[Self]:
-        """A participant that lives in `directory` (key, known peers, blocks), for the duration of the `async with`.
+        """Run a host for the duration of an `async with` block.
 
-        `listen` is HOST:PORT, port 0 for any, and by default where the first peers, or those of
-        the last run, can answer; `bootstrap` are peer addresses,
-        which need not be up yet; `upload_limit` bounds, in bytes a second, the blocks sent to all peers together.
-        Raises InvalidAddressError, PortUnavailableError, IdentityFileUnusableError, DirectoryBusyError, StorageError.
+        Args:
+            directory: Data directory for the key, the peer store and blocks.
+            listen: `HOST:PORT`; port 0 picks a free one. The default is reachable by the bootstrap or saved peers.
+            bootstrap: Multiaddrs of bootstrap peers, which may still be offline.
+            api_port: Port of the Kubo RPC server; 0 picks a free one.
+            upload_limit: Total block upload rate in bytes per second, or None for unlimited.
+            options: Transport, DHT and relay settings.
+
+        Raises:
+            InvalidAddressError: `listen` or a bootstrap address is malformed.
+            PortUnavailableError: The listen address cannot be bound.
+            IdentityFileUnusableError: The key file cannot be created or loaded.
+            DirectoryBusyError: Another process is using `directory`.
+            StorageError: The block store or the RPC server cannot be opened.
         """
         entries = [PeerAddress.parse(text) for text in bootstrap]
-        host, port = parse_listen(listen or listening(first_hosts(entries, directory / "peer")))
+        host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, directory / "peer")))
         identity = Identity.load_or_create(directory / "peer.key")
         store = BlockStore(directory / "store")
         async with contextlib.AsyncExitStack() as stack:
-            stack.enter_context(alone(directory, called="--data-dir"))
+            stack.enter_context(lock_directory(directory, label="--data-dir"))
             node = await stack.enter_async_context(
                 PeerNode.start(identity, host, port, entries, directory / "peer", options=options)
             )
@@ -92,34 +107,34 @@ class Host:
                 KuboRpcServer(
                     store,
                     exchange.fetch,
-                    fetch_below=downloads.fetch_below,
+                    fetch_leaves=downloads.fetch_below,
                     port=api_port,
                     peer_id=identity.peer_id,
                     peers=lambda: _connected(node),
                     traffic=lambda: Traffic(exchange.received, exchange.uploads.sent),
                 )
             )
-            stack.enter_context(_told(directory / API_FILE, rpc.api))
+            stack.enter_context(_api_file(directory / API_FILE, rpc.api))
             ipfs = stack.enter_context(IpfsClient(rpc.api))
             tasks = TaskOwner()
             stack.push_async_callback(tasks.close)
-            tasks.start(Announcer(store, exchange).run())
+            tasks.start(PinProvider(store, exchange).run())
             tasks.start(Maintenance(store, reader).run())
             yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address)
 
 
 @contextlib.contextmanager
-def alone(directory: Path, *, called: str) -> Iterator[None]:
-    """No other process uses the directory meanwhile: with one key, each would be reached in the other's place.
+def lock_directory(directory: Path, *, label: str) -> Iterator[None]:
+    """Lock a data directory, because two processes that share a key would receive each other's traffic.
 
-    Raises DirectoryBusyError, which names the directory as the user does: it is `called` so.
+    Raises DirectoryBusyError, whose remedy refers to the directory as `label` (for example, a CLI option).
     """
     lock = FileLock(directory / "running", thread_local=False)
     try:
         lock.acquire(timeout=0)
     except Timeout:
         raise DirectoryBusyError(
-            f"another process runs a node in {directory}", remedy=f"stop it, or choose another {called}"
+            f"another process runs a node in {directory}", remedy=f"stop it, or choose another {label}"
         ) from None
     try:
         yield
@@ -128,8 +143,8 @@ def alone(directory: Path, *, called: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _told(path: Path, api: str) -> Iterator[None]:
-    """Other programs of this machine find the node by the file; after a crash it names a port that does not answer."""
+def _api_file(path: Path, api: str) -> Iterator[None]:
+    """Write the API file for local clients and remove it on exit. A crash leaves a stale file."""
     path.write_text(api, encoding="ascii")
     try:
         yield
@@ -137,24 +152,24 @@ def _told(path: Path, api: str) -> Iterator[None]:
         path.unlink(missing_ok=True)
 
 
-def api_of(directory: Path) -> str:
-    """Where the participant that runs in `directory` answers, for an `IpfsClient`; raises DirectoryBusyError."""
+def read_api_address(directory: Path) -> str:
+    """Return the Kubo RPC multiaddr of the host running in `directory`. Raises DirectoryBusyError."""
     try:
         return (directory / API_FILE).read_text(encoding="ascii")
     except FileNotFoundError:
-        raise DirectoryBusyError(f"a node is just starting or ending in {directory}", remedy="try again") from None
+        raise DirectoryBusyError(f"the node in {directory} is starting or shutting down", remedy="try again") from None
 
 
-def first_hosts(entries: Iterable[PeerAddress], state_dir: Path | None) -> list[str]:
-    """The IP addresses where a node looks for others first: of its bootstrap peers, or else of its last run's peers."""
+def bootstrap_hosts(entries: Iterable[PeerAddress], state_dir: Path | None) -> list[str]:
+    """Return the IP addresses of the bootstrap peers or, if there are none, of the peers saved by the last run."""
     if (own := [entry.host for entry in entries]) or state_dir is None:
         return own
-    heard = [host for host, _ in left_behind(state_dir / STATE_FILE)[0]]
-    return heard or [address.host for address in read_addresses(state_dir / BOOK_FILE)]
+    saved = [host for host, _ in load_state(state_dir / STATE_FILE)[0]]
+    return saved or [address.host for address in read_addresses(state_dir / PEERSTORE_FILE)]
 
 
-def listening(others: Iterable[str]) -> str:
-    """Where to listen so that these IP addresses can answer: on this machine alone, unless one is another's."""
+def default_listen_address(others: Iterable[str]) -> str:
+    """Return a listen address reachable from the given IP addresses: loopback, unless one of them is remote."""
     hosts = [ip_address(other) for other in others]
     if all(host.is_loopback for host in hosts):
         return "[::1]:0" if hosts and all(host.version == 6 for host in hosts) else "127.0.0.1:0"
@@ -162,13 +177,13 @@ def listening(others: Iterable[str]) -> str:
 
 
 def parse_listen(text: str) -> tuple[str, int]:
-    """Read HOST:PORT, where HOST is an IP literal (IPv6 in brackets) and PORT may be 0; raises InvalidAddressError."""
+    """Parse HOST:PORT, where HOST is an IP literal (IPv6 in brackets) and PORT may be 0. Raises InvalidAddressError."""
     name, _, port = text.rpartition(":")
     try:
         host = str(ip_address(name.removeprefix("[").removesuffix("]")))
     except ValueError as error:
         raise InvalidAddressError(
-            f"{text!r} is no place to listen", expected="IP:PORT such as 127.0.0.1:4001"
+            f"invalid listen address {text!r}", expected="IP:PORT such as 127.0.0.1:4001"
         ) from error
     return host, 0 if port == "0" else parse_port(port)
 

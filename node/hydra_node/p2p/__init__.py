@@ -1,1 +1,1 @@
-"""Peers: identity, secure transport, discovery (a Kademlia DHT with signed records) and the block swarm."""
+"""Peer-to-peer networking: identity, secure transport, Kademlia discovery and block exchange."""

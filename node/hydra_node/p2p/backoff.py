@@ -1,4 +1,4 @@
-"""When a peer that could not be reached may be tried again."""
+"""Dial backoff for unreachable peers."""
 
 import random
 from collections import OrderedDict
@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from hydra_node.p2p.errors import PeerUnreachableError
 from hydra_node.p2p.identity import PeerId
 
-FIRST = 0.1
-LONGEST = 5.0
+INITIAL_DELAY = 0.1
+MAX_DELAY = 5.0
 MAX_PEERS = 4096
 
 
@@ -21,31 +21,29 @@ class _Failure:
 
 
 class Backoff:
-    """Exponential delays with jitter, by peer. Times come in as arguments, in seconds of one clock."""
+    """Per-peer exponential backoff with jitter. Callers pass times in seconds, all from the same clock."""
 
     def __init__(self, jitter: random.Random | None = None) -> None:
         self._jitter = jitter or random.Random()
         self._failures: OrderedDict[PeerId, _Failure] = OrderedDict()
 
-    def failed(self, peer_id: PeerId, now: float, error: PeerUnreachableError) -> None:
-        """Note a failed attempt."""
+    def record_failure(self, peer_id: PeerId, now: float, error: PeerUnreachableError) -> None:
         previous = self._failures.pop(peer_id, None)
         count = previous.count + 1 if previous else 1
-        delay = min(LONGEST, FIRST * 2 ** min(count - 1, 16)) * self._jitter.uniform(0.5, 1.0)
+        delay = min(MAX_DELAY, INITIAL_DELAY * 2 ** min(count - 1, 16)) * self._jitter.uniform(0.5, 1.0)
         self._failures[peer_id] = _Failure(count, now, now + delay, error)
         while len(self._failures) > MAX_PEERS:
             self._failures.popitem(last=False)
 
-    def succeeded(self, peer_id: PeerId) -> None:
-        """Forget the failures of a peer."""
+    def reset(self, peer_id: PeerId) -> None:
         self._failures.pop(peer_id, None)
 
     def delay(self, peer_id: PeerId, now: float) -> float:
-        """Seconds until the next attempt may be made; 0 if it may now."""
+        """Return the seconds until the next attempt is allowed, or 0 if it is allowed now."""
         failure = self._failures.get(peer_id)
         return 0.0 if failure is None else max(0.0, failure.retry_at - now)
 
     def error_since(self, peer_id: PeerId, moment: float) -> PeerUnreachableError | None:
-        """The error of an attempt that failed after `moment`: who asked before need not try the same again."""
+        """Return the error of a dial that failed since `moment`, so that callers queued behind it can share it."""
         failure = self._failures.get(peer_id)
         return failure.error if failure is not None and failure.at >= moment else None

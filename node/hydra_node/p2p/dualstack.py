@@ -1,6 +1,6 @@
-"""IPv4 and IPv6 side by side: a socket bound to `::` serves both, where the system can.
+"""Dual-stack sockets: where the OS supports it, a socket bound to `::` serves both IPv4 and IPv6.
 
-The system then writes an IPv4 address as the IPv6 address ::ffff:192.0.2.1. Inside this program nobody sees those.
+Such sockets use IPv4-mapped addresses (::ffff:192.0.2.1), which are converted at the socket boundary.
 """
 
 import socket
@@ -8,31 +8,31 @@ from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 
 
-def serves_both(bound: str) -> bool:
-    """Whether a socket bound to that address talks with peers of both families."""
+def is_dualstack(bound: str) -> bool:
+    """Return whether a socket bound to `bound` serves both address families."""
     return bound == "::" and socket.has_dualstack_ipv6()
 
 
-def reaches(bound: str, host: str) -> bool:
-    """Whether a socket bound to `bound` can send to `host`."""
-    return (":" in bound) == (":" in host) or serves_both(bound)
+def can_reach(bound: str, host: str) -> bool:
+    """Return whether a socket bound to `bound` can send to `host`."""
+    return (":" in bound) == (":" in host) or is_dualstack(bound)
 
 
-def plain(host: str) -> str:
-    """An address as people write it, from the system's."""
+def unmap_ipv4(host: str) -> str:
+    """Convert an IPv4-mapped address to IPv4, leaving other addresses unchanged."""
     if host.startswith("::ffff:"):
         return str(IPv6Address(host).ipv4_mapped)
     return host
 
 
-def mapped(bound: str, host: str) -> str:
-    """An address as the system wants it for a socket bound to `bound`."""
+def map_ipv4(bound: str, host: str) -> str:
+    """Return `host` in the form required by a socket bound to `bound`."""
     return f"::ffff:{host}" if ":" in bound and ":" not in host else host
 
 
 @lru_cache(maxsize=4096)
-def is_one_host(text: str) -> bool:
-    """Whether a stranger's text is the address of one machine: no name to look up, no group."""
+def is_unicast_ip(text: str) -> bool:
+    """Return whether untrusted text is a canonical unicast IP literal, not a DNS name or multicast group."""
     try:
         address = ip_address(text)
     except ValueError:

@@ -1,4 +1,4 @@
-"""What can go wrong between two peers, by name."""
+"""Peer-to-peer networking errors."""
 
 import errno
 import os
@@ -9,55 +9,55 @@ from hydra_node.errors import HydraError
 
 
 class PeerError(HydraError):
-    """Something went wrong between this node and another peer."""
+    """Base class for peer-to-peer errors."""
 
 
 class InvalidPeerIdError(PeerError):
-    """A text is not a peer id."""
+    """A peer ID is malformed."""
 
 
 class InvalidAddressError(PeerError):
-    """A text is not a peer address."""
+    """A peer address or listen address is malformed."""
 
 
 class IdentityFileUnusableError(PeerError):
-    """The key file is damaged, of another kind, or readable by others."""
+    """The key file is corrupt, has the wrong key type, or is readable by other users."""
 
 
 class FrameError(PeerError):
-    """The other side broke the framing rules; its connection is closed."""
+    """The remote peer violated the framing protocol, so its connection is closed."""
 
 
 class UnsupportedVersionError(FrameError):
-    """The other side speaks another version of the protocol."""
+    """The remote peer uses a different protocol version."""
 
 
 class FrameTooLargeError(FrameError):
-    """A header or payload is larger than its bound."""
+    """A header or payload exceeds its size limit."""
 
 
 class MalformedFrameError(FrameError):
-    """Bytes that are no frame of this protocol."""
+    """A frame cannot be decoded."""
 
 
 class UnexpectedFrameError(FrameError):
-    """A well-formed frame that may not come here, such as data of a stream that was never opened."""
+    """A well-formed frame is invalid in the current state, such as data for an unopened stream."""
 
 
 class TooManyStreamsError(FrameError):
-    """The other side began more messages at once than agreed."""
+    """The remote peer exceeded the limit on concurrent streams."""
 
 
 class HandshakeFailedError(PeerError):
-    """A connection was closed before both sides knew each other."""
+    """The connection closed before mutual authentication completed."""
 
 
 class WrongPeerError(HandshakeFailedError):
-    """The peer that answered holds another key than the one expected."""
+    """The remote key does not match the expected peer ID."""
 
 
 class NotAdmittedError(HandshakeFailedError):
-    """The other side refuses this peer."""
+    """The remote peer rejected this peer's connection."""
 
 
 class PeerUnreachableError(PeerError):
@@ -65,15 +65,15 @@ class PeerUnreachableError(PeerError):
 
 
 class PeerDisconnectedError(PeerError):
-    """The connection closed while an answer was awaited."""
+    """The connection closed while a response was pending."""
 
 
 class RequestTimeoutError(PeerError):
-    """The peer did not answer within the deadline."""
+    """The peer did not respond before the timeout."""
 
 
 class RemoteError(PeerError):
-    """The peer answered that it could not do what was asked; `name` is the error's name over there."""
+    """The peer responded with an error. `name` is the remote exception's class name."""
 
     def __init__(self, peer: str, protocol: str, name: str, text: str) -> None:
         super().__init__(f"peer {peer} refused a {protocol} request with {name}: {text}")
@@ -88,47 +88,47 @@ class UnknownProtocolError(PeerError):
 
 
 class PeerBusyError(PeerError):
-    """More requests of one peer are being handled than allowed."""
+    """The per-peer limit on concurrent requests was exceeded."""
 
 
 class DirectoryBusyError(PeerError):
-    """Another process runs a node from the same directory, and so with the same key."""
+    """Another process is running a node with the same directory and key."""
 
 
 class NotRelayedError(PeerError):
-    """A relay does not pass a connection on: it is not willing, or not connected to the other end."""
+    """Relaying is disabled, or the relay is not connected to the destination."""
 
 
 class PortUnavailableError(PeerError):
     """The address cannot be bound."""
 
     @classmethod
-    def because(cls, error: OSError, kind: str, host: str, port: int) -> Self:
-        """What the system said when `kind` (TCP or UDP) was to be bound there, and what helps."""
+    def from_os_error(cls, error: OSError, kind: str, host: str, port: int) -> Self:
+        """Build the error, with a remedy, for a failed bind. `kind` is "TCP" or "UDP"."""
         remedies = {
-            errno.EADDRNOTAVAIL: "name an address of this machine, or 0.0.0.0 for all",
-            errno.EACCES: "choose a port from 1024 on",
+            errno.EADDRNOTAVAIL: "use an address of this machine, or 0.0.0.0 for all interfaces",
+            errno.EACCES: "choose port 1024 or higher",
         }
         return cls(
             f"cannot listen on {host} port {port} ({kind}): {reason(error)}",
-            remedy=remedies.get(error.errno or 0, "stop what uses it, or choose another port"),
+            remedy=remedies.get(error.errno or 0, "stop the process using it, or choose another port"),
         )
 
 
 def reason(error: OSError) -> str:
-    """Why the system refused something, without the details that each event loop adds in its own way."""
+    """Describe an OS error without the details that differ between event loops."""
     if isinstance(error, ssl.SSLError) or not error.errno:
-        return str(error) or ("no answer in time" if isinstance(error, TimeoutError) else "the connection broke")
+        return str(error) or ("timed out" if isinstance(error, TimeoutError) else "connection lost")
     return os.strerror(error.errno).lower()
 
 
 class InvalidDatagramError(PeerError):
-    """A datagram of the DHT breaks a rule; it is ignored, and the log says why."""
+    """A DHT datagram is invalid. It is logged and dropped."""
 
 
 class InvalidRecordError(PeerError):
-    """A DHT record breaks a rule: size, key, lifetime or signature."""
+    """A DHT record has an invalid size, key, TTL or signature."""
 
 
 class BlockUnavailableError(PeerError):
-    """A peer has not got a block that it was asked for."""
+    """The peer does not have the requested block."""

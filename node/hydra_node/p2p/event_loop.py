@@ -1,4 +1,4 @@
-"""The event loop of a node: uvloop, with which a small message takes two thirds of the time, or Python's own."""
+"""Event loop selection: uvloop where available (a third less time per small message), otherwise asyncio's."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -11,12 +11,12 @@ def _factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     try:
         import uvloop
     except ImportError:
-        # there is none for Windows
+        # uvloop does not support Windows.
         return None
     return uvloop.new_event_loop
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
-    """What `asyncio.run` does, on that loop."""
+    """Run a coroutine like `asyncio.run`, on uvloop if available."""
     with asyncio.Runner(loop_factory=_factory()) as runner:
         return runner.run(main)

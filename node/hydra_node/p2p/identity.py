@@ -1,7 +1,7 @@
-"""Who a peer is: an Ed25519 key, and the peer id that carries the public half.
+"""Peer identity: an Ed25519 key pair and the peer ID that embeds its public key.
 
-The text of a peer id is libp2p's: base58btc of the identity multihash of the protobuf-encoded public key, which
-for Ed25519 always begins with `12D3KooW`. A peer id is therefore enough to verify what its owner signed.
+Peer IDs use the libp2p format: the base58btc identity multihash of the protobuf-encoded public key, which for Ed25519
+always starts with `12D3KooW`. A peer ID is therefore enough to verify its owner's signatures.
 """
 
 import os
@@ -35,52 +35,57 @@ _MAX_PEER_ID_TEXT = 64
 
 @lru_cache(maxsize=4096)
 def peer_id_of(public_key: bytes) -> PeerId:
-    """The peer id of a raw 32-byte Ed25519 public key; raises InvalidPeerIdError on another length."""
+    """Return the peer ID of a raw 32-byte Ed25519 public key. Raises InvalidPeerIdError."""
     if len(public_key) != PUBLIC_KEY_SIZE:
-        raise InvalidPeerIdError(f"a public key of {len(public_key)} bytes", expected=f"{PUBLIC_KEY_SIZE} bytes")
+        raise InvalidPeerIdError(f"public key has {len(public_key)} bytes", expected=f"{PUBLIC_KEY_SIZE} bytes")
     return PeerId(multibase.encode(_PEER_ID_PREFIX + public_key, "base58btc")[1:])
 
 
 @lru_cache(maxsize=4096)
 def public_key_of(peer_id: str) -> bytes:
-    """The raw 32-byte public key that a peer id carries; raises InvalidPeerIdError if the text is no peer id."""
-    expected = "the form 12D3KooW..., the peer id of an Ed25519 key"
+    """Return the raw 32-byte public key embedded in a peer ID. Raises InvalidPeerIdError."""
+    expected = "an Ed25519 peer ID of the form 12D3KooW..."
     if not isinstance(peer_id, str) or not 0 < len(peer_id) <= _MAX_PEER_ID_TEXT:
-        raise InvalidPeerIdError("a peer id of impossible length", expected=expected)
+        raise InvalidPeerIdError("invalid peer ID length", expected=expected)
     try:
         raw = multibase.decode("z" + peer_id)
     except (ValueError, KeyError) as error:
         raise InvalidPeerIdError(f"{peer_id!r} is not base58", expected=expected) from error
     key = raw[len(_PEER_ID_PREFIX) :]
     if not raw.startswith(_PEER_ID_PREFIX) or len(key) != PUBLIC_KEY_SIZE or peer_id_of(key) != peer_id:
-        raise InvalidPeerIdError(f"{peer_id!r} is not a peer id", expected=expected)
+        raise InvalidPeerIdError(f"{peer_id!r} is not a peer ID", expected=expected)
     return key
 
 
 def parse_peer_id(text: str) -> PeerId:
-    """The text as a PeerId; raises InvalidPeerIdError."""
+    """Validate a peer ID. Raises InvalidPeerIdError."""
     public_key_of(text)
     return PeerId(text)
 
 
-def _bound(domain: str, message: bytes) -> bytes:
-    """What is really signed: a signature given for one purpose never serves another."""
+def _with_domain(domain: str, message: bytes) -> bytes:
+    """Prefix the message with its domain, so that a signature cannot be reused for another purpose."""
     name = domain.encode()
     return b"hydra-signature/1:" + len(name).to_bytes(2, "big") + name + message
 
 
 def verify(peer_id: str, message: bytes, signature: bytes, *, domain: str = "message") -> bool:
-    """Whether `signature` is the one that `peer_id` makes of `message` in `domain`; False for any malformed input."""
+    """Return whether `peer_id` signed `message` in `domain`. Malformed input returns False."""
     try:
-        # libsodium takes half of OpenSSL's time for it, and refuses keys for which a signature fits many messages
-        VerifyKey(public_key_of(peer_id)).verify(_bound(domain, message), signature)
+        # libsodium is twice as fast as OpenSSL here, and rejects weak keys whose signatures match many messages.
+        VerifyKey(public_key_of(peer_id)).verify(_with_domain(domain, message), signature)
     except (InvalidPeerIdError, CryptoError):
         return False
     return True
 
 
 class Identity:
-    """A peer's own key. It signs; it shows its private half to nobody but the TLS layer and its file."""
+    """A peer's Ed25519 key pair. The private key is exposed only to the TLS layer and the key file.
+
+    Attributes:
+        public_key: Raw 32-byte public key.
+        peer_id: The libp2p peer ID derived from it.
+    """
 
     __slots__ = ("_key", "peer_id", "public_key")
 
@@ -94,19 +99,23 @@ class Identity:
 
     @classmethod
     def generate(cls) -> Self:
-        """A fresh identity, in memory only."""
+        """Generate a random identity without saving it."""
         return cls(Ed25519PrivateKey.generate())
 
     @classmethod
     def from_seed(cls, seed: bytes) -> Self:
-        """The identity of a 32-byte secret seed."""
+        """Derive an identity from a 32-byte secret `seed`."""
         return cls(Ed25519PrivateKey.from_private_bytes(seed))
 
     @classmethod
     def load_or_create(cls, path: Path) -> Self:
-        """The identity kept in `path`; made there, readable by the owner alone, if there is none.
+        """Load an identity, creating it first if necessary. Concurrent callers all get the same key.
 
-        Two processes that create at once end with the same key. Raises IdentityFileUnusableError.
+        Args:
+            path: PEM key file. A new file gets mode 600.
+
+        Raises:
+            IdentityFileUnusableError: The file cannot be created or loaded.
         """
         if not path.exists():
             _create_exclusively(path, cls.generate()._pem())
@@ -114,7 +123,11 @@ class Identity:
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """The identity kept in `path`; raises IdentityFileUnusableError."""
+        """Load an identity from the PEM file `path`.
+
+        Raises:
+            IdentityFileUnusableError: The file is unreadable, corrupt, not Ed25519, or accessible to other users.
+        """
         try:
             mode = path.stat().st_mode
             pem = path.read_bytes()
@@ -133,17 +146,25 @@ class Identity:
                 f"the peer key {path} is damaged", remedy="restore it, or move it away to get a new identity"
             ) from error
         if not isinstance(key, Ed25519PrivateKey):
-            raise IdentityFileUnusableError(f"the peer key {path} is of another kind", expected="an Ed25519 key")
+            raise IdentityFileUnusableError(f"the peer key {path} has the wrong key type", expected="an Ed25519 key")
         return cls(key)
 
     def sign(self, message: bytes, *, domain: str = "message") -> bytes:
-        """A 64-byte signature of `message`, valid in `domain` only."""
-        return self._key.sign(_bound(domain, message))
+        """Sign a message.
+
+        Args:
+            message: Bytes to sign.
+            domain: Domain separator. The signature verifies only with the same value.
+
+        Returns:
+            The 64-byte Ed25519 signature.
+        """
+        return self._key.sign(_with_domain(domain, message))
 
     verify = staticmethod(verify)
 
     def private_key(self) -> Ed25519PrivateKey:
-        """The key itself, for the TLS certificate."""
+        """Return the private key, for the TLS certificate."""
         return self._key
 
     def _pem(self) -> bytes:
@@ -151,28 +172,28 @@ class Identity:
 
 
 def _create_exclusively(path: Path, content: bytes) -> None:
-    """Write `path` whole or not at all; keep what another process wrote first."""
+    """Create `path` atomically, keeping the existing file if another process wins the race."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise IdentityFileUnusableError(
-            f"the folder {path.parent} cannot be made ({error.strerror})", remedy="choose one that you may write to"
+            f"cannot create directory {path.parent} ({error.strerror})", remedy="choose a writable directory"
         ) from error
-    draft = path.with_name(f".{path.name}.{uuid4().hex}")
+    temp_path = path.with_name(f".{path.name}.{uuid4().hex}")
     try:
-        handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        handle = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
         raise IdentityFileUnusableError(
-            f"no file can be made in {path.parent} ({error.strerror})", remedy="choose a folder that you may write to"
+            f"cannot create a file in {path.parent} ({error.strerror})", remedy="choose a writable directory"
         ) from error
     try:
         with os.fdopen(handle, "wb") as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-        # a link, unlike a rename, fails if the name is taken
-        os.link(draft, path)
+        # Unlike a rename, a hard link fails if the target exists.
+        os.link(temp_path, path)
     except FileExistsError:
         return
     finally:
-        draft.unlink()
+        temp_path.unlink()

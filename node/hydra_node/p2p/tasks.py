@@ -1,7 +1,7 @@
-"""Tasks with an owner: none outlives it, and a failure is never silent.
+"""Background tasks that are canceled with their owner and whose failures are logged.
 
-Unlike asyncio.TaskGroup the owner does not wrap the errors of its body in an ExceptionGroup, so that a caller of
-`async with PeerNode.start(...)` sees its own exceptions.
+Unlike asyncio.TaskGroup, the owner does not wrap errors in an ExceptionGroup, so the body of `async with
+PeerNode.start(...)` sees its own exceptions.
 """
 
 import asyncio
@@ -19,20 +19,20 @@ class TaskOwner:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run `work` until it ends or the owner closes."""
+        """Run `work` until it finishes or the owner closes."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_done)
         return task
 
     async def close(self) -> None:
-        """Cancel what runs and wait for it."""
+        """Cancel all running tasks and wait for them."""
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("a background task of the peer failed", exc_info=error)

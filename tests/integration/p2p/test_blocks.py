@@ -1,4 +1,4 @@
-"""Files between peers, block by block, though some peers lie, die or have nothing."""
+"""Block exchange with malicious, crashed and empty peers."""
 
 import asyncio
 import io
@@ -10,7 +10,7 @@ import pytest
 
 from hydra_node.host import Host
 from hydra_node.p2p.errors import RemoteError
-from hydra_node.p2p.exchange.blocks import PROTOCOL, PROVIDER_PREFIX, BlockExchange, Have, Want
+from hydra_node.p2p.exchange.blocks import PROTOCOL, PROVIDER_PREFIX, BlockExchange, BlockSizes, Want
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.connection import Handler
 from hydra_node.p2p.transport.frames import Message
@@ -35,17 +35,17 @@ def content(store: BlockStore, root: Cid) -> bytes:
 
 
 async def fetch_all(exchange: BlockExchange, store: BlockStore, root: Cid) -> None:
-    """Block by block, without a swarm."""
+    """Fetch a file block by block, without a swarm."""
     async with asyncio.timeout(60):
-        await FetchingReader(store, exchange.fetch).whole(root)
+        await FetchingReader(store, exchange.fetch).fetch_dag(root)
 
 
 async def known_to(exchange: BlockExchange, root: Cid, count: int) -> bool:
     return len(await exchange.providers(root)) == count
 
 
-def lying(store: BlockStore) -> tuple[list[Cid], Handler]:
-    """A handler that sends blocks of the right size with one wrong bit, and notes what it was asked."""
+def corrupting_handler(store: BlockStore) -> tuple[list[Cid], Handler]:
+    """Return a handler that records requests and serves blocks with one bit flipped."""
     asked: list[Cid] = []
 
     async def serve(sender: PeerId, message: Message) -> Message:
@@ -54,13 +54,13 @@ def lying(store: BlockStore) -> tuple[list[Cid], Handler]:
         blocks = [bytearray(store.get(cid)) for cid in cids]
         for block in blocks:
             block[0] ^= 1
-        return Message(msgspec.msgpack.encode(Have([len(b) for b in blocks])), b"".join(blocks))
+        return Message(msgspec.msgpack.encode(BlockSizes([len(b) for b in blocks])), b"".join(blocks))
 
     return asked, serve
 
 
 def counted(handler: Handler, served: dict[PeerId, int], name: PeerId) -> Handler:
-    """The same handler, counting its calls under `name`."""
+    """Wrap a handler to count its calls under `name`."""
 
     async def serve(sender: PeerId, message: Message) -> Message | None:
         served[name] = served.get(name, 0) + 1
@@ -69,32 +69,32 @@ def counted(handler: Handler, served: dict[PeerId, int], name: PeerId) -> Handle
     return serve
 
 
-async def test_a_file_comes_whole_from_two_providers_of_which_one_lies(tmp_path: Path) -> None:
+async def test_fetch_succeeds_with_one_malicious_provider(tmp_path: Path) -> None:
     store, root = filled(tmp_path / "honest")
-    async with peer() as honest, peer(honest) as liar, peer(honest) as reader:
+    async with peer() as honest, peer(honest) as attacker, peer(honest) as reader:
         await BlockExchange(honest, store).provide(root)
-        asked, serve = lying(store)
-        liar.handle(PROTOCOL, serve)
-        await liar.dht.publish(PROVIDER_PREFIX + str(root), b"", 600)
+        asked, serve = corrupting_handler(store)
+        attacker.handle(PROTOCOL, serve)
+        await attacker.dht.publish(PROVIDER_PREFIX + str(root), b"", 600)
         mine = BlockStore(tmp_path / "mine")
         exchange = BlockExchange(reader, mine)
         await until(lambda: known_to(exchange, root, 2))
         await fetch_all(exchange, mine, root)
         assert content(mine, root) == FILE
-        for _ in range(4):  # whoever it began with, the liar's turn comes within a few files
-            if exchange.liars.peers:
+        for _ in range(4):  # provider rotation reaches the malicious peer within a few files
+            if exchange.banlist.peers:
                 break
             more = unixfs.import_file(io.BytesIO(os.urandom(1000)), store.put)
             await honest.dht.publish(PROVIDER_PREFIX + str(more), b"", 600)
-            await liar.dht.publish(PROVIDER_PREFIX + str(more), b"", 600)
+            await attacker.dht.publish(PROVIDER_PREFIX + str(more), b"", 600)
             await fetch_all(exchange, mine, more)
-        assert exchange.liars.peers == {liar.peer_id}
+        assert exchange.banlist.peers == {attacker.peer_id}
         count = len(asked)
         other = unixfs.import_file(io.BytesIO(os.urandom(1000)), store.put)
         await honest.dht.publish(PROVIDER_PREFIX + str(other), b"", 600)
-        await liar.dht.publish(PROVIDER_PREFIX + str(other), b"", 600)
+        await attacker.dht.publish(PROVIDER_PREFIX + str(other), b"", 600)
         await fetch_all(exchange, mine, other)
-        assert len(asked) == count, "a peer that lied was asked again"
+        assert len(asked) == count, "a banned peer received another request"
 
 
 async def test_two_honest_providers_share_the_load(tmp_path: Path) -> None:
@@ -111,7 +111,7 @@ async def test_two_honest_providers_share_the_load(tmp_path: Path) -> None:
         assert all(served.get(node.peer_id, 0) >= 2 for node in (one, two)), served
 
 
-async def test_a_provider_that_dies_is_replaced_by_the_other(tmp_path: Path) -> None:
+async def test_fetch_fails_over_when_a_provider_dies(tmp_path: Path) -> None:
     store, root = filled(tmp_path / "one")
     async with peer() as one, peer(one) as reader:
         await BlockExchange(one, store).provide(root)
@@ -124,7 +124,7 @@ async def test_a_provider_that_dies_is_replaced_by_the_other(tmp_path: Path) -> 
         assert content(mine, root) == FILE
 
 
-async def test_what_nobody_has_is_not_found_in_time(tmp_path: Path) -> None:
+async def test_missing_content_times_out(tmp_path: Path) -> None:
     async with peer() as a, peer(a) as b:
         BlockExchange(a, BlockStore(tmp_path / "a"))
         exchange = BlockExchange(b, BlockStore(tmp_path / "b"))
@@ -132,7 +132,7 @@ async def test_what_nobody_has_is_not_found_in_time(tmp_path: Path) -> None:
             await exchange.fetch(unixfs.cid_of(b"nobody"), timeout=0.5)
 
 
-async def test_content_that_is_published_while_it_is_sought_is_found(tmp_path: Path) -> None:
+async def test_content_published_during_a_fetch_is_found(tmp_path: Path) -> None:
     async with peer() as a, peer(a) as b:
         store = BlockStore(tmp_path / "a")
         there = BlockExchange(a, store)
@@ -145,7 +145,7 @@ async def test_content_that_is_published_while_it_is_sought_is_found(tmp_path: P
         assert mine.has(root)
 
 
-async def test_a_malformed_want_list_is_refused_by_name(tmp_path: Path) -> None:
+async def test_malformed_want_list_is_rejected(tmp_path: Path) -> None:
     async with peer() as a, peer(a) as b:
         BlockExchange(a, BlockStore(tmp_path / "a"))
         for body in (b"", b"\xff", msgspec.msgpack.encode(Want([b"no cid"])), msgspec.msgpack.encode(Want([b""] * 65))):
@@ -154,7 +154,7 @@ async def test_a_malformed_want_list_is_refused_by_name(tmp_path: Path) -> None:
             assert caught.value.name == "MalformedFrameError"
 
 
-async def test_hosts_pass_content_on_through_their_kubo_rpcs(tmp_path: Path) -> None:
+async def test_hosts_exchange_content_through_kubo_rpc(tmp_path: Path) -> None:
     async with (
         Host.start(tmp_path / "a") as a,
         Host.start(tmp_path / "b", bootstrap=[str(a.address)]) as b,
@@ -169,8 +169,8 @@ async def test_hosts_pass_content_on_through_their_kubo_rpcs(tmp_path: Path) -> 
         assert node in c.store.pins()
 
 
-async def test_a_document_is_pinned_whose_files_only_others_hold(tmp_path: Path) -> None:
-    """As a dataset's manifest names submissions that validators keep, who have never seen the manifest."""
+async def test_pin_fetches_linked_files_from_other_providers(tmp_path: Path) -> None:
+    """A dataset manifest links submissions stored by validators that have never seen the manifest."""
     async with Host.start(tmp_path / "a") as one, Host.start(tmp_path / "b", bootstrap=[str(one.address)]) as two:
         files = [await asyncio.to_thread(one.ipfs.add, os.urandom(size)) for size in (100, 600_000)]
         async with asyncio.timeout(20):
@@ -178,7 +178,7 @@ async def test_a_document_is_pinned_whose_files_only_others_hold(tmp_path: Path)
         assert [two.store.has(cid) for cid in two.store.walk(document)] == [True] * 6
 
 
-async def test_a_pinned_file_stays_available_when_its_first_owner_is_gone(tmp_path: Path) -> None:
+async def test_pinned_file_outlives_its_publisher(tmp_path: Path) -> None:
     async with Host.start(tmp_path / "b") as b:
         async with Host.start(tmp_path / "a", bootstrap=[str(b.address)]) as a:
             file = await asyncio.to_thread(a.ipfs.add, FILE)
@@ -187,19 +187,19 @@ async def test_a_pinned_file_stays_available_when_its_first_owner_is_gone(tmp_pa
             assert await asyncio.to_thread(c.ipfs.cat, file) == FILE
 
 
-async def test_of_a_part_of_a_file_only_its_blocks_are_fetched_and_they_stay(tmp_path: Path) -> None:
+async def test_partial_pin_fetches_and_retains_only_its_range(tmp_path: Path) -> None:
     start, stop = unixfs.CHUNK_BYTES * 2 - 5, unixfs.CHUNK_BYTES * 3 + 5
     async with Host.start(tmp_path / "b") as b:
         async with Host.start(tmp_path / "a", bootstrap=[str(b.address)]) as a:
             file = await asyncio.to_thread(a.ipfs.add, FILE)
-            assert await asyncio.to_thread(b.ipfs.keep_part, file, range(start, stop)) == FILE[start:stop]
-            assert await asyncio.to_thread(b.ipfs.keep_part, file, range(len(FILE), len(FILE) + 1)) == b""
-            await asyncio.to_thread(a.ipfs.keep_part, file, range(1))
-            assert a.store.pins()[file] is PinMode.RECURSIVE, "a part more does not let go of the rest"
+            assert await asyncio.to_thread(b.ipfs.pin_range, file, range(start, stop)) == FILE[start:stop]
+            assert await asyncio.to_thread(b.ipfs.pin_range, file, range(len(FILE), len(FILE) + 1)) == b""
+            await asyncio.to_thread(a.ipfs.pin_range, file, range(1))
+            assert a.store.pins()[file] is PinMode.RECURSIVE, "a partial pin must not downgrade a recursive pin"
         assert b.store.gc() == []
         assert [b.store.has(cid) for cid in b.store.walk(file)].count(True) == 1 + 3
         async with Host.start(tmp_path / "c", bootstrap=[str(b.address)]) as c:
-            assert await asyncio.to_thread(c.ipfs.keep_part, file, range(start, stop)) == FILE[start:stop]
+            assert await asyncio.to_thread(c.ipfs.pin_range, file, range(start, stop)) == FILE[start:stop]
 
 
 async def test_a_host_keeps_its_identity_and_blocks(tmp_path: Path) -> None:
@@ -212,7 +212,7 @@ async def test_a_host_keeps_its_identity_and_blocks(tmp_path: Path) -> None:
         assert address_of(a.node) == a.address
 
 
-async def test_a_damaged_block_of_a_pinned_file_comes_back(tmp_path: Path) -> None:
+async def test_corrupt_pinned_block_is_refetched(tmp_path: Path) -> None:
     async with Host.start(tmp_path / "a") as a, Host.start(tmp_path / "b", bootstrap=[str(a.address)]) as b:
         file = await asyncio.to_thread(a.ipfs.add, FILE)
         await asyncio.to_thread(b.ipfs.pin, file)
@@ -224,14 +224,14 @@ async def test_a_damaged_block_of_a_pinned_file_comes_back(tmp_path: Path) -> No
         assert content(b.store, file) == FILE
 
 
-async def test_wanted_content_is_pinned_once_somebody_has_it(tmp_path: Path) -> None:
+async def test_wanted_content_is_pinned_once_available(tmp_path: Path) -> None:
     file = unixfs.cid_of(FILE)
     async with Host.start(tmp_path / "a") as a:
         async with Host.start(tmp_path / "b", bootstrap=[str(a.address)]) as b:
             b.store.want(file)
         async with Host.start(tmp_path / "b", bootstrap=[str(a.address)]) as b:
             await asyncio.to_thread(a.ipfs.add, FILE)
-            # it is pinned first, so that a crash between the two forgets nothing
+            # The pin is written before the want is removed, so a crash in between loses nothing.
             await until(lambda: b.store.wanted() == [])
             assert file in b.store.pins()
             assert content(b.store, file) == FILE

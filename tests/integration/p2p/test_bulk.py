@@ -1,4 +1,4 @@
-"""Payload connections: bytes arrive where the reader puts them, and nobody gets in without a ticket."""
+"""Bulk transport: delivery, ticket authentication and fallback."""
 
 import asyncio
 import contextlib
@@ -13,9 +13,9 @@ import psutil
 import pytest
 
 from hydra_node.p2p import event_loop
-from hydra_node.p2p.bulk.fallback import Detour
-from hydra_node.p2p.bulk.stream import MAX_PAYLOAD, Payload, Sending, Ticket, new_ticket
-from hydra_node.p2p.bulk.transport import MAX_STRANGERS, Bulk
+from hydra_node.p2p.bulk.fallback import BulkFallback
+from hydra_node.p2p.bulk.stream import MAX_PAYLOAD, BulkSender, Payload, Ticket, new_ticket
+from hydra_node.p2p.bulk.transport import MAX_PENDING, BulkTransport
 from hydra_node.p2p.errors import (
     FrameTooLargeError,
     MalformedFrameError,
@@ -32,7 +32,7 @@ PROTOCOL = "test/1"
 
 
 class Inbox:
-    """Keeps what comes; reads only `limit` bytes of each payload."""
+    """A reader that records up to `limit` bytes of each payload."""
 
     def __init__(self, limit: int = 2**30) -> None:
         self.limit = limit
@@ -45,27 +45,29 @@ class Inbox:
 
 
 @contextlib.asynccontextmanager
-async def pair(inbox: Inbox, *, encrypted: tuple[bool, bool] = (True, True)) -> AsyncIterator[tuple[Bulk, PeerNode]]:
-    """The way from one node to another that fills the inbox."""
+async def pair(
+    inbox: Inbox, *, encrypted: tuple[bool, bool] = (True, True)
+) -> AsyncIterator[tuple[BulkTransport, PeerNode]]:
+    """Set up a bulk transport to a node that reads into the inbox."""
     async with (
         peer() as target,
         peer(target) as source,
-        Bulk.start(target, PROTOCOL, inbox.read, encrypted=encrypted[0]),
-        Bulk.start(source, PROTOCOL, Inbox().read, encrypted=encrypted[1]) as bulk,
+        BulkTransport.start(target, PROTOCOL, inbox.read, encrypted=encrypted[0]),
+        BulkTransport.start(source, PROTOCOL, Inbox().read, encrypted=encrypted[1]) as bulk,
     ):
         yield bulk, target
 
 
 @contextlib.asynccontextmanager
-async def behind_a_wall(inbox: Inbox) -> AsyncIterator[tuple[Bulk, PeerNode]]:
-    """The same to a node whose payload port lets nobody in."""
+async def firewalled_pair(inbox: Inbox) -> AsyncIterator[tuple[BulkTransport, PeerNode]]:
+    """Set up a pair whose bulk port is unreachable."""
     async with pair(inbox) as (bulk, target):
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(Sending, "dial", refuse)
+            patch.setattr(BulkSender, "dial", refuse)
             yield bulk, target
 
 
-def refuse(*_: object) -> Sending:
+def refuse(*_: object) -> BulkSender:
     raise ConnectionRefusedError(errno.ECONNREFUSED, "a firewall")
 
 
@@ -82,19 +84,19 @@ async def test_payloads_arrive_whole_and_in_order(encrypted: tuple[bool, bool]) 
     ]
 
 
-async def test_connections_without_a_ticket_do_not_keep_others_out() -> None:
+async def test_unauthenticated_connections_do_not_block_others() -> None:
     inbox = Inbox()
     async with pair(inbox) as (bulk, target):
         answer = await bulk._node.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode((False,)))
         port = msgspec.msgpack.decode(answer.body, type=Ticket).port
         with contextlib.ExitStack() as stack:
-            for _ in range(2 * MAX_STRANGERS):
+            for _ in range(2 * MAX_PENDING):
                 stack.enter_context(socket.create_connection(("127.0.0.1", port)))
             await bulk.send(target.peer_id, b"", b"abc")
             await until(lambda: len(inbox.got) == 1)
 
 
-async def test_a_moment_without_room_for_connections_passes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_accept_recovers_from_file_descriptor_exhaustion(monkeypatch: pytest.MonkeyPatch) -> None:
     accept, left = socket.socket.accept, [errno.EMFILE] * 4
 
     def accept_later(listener: socket.socket) -> object:
@@ -109,7 +111,7 @@ async def test_a_moment_without_room_for_connections_passes(monkeypatch: pytest.
         await until(lambda: len(inbox.got) == 1)
 
 
-def test_a_claimed_size_takes_no_memory_until_it_is_sent() -> None:
+def test_claimed_size_uses_no_memory_until_sent() -> None:
     for claimed in (10**9, MAX_PAYLOAD):
         one, two = socket.socketpair()
         with one, two:
@@ -122,7 +124,7 @@ def test_a_claimed_size_takes_no_memory_until_it_is_sent() -> None:
             assert psutil.Process().memory_info().rss - before < 10**8
 
 
-async def test_what_the_reader_leaves_is_thrown_away() -> None:
+async def test_unread_payload_bytes_are_discarded() -> None:
     inbox = Inbox(limit=3)
     async with pair(inbox) as (bulk, target):
         for _ in range(2):
@@ -131,7 +133,7 @@ async def test_what_the_reader_leaves_is_thrown_away() -> None:
     assert {payload for _, _, payload in inbox.got} == {b"abc"}
 
 
-async def test_a_reader_whose_connection_is_shut_gets_no_ciphertext() -> None:
+async def test_interrupted_reader_never_sees_ciphertext() -> None:
     begun, shut, ended = threading.Event(), threading.Event(), threading.Event()
     got = bytearray()
 
@@ -146,8 +148,8 @@ async def test_a_reader_whose_connection_is_shut_gets_no_ciphertext() -> None:
         finally:
             ended.set()
 
-    async with peer() as target, peer(target) as source, Bulk.start(source, PROTOCOL, Inbox().read) as bulk:
-        async with Bulk.start(target, PROTOCOL, read):
+    async with peer() as target, peer(target) as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
+        async with BulkTransport.start(target, PROTOCOL, read):
             sending = asyncio.create_task(bulk.send(target.peer_id, b"", b"a" * 16_384_000))
             await asyncio.to_thread(begun.wait, 30)
         shut.set()
@@ -157,42 +159,42 @@ async def test_a_reader_whose_connection_is_shut_gets_no_ciphertext() -> None:
     assert set(got) == set(b"a")
 
 
-async def test_a_peer_without_payload_connections_is_named_unreachable_at_once() -> None:
-    async with peer() as target, peer(target) as source, Bulk.start(source, PROTOCOL, Inbox().read) as bulk:
+async def test_peer_without_bulk_transport_fails_fast() -> None:
+    async with peer() as target, peer(target) as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
         for _ in range(2):
             with pytest.raises(PeerUnreachableError):
                 await bulk.send(target.peer_id, b"", b"abc")
 
 
-async def test_a_peer_that_was_gone_while_it_was_sent_to_gets_what_follows_its_return() -> None:
+async def test_delivery_resumes_after_reconnect() -> None:
     inbox, identity = Inbox(), Identity.generate()
-    async with peer() as source, Bulk.start(source, PROTOCOL, Inbox().read) as bulk:
-        async with peer(source, identity=identity) as target, Bulk.start(target, PROTOCOL, inbox.read):
+    async with peer() as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
+        async with peer(source, identity=identity) as target, BulkTransport.start(target, PROTOCOL, inbox.read):
             await target.request(source.peer_id, "echo/1")
             await bulk.send(target.peer_id, b"", b"before")
         with pytest.raises((PeerUnreachableError, PeerDisconnectedError)):
             while True:
                 await bulk.send(target.peer_id, b"", b"to nobody")
-        async with peer(source, identity=identity) as target, Bulk.start(target, PROTOCOL, inbox.read):
+        async with peer(source, identity=identity) as target, BulkTransport.start(target, PROTOCOL, inbox.read):
             await target.request(source.peer_id, "echo/1")
             await bulk.send(target.peer_id, b"", b"after")
             await until(lambda: len(inbox.got) == 2)
     assert [payload for _, _, payload in inbox.got] == [b"before", b"after"]
 
 
-async def test_payloads_of_any_size_reach_a_peer_whose_payload_port_is_closed() -> None:
+async def test_fallback_delivers_payloads_of_any_size() -> None:
     inbox = Inbox()
     payloads = [bytes([number]) * size for number, size in enumerate((100_000_000, 0, 3_000_000))]
-    async with behind_a_wall(inbox) as (bulk, target):
+    async with firewalled_pair(inbox) as (bulk, target):
         for payload in payloads:
             await bulk.send(target.peer_id, b"in pieces", payload[:1000], payload[1000:])
         await until(lambda: len(inbox.got) == 3)
     assert [payload for _, _, payload in inbox.got] == payloads
 
 
-async def test_a_sender_that_was_interrupted_begins_anew_on_the_common_connection() -> None:
+async def test_interrupted_fallback_send_starts_a_new_stream() -> None:
     inbox = Inbox()
-    async with behind_a_wall(inbox) as (bulk, target):
+    async with firewalled_pair(inbox) as (bulk, target):
         sending = asyncio.create_task(bulk.send(target.peer_id, b"", bytes(200_000_000)))
         await asyncio.wait([sending], timeout=0.2)
         assert sending.cancel()
@@ -202,14 +204,14 @@ async def test_a_sender_that_was_interrupted_begins_anew_on_the_common_connectio
     assert inbox.got[0][1:] == (b"whole", b"abc")
 
 
-async def test_a_sender_that_waits_for_a_peer_that_takes_nothing_ends_with_the_node() -> None:
+async def test_blocked_send_ends_on_shutdown() -> None:
     stop = threading.Event()
 
     def stuck(sender: PeerId, header: bytes, payload: Payload) -> None:
         stop.wait(30)
 
-    async with peer() as target, peer(target) as source, Bulk.start(target, PROTOCOL, stuck):
-        async with Bulk.start(source, PROTOCOL, Inbox().read) as bulk:
+    async with peer() as target, peer(target) as source, BulkTransport.start(target, PROTOCOL, stuck):
+        async with BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
             sending = asyncio.create_task(bulk.send(target.peer_id, b"", bytes(100_000_000)))
             await asyncio.wait([sending], timeout=0.5)
             assert not sending.done()
@@ -218,14 +220,14 @@ async def test_a_sender_that_waits_for_a_peer_that_takes_nothing_ends_with_the_n
         stop.set()
 
 
-async def test_all_that_waits_for_a_peer_is_told_when_it_is_gone() -> None:
+async def test_disconnect_fails_all_queued_sends() -> None:
     stop = threading.Event()
 
     def stuck(sender: PeerId, header: bytes, payload: Payload) -> None:
         stop.wait(30)
 
-    async with peer() as source, Bulk.start(source, PROTOCOL, Inbox().read) as bulk:
-        async with peer(source) as target, Bulk.start(target, PROTOCOL, stuck):
+    async with peer() as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
+        async with peer(source) as target, BulkTransport.start(target, PROTOCOL, stuck):
             await target.request(source.peer_id, "echo/1")
             sending = [asyncio.create_task(bulk.send(target.peer_id, b"", bytes(100_000_000))) for _ in range(3)]
             await asyncio.wait(sending, timeout=0.5)
@@ -234,37 +236,37 @@ async def test_all_that_waits_for_a_peer_is_told_when_it_is_gone() -> None:
     assert [type(failure) for failure in failures] == [PeerDisconnectedError] * 3
 
 
-async def test_a_peer_that_leaves_between_its_ticket_and_the_dial_is_told_as_gone(
+async def test_disconnect_between_ticket_and_dial_is_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with pair(Inbox()) as (bulk, target):
-        ask = bulk._ask
+        ask = bulk._request_ticket
 
         async def ask_and_lose(peer_id: PeerId) -> Ticket:
             ticket = await ask(peer_id)
             bulk._disconnected(peer_id)
             return ticket
 
-        monkeypatch.setattr(bulk, "_ask", ask_and_lose)
+        monkeypatch.setattr(bulk, "_request_ticket", ask_and_lose)
         with pytest.raises(PeerDisconnectedError):
             await bulk.send(target.peer_id, b"", b"abc")
 
 
-async def test_pieces_of_a_lost_connection_never_mix_with_those_after_it() -> None:
+async def test_fallback_chunks_do_not_mix_across_connections() -> None:
     inbox = Inbox()
-    async with behind_a_wall(inbox) as (bulk, target):
+    async with firewalled_pair(inbox) as (bulk, target):
         for _ in range(5):
             broken = asyncio.create_task(bulk.send(target.peer_id, b"broken", bytes(50_000_000)))
             await asyncio.wait([broken], timeout=0.02)
-            bulk._detour.disconnected(target.peer_id)
+            bulk._fallback.disconnected(target.peer_id)
             await bulk.send(target.peer_id, b"whole", b"x" * 5_000_000)
             await asyncio.wait([broken])
         await until(lambda: [header for _, header, _ in inbox.got].count(b"whole") == 5)
     assert {payload for _, header, payload in inbox.got if header == b"whole"} == {b"x" * 5_000_000}
 
 
-class Moody(Inbox):
-    """Breaks off at each message called `refused`."""
+class FailingInbox(Inbox):
+    """A reader that raises on every message with the header `refused`."""
 
     def read(self, sender: PeerId, header: bytes, payload: Payload) -> None:
         if header == b"refused":
@@ -272,9 +274,9 @@ class Moody(Inbox):
         super().read(sender, header, payload)
 
 
-@pytest.mark.parametrize("way", [pair, behind_a_wall])
-async def test_a_reader_that_gives_up_keeps_no_sender_waiting_and_gets_what_follows(way: Any) -> None:
-    inbox = Moody()
+@pytest.mark.parametrize("way", [pair, firewalled_pair])
+async def test_failing_reader_unblocks_sender_and_receives_later_messages(way: Any) -> None:
+    inbox = FailingInbox()
     async with way(inbox) as (bulk, target):
         with pytest.raises((RemoteError, PeerDisconnectedError)):
             await bulk.send(target.peer_id, b"refused", bytes(50_000_000))
@@ -282,15 +284,15 @@ async def test_a_reader_that_gives_up_keeps_no_sender_waiting_and_gets_what_foll
         await until(lambda: len(inbox.got) == 1)
 
 
-def test_a_closed_reader_is_named_on_a_node_s_own_loop_too() -> None:
+def test_closed_reader_is_reported_on_uvloop() -> None:
     async def refusal() -> str:
         read_from: list[socket.socket] = []
         async with peer() as target, peer(target) as source:
-            taking = Detour(target, PROTOCOL, lambda _, connection: read_from.append(connection))
-            sending = Detour(source, PROTOCOL, lambda *_: None)
+            taking = BulkFallback(target, PROTOCOL, lambda _, connection: read_from.append(connection))
+            sending = BulkFallback(source, PROTOCOL, lambda *_: None)
             await sending.send(target.peer_id, b"")
             read_from[0].close()
-            await until(taking._arriving[source.peer_id].writer.transport.is_closing)
+            await until(taking._inbound[source.peer_id].writer.transport.is_closing)
             with pytest.raises(RemoteError) as refused:
                 await sending.send(target.peer_id, b"")
             return refused.value.name
@@ -298,77 +300,77 @@ def test_a_closed_reader_is_named_on_a_node_s_own_loop_too() -> None:
     assert event_loop.run(refusal()) == "UnexpectedFrameError"
 
 
-async def test_nothing_is_taken_by_the_detour_after_the_end() -> None:
+async def test_fallback_rejects_chunks_after_close() -> None:
     inbox = Inbox()
-    async with peer() as target, peer(target) as source, Bulk.start(source, PROTOCOL, Inbox().read) as bulk:
-        async with Bulk.start(target, PROTOCOL, inbox.read):
+    async with peer() as target, peer(target) as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
+        async with BulkTransport.start(target, PROTOCOL, inbox.read):
             pass
         with pytest.raises(RemoteError, match="UnknownProtocolError"):
-            await bulk._detour.send(target.peer_id, b"", b"abc")
+            await bulk._fallback.send(target.peer_id, b"", b"abc")
     assert not inbox.got
 
 
 async def ticket_for(source: PeerNode, target: PeerNode, *, plain: bool = False) -> Ticket:
     answer = await source.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode([plain]))
-    return msgspec.msgpack.decode(answer.body, type=Ticket).between(source.peer_id, target.peer_id)
+    return msgspec.msgpack.decode(answer.body, type=Ticket).bind(source.peer_id, target.peer_id)
 
 
-def knock(ticket: Ticket) -> None:
-    Sending.dial("127.0.0.1", ticket, 10.0).close()
+def dial_with_ticket(ticket: Ticket) -> None:
+    BulkSender.dial("127.0.0.1", ticket, 10.0).close()
 
 
 @pytest.mark.parametrize("plain", [False, True])
-async def test_a_ticket_opens_one_connection_and_half_of_it_none(plain: bool) -> None:
+async def test_ticket_is_single_use_and_requires_its_secret(plain: bool) -> None:
     inbox = Inbox()
     async with (
         peer() as target,
         peer(target) as source,
-        Bulk.start(target, PROTOCOL, inbox.read, encrypted=not plain),
-        Bulk.start(source, PROTOCOL, inbox.read, encrypted=not plain) as bulk,
+        BulkTransport.start(target, PROTOCOL, inbox.read, encrypted=not plain),
+        BulkTransport.start(source, PROTOCOL, inbox.read, encrypted=not plain) as bulk,
     ):
         good, used = await ticket_for(source, target, plain=plain), await ticket_for(source, target, plain=plain)
-        await asyncio.to_thread(knock, used)
+        await asyncio.to_thread(dial_with_ticket, used)
         for wrong in (
             used,
             msgspec.structs.replace(good, secret=bytes(32)),
             msgspec.structs.replace(good, number=bytes(16)),
         ):
             with pytest.raises(PeerDisconnectedError):
-                await asyncio.to_thread(knock, wrong)
+                await asyncio.to_thread(dial_with_ticket, wrong)
         await bulk.send(target.peer_id, b"honest", b"")
         await until(lambda: len(inbox.got) == 1)
     assert inbox.got[0][1] == b"honest"
 
 
-async def test_another_peer_that_answers_is_noticed() -> None:
-    async with peer() as target, peer(target) as source, Bulk.start(target, PROTOCOL, Inbox().read):
+async def test_impostor_receiver_is_detected() -> None:
+    async with peer() as target, peer(target) as source, BulkTransport.start(target, PROTOCOL, Inbox().read):
         ticket = await ticket_for(source, target)
         with socket.create_server(("127.0.0.1", 0)) as other:
             knocking = asyncio.create_task(
-                asyncio.to_thread(knock, msgspec.structs.replace(ticket, port=other.getsockname()[1]))
+                asyncio.to_thread(dial_with_ticket, msgspec.structs.replace(ticket, port=other.getsockname()[1]))
             )
             connection, _ = await asyncio.to_thread(other.accept)
             with connection:
-                # it sends back what it was shown
+                # Reflect the sender's proof.
                 connection.sendall(connection.recv(48)[16:])
                 with pytest.raises(WrongPeerError):
                     await knocking
 
 
-async def test_who_passes_on_anothers_ticket_as_its_own_opens_nothing() -> None:
+async def test_forwarded_ticket_is_rejected() -> None:
     async with (
         peer() as target,
         peer(target) as source,
         peer(target) as between,
-        Bulk.start(target, PROTOCOL, Inbox().read),
+        BulkTransport.start(target, PROTOCOL, Inbox().read),
     ):
         answer = await between.request(target.peer_id, PROTOCOL, msgspec.msgpack.encode([False]))
-        passed_on = msgspec.msgpack.decode(answer.body, type=Ticket).between(source.peer_id, between.peer_id)
+        passed_on = msgspec.msgpack.decode(answer.body, type=Ticket).bind(source.peer_id, between.peer_id)
         with pytest.raises(PeerDisconnectedError):
-            await asyncio.to_thread(knock, passed_on)
+            await asyncio.to_thread(dial_with_ticket, passed_on)
 
 
-def test_who_answers_a_byte_at_a_time_is_not_waited_for() -> None:
+def test_trickled_handshake_times_out() -> None:
     ticket, gone = new_ticket(1, plain=False), threading.Event()
     with socket.create_server(("127.0.0.1", 0)) as slow:
 
@@ -382,21 +384,21 @@ def test_who_answers_a_byte_at_a_time_is_not_waited_for() -> None:
         thread.start()
         try:
             with pytest.raises(PeerDisconnectedError):
-                Sending.dial("127.0.0.1", msgspec.structs.replace(ticket, port=slow.getsockname()[1]), 0.2)
+                BulkSender.dial("127.0.0.1", msgspec.structs.replace(ticket, port=slow.getsockname()[1]), 0.2)
         finally:
             gone.set()
             thread.join()
 
 
-async def test_a_sender_hears_of_the_end_while_it_waits_for_room() -> None:
+async def test_sender_blocked_on_full_window_detects_close() -> None:
     begun, shut = threading.Event(), threading.Event()
 
     def read(sender: PeerId, header: bytes, payload: Payload) -> None:
         begun.set()
         shut.wait(30)
 
-    async with peer() as target, peer(target) as source, Bulk.start(source, PROTOCOL, Inbox().read) as bulk:
-        async with Bulk.start(target, PROTOCOL, read):
+    async with peer() as target, peer(target) as source, BulkTransport.start(source, PROTOCOL, Inbox().read) as bulk:
+        async with BulkTransport.start(target, PROTOCOL, read):
             sending = asyncio.create_task(bulk.send(target.peer_id, b"", bytes(50_000_000)))
             await asyncio.to_thread(begun.wait, 30)
         shut.set()
@@ -404,8 +406,8 @@ async def test_a_sender_hears_of_the_end_while_it_waits_for_room() -> None:
             await asyncio.wait_for(sending, 30)
 
 
-async def test_a_request_for_a_ticket_that_cannot_be_read_is_refused_by_name() -> None:
-    async with peer() as target, peer(target) as source, Bulk.start(target, PROTOCOL, Inbox().read):
+async def test_malformed_ticket_request_is_rejected() -> None:
+    async with peer() as target, peer(target) as source, BulkTransport.start(target, PROTOCOL, Inbox().read):
         with pytest.raises(RemoteError) as caught:
             await source.request(target.peer_id, PROTOCOL, b"\xc1")
     assert caught.value.name == "MalformedFrameError"

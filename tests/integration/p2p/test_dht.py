@@ -1,4 +1,4 @@
-"""Discovery among real nodes over UDP, some of them dead, late or false."""
+"""DHT over real UDP sockets, with dead, late and malicious nodes."""
 
 import asyncio
 import signal
@@ -12,18 +12,18 @@ import pytest
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.dht.messages import (
-    UNLISTED,
-    Answer,
+    CLIENT_ID,
     Find,
     Ping,
+    Response,
     Retry,
     Signed,
     Store,
     decode,
     encode,
     node_id_of,
-    open_answer,
     sign,
+    verify_response,
 )
 from hydra_node.p2p.dht.records import location_of, make_record
 from hydra_node.p2p.errors import InvalidRecordError
@@ -33,7 +33,7 @@ from tests.support.p2p.peers import address_of, peer, peer_process, until
 
 
 async def joined(*nodes: PeerNode, others: int | None = None) -> None:
-    """Wait until every node knows enough others."""
+    """Wait until every node has enough contacts."""
     wanted = len(nodes) - 1 if others is None else others
     await until(lambda: all(len(node.dht.contacts) >= wanted for node in nodes))
 
@@ -59,8 +59,8 @@ async def test_eight_nodes_find_each_others_records_with_one_killed() -> None:
             assert await values(asking, f"name/{at.peer_id}") == [b"from another process"]
 
 
-async def test_all_publishers_values_are_merged_even_when_one_datagram_cannot_hold_them() -> None:
-    """Of twelve nodes only eight hold a key, so that some readers have to ask."""
+async def test_records_are_paginated_across_datagrams() -> None:
+    """Only eight of twelve nodes store a key, so some readers must query remotely."""
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(peer())]
         for _ in range(11):
@@ -73,7 +73,7 @@ async def test_all_publishers_values_are_merged_even_when_one_datagram_cannot_ho
             assert await values(node, "data/1") == expected
 
 
-async def test_a_newer_value_of_one_publisher_is_what_others_find() -> None:
+async def test_newer_value_replaces_older() -> None:
     async with peer() as a, peer(a) as b:
         await joined(a, b)
         await a.dht.publish("k", b"old", 600)
@@ -81,7 +81,7 @@ async def test_a_newer_value_of_one_publisher_is_what_others_find() -> None:
         assert await values(b, "k") == [b"new"]
 
 
-async def test_a_withdrawn_value_is_published_no_more() -> None:
+async def test_withdrawn_value_is_not_republished() -> None:
     async with peer() as a:
         await a.dht.publish("k", b"v", 600)
         a.dht.withdraw("k")
@@ -94,7 +94,7 @@ async def test_a_peer_is_reached_by_id_alone() -> None:
         assert (await b.request(c.peer_id, "echo/1", b"x")).body == b"x"
 
 
-async def test_nodes_start_while_their_bootstrap_is_down_and_meet_when_it_comes() -> None:
+async def test_nodes_join_once_bootstrap_peer_comes_online() -> None:
     identity = Identity.generate()
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
@@ -113,7 +113,7 @@ async def test_nodes_start_while_their_bootstrap_is_down_and_meet_when_it_comes(
             await until(found)
 
 
-async def test_a_record_outlives_its_publisher_among_those_that_came_later() -> None:
+async def test_record_is_replicated_to_later_nodes_and_outlives_publisher() -> None:
     async with peer() as a, AsyncExitStack() as publisher:
         b = await publisher.enter_async_context(peer(a))
         await joined(a, b)
@@ -135,8 +135,8 @@ async def test_known_nodes_survive_a_restart_without_any_bootstrap(tmp_path: Pat
             assert await values(b, "k") == [b"v"]
 
 
-class Stranger(asyncio.DatagramProtocol):
-    """Sends what it likes from a UDP port of its own, and keeps what comes back."""
+class RawEndpoint(asyncio.DatagramProtocol):
+    """A raw UDP endpoint that records the datagrams it receives."""
 
     def __init__(self) -> None:
         self.got: asyncio.Queue[bytes] = asyncio.Queue()
@@ -150,7 +150,7 @@ async def test_garbage_and_forged_records_change_nothing() -> None:
         await joined(a, b)
         await a.dht.publish("k", b"good", 600)
         loop = asyncio.get_running_loop()
-        transport, stranger = await loop.create_datagram_endpoint(Stranger, local_addr=("127.0.0.1", 0))
+        transport, stranger = await loop.create_datagram_endpoint(RawEndpoint, local_addr=("127.0.0.1", 0))
         target = (address_of(b).host, address_of(b).port)
         me = node_id_of(Identity.generate().peer_id)
         forged = msgspec.structs.replace(
@@ -161,8 +161,8 @@ async def test_garbage_and_forged_records_change_nothing() -> None:
             b"\xff" * 100,
             b"\x91" * 8000,
             bytes(9000),
-            encode(sign(Identity.generate(), Answer(b"12345678", me))),
-            encode(Answer(b"12345678", me)),
+            encode(sign(Identity.generate(), Response(b"12345678", me))),
+            encode(Response(b"12345678", me)),
             encode(Ping(b"1234", b"short")),
         ]:
             transport.sendto(data, target)
@@ -170,7 +170,7 @@ async def test_garbage_and_forged_records_change_nothing() -> None:
         async with asyncio.timeout(30):
             while not isinstance(reply := decode(await stranger.got.get()), Signed):
                 pass
-        assert open_answer(reply, {b"87654321"}) == Answer(b"87654321", node_id_of(b.peer_id), stored=False), (
+        assert verify_response(reply, {b"87654321"}) == Response(b"87654321", node_id_of(b.peer_id), stored=False), (
             "the forgery was kept"
         )
         transport.close()
@@ -178,10 +178,10 @@ async def test_garbage_and_forged_records_change_nothing() -> None:
 
 
 async def test_a_forged_source_address_does_not_enter_the_table() -> None:
-    """A node is kept only after it answered: this one asks but never answers."""
+    """A node is added only after it responds; this one only sends requests."""
     async with peer() as a:
         loop = asyncio.get_running_loop()
-        transport, stranger = await loop.create_datagram_endpoint(Stranger, local_addr=("127.0.0.1", 0))
+        transport, stranger = await loop.create_datagram_endpoint(RawEndpoint, local_addr=("127.0.0.1", 0))
         me = node_id_of(Identity.generate().peer_id)
         transport.sendto(encode(Ping(b"12345678", me)), (address_of(a).host, address_of(a).port))
         async with asyncio.timeout(30):
@@ -190,17 +190,17 @@ async def test_a_forged_source_address_does_not_enter_the_table() -> None:
         transport.close()
 
 
-async def test_a_question_with_a_forged_source_draws_no_more_than_it_cost() -> None:
-    """Whoever does not read what is sent to its address gets no records, however often it asks."""
+async def test_spoofed_request_is_not_amplified() -> None:
+    """A requester that never echoes its cookie gets no records."""
     async with peer() as a, peer(a) as b:
         await joined(a, b)
         await a.dht.publish("k", bytes(4000), 600)
         loop = asyncio.get_running_loop()
-        transport, stranger = await loop.create_datagram_endpoint(Stranger, local_addr=("127.0.0.1", 0))
+        transport, stranger = await loop.create_datagram_endpoint(RawEndpoint, local_addr=("127.0.0.1", 0))
         target = (address_of(a).host, address_of(a).port)
-        question = Find(b"12345678", UNLISTED, location_of("k"), True)
+        question = Find(b"12345678", CLIENT_ID, location_of("k"), True)
         record = make_record(b.identity, "small", b"", sequence=1, expires=int(time.time()) + 600)
-        storing = Store(b"12345678", UNLISTED, encode(record), nodes=True)
+        storing = Store(b"12345678", CLIENT_ID, encode(record), nodes=True)
         for asked, cookie in ((storing, b""), (question, b""), (question, b"guessed!")):
             data = encode(msgspec.structs.replace(asked, cookie=cookie))
             transport.sendto(data, target)
@@ -211,11 +211,11 @@ async def test_a_question_with_a_forged_source_draws_no_more_than_it_cost() -> N
         assert isinstance(retry, Retry)
         transport.sendto(encode(msgspec.structs.replace(question, cookie=retry.cookie)), target)
         async with asyncio.timeout(30):
-            assert len(await stranger.got.get()) > 4000, "who is at its address is answered"
+            assert len(await stranger.got.get()) > 4000, "a validated address gets the full response"
         transport.close()
 
 
-async def test_what_may_not_be_published_is_refused_by_name() -> None:
+async def test_invalid_publish_is_rejected() -> None:
     async with peer() as a:
         with pytest.raises(InvalidRecordError):
             await a.dht.publish("k", bytes(4096), 600)

@@ -1,4 +1,4 @@
-"""A file spreads among nodes that pin it at once: the seeder sends few copies, and faults stop nobody."""
+"""Swarm downloads: seeder load and fault tolerance."""
 
 import asyncio
 import contextlib
@@ -17,8 +17,8 @@ import pytest
 from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.exchange import inventory
 from hydra_node.p2p.exchange.banlist import BanList
-from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, ExchangeOptions, Have, Want
-from hydra_node.p2p.exchange.download import GAINED, JOIN, Downloads, Gained, Holding, Join
+from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, BlockSizes, ExchangeOptions, Want
+from hydra_node.p2p.exchange.download import HAVE, JOIN, Downloads, Have, Join, JoinResponse
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.connection import Handler
@@ -29,7 +29,7 @@ from hydra_node.storage.errors import ContentNotFoundError, QuotaExceededError
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
-from tests.support.p2p.peers import PATIENCE, peer, until
+from tests.support.p2p.peers import TIMEOUT, peer, until
 
 MB = 1_000_000
 
@@ -38,7 +38,7 @@ def data_of(size: int, seed: int = 0) -> bytes:
     return random.Random(seed).randbytes(size)
 
 
-# Nodes in processes of their own
+# Nodes in subprocesses
 
 
 @dataclass
@@ -63,7 +63,7 @@ class Served:
 
 @contextlib.asynccontextmanager
 async def served(folder: Path, *start: str, cap: float) -> AsyncIterator[Served]:
-    """A node that starts from the addresses `start` and uploads at most `cap` MB/s."""
+    """Run a node that bootstraps from `start` and uploads at most `cap` MB/s."""
     bootstrap = [part for address in start for part in ("--bootstrap", address)]
     arguments = ["serve", "--json", "--data-dir", str(folder), "--upload-limit", str(cap), *bootstrap]
     process = await asyncio.create_subprocess_exec(
@@ -71,7 +71,7 @@ async def served(folder: Path, *start: str, cap: float) -> AsyncIterator[Served]
     )
     try:
         assert process.stdout is not None
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             said = json.loads(await process.stdout.readline())
         with IpfsClient(said["api"]) as ipfs:
             yield Served(process, folder, said["address"], ipfs)
@@ -83,7 +83,7 @@ async def served(folder: Path, *start: str, cap: float) -> AsyncIterator[Served]
 
 @contextlib.asynccontextmanager
 async def swarm(folder: Path, count: int, *, cap: float) -> AsyncIterator[list[Served]]:
-    """Nodes that all start from the second, so that the first may die."""
+    """Run nodes that bootstrap from the second one, so that the first can be killed."""
     async with contextlib.AsyncExitStack() as stack:
         entry = await stack.enter_async_context(served(folder / "1", cap=cap))
         others = [
@@ -93,8 +93,8 @@ async def swarm(folder: Path, count: int, *, cap: float) -> AsyncIterator[list[S
         yield [others[0], entry, *others[1:]]
 
 
-def here(nodes: Sequence[Served], leaves: Sequence[Cid]) -> set[Cid]:
-    """What the nodes have together."""
+def stored_blocks(nodes: Sequence[Served], leaves: Sequence[Cid]) -> set[Cid]:
+    """Return the union of the nodes' blocks."""
     return {cid for node in nodes for cid in leaves if node.store().has(cid)}
 
 
@@ -115,7 +115,7 @@ async def test_the_seeder_sends_little_more_than_one_copy(tmp_path: Path) -> Non
 
 
 async def bandwidth(node: Served) -> dict[str, int]:
-    """What `stats/bw` answers."""
+    """Return the result of `stats/bw`."""
     import requests
 
     _, _, host, _, port, _ = node.ipfs.api.split("/")
@@ -131,37 +131,37 @@ async def test_all_finish_when_the_seeder_dies_as_soon_as_the_swarm_has_every_bl
         leaves = await asyncio.to_thread(leaves_of, seeder, file)
         *early, late = leechers
         pins = [asyncio.create_task(leecher.pin(file)) for leecher in early]
-        await until(lambda: here(early, leaves) == set(leaves))
+        await until(lambda: stored_blocks(early, leaves) == set(leaves))
         await seeder.kill()
-        # Whatever the others have by now, this one has everything left to do.
+        # This node starts empty, however far the others have progressed.
         await asyncio.gather(*pins, late.pin(file))
         for leecher in leechers:
             assert b"".join(unixfs.export_file(file, leecher.store().get)) == data
 
 
-async def test_a_killed_leecher_goes_on_where_it_stopped(tmp_path: Path) -> None:
+async def test_killed_leecher_resumes(tmp_path: Path) -> None:
     data = data_of(8 * MB, 2)
     async with served(tmp_path / "seeder", cap=2) as seeder:
         file = await asyncio.to_thread(seeder.ipfs.add, data)
         leaves = await asyncio.to_thread(leaves_of, seeder, file)
         async with served(tmp_path / "leecher", seeder.address, cap=2) as leecher:
             pin = asyncio.create_task(leecher.pin(file))
-            await until(lambda: len(here([leecher], leaves)) >= len(leaves) // 2)
+            await until(lambda: len(stored_blocks([leecher], leaves)) >= len(leaves) // 2)
             await leecher.kill()
             with contextlib.suppress(Exception):
                 await pin
-            before = sum(leecher.store().size(cid) for cid in here([leecher], leaves))
+            before = sum(leecher.store().size(cid) for cid in stored_blocks([leecher], leaves))
         async with served(tmp_path / "leecher", seeder.address, cap=2) as again:
             await again.pin(file)
             assert b"".join(unixfs.export_file(file, again.store().get)) == data
             assert (await bandwidth(again))["TotalIn"] <= len(data) - before + unixfs.CHUNK_BYTES
 
 
-# Nodes of this process, of which some break rules
+# In-process nodes, some of them malicious
 
 
 class Member:
-    """A node with its own store that downloads."""
+    """A downloading node with its own store."""
 
     def __init__(
         self,
@@ -169,40 +169,40 @@ class Member:
         folder: Path,
         *,
         cap: float | None = None,
-        patience: float = 30.0,
+        stall_timeout: float = 30.0,
         quota: int | None = None,
     ) -> None:
         self.node = node
         self.store = BlockStore(folder)
-        self.store.limit(quota)
+        self.store.set_quota(quota)
         options = ExchangeOptions(upload=cap)
         self.exchange = BlockExchange(node, self.store, options, BanList(folder / "liars.json"))
-        self.downloads = Downloads(node, self.store, self.exchange, patience=patience)
+        self.downloads = Downloads(node, self.store, self.exchange, stall_timeout=stall_timeout)
 
     async def fetch(self, root: Cid) -> None:
         reader = FetchingReader(self.store, self.exchange.fetch, self.downloads.fetch_below)
         async with asyncio.timeout(120):
-            await reader.whole(root)
+            await reader.fetch_dag(root)
 
 
 def seed(member: Member, data: bytes) -> Cid:
     return unixfs.import_file(io.BytesIO(data), member.store.put)
 
 
-def lie(store: BlockStore) -> Handler:
-    """A handler of `blocks/1` that flips one bit of every block."""
+def corrupting_handler(store: BlockStore) -> Handler:
+    """Return a `blocks/1` handler that flips one bit of every block."""
 
     async def serve(sender: PeerId, message: Message) -> Message:
         cids = [Cid.from_bytes(data) for data in msgspec.msgpack.decode(message.body, type=Want).cids]
         blocks = [bytearray(store.get(cid)) if store.has(cid) else bytearray(b"x") for cid in cids]
         for block in blocks:
             block[-1] ^= 1
-        return Message(msgspec.msgpack.encode(Have([len(block) for block in blocks])), b"".join(blocks))
+        return Message(msgspec.msgpack.encode(BlockSizes([len(block) for block in blocks])), b"".join(blocks))
 
     return serve
 
 
-async def test_a_fifth_of_the_peers_lies_and_no_false_byte_is_stored(tmp_path: Path) -> None:
+async def test_no_corrupt_block_is_stored_with_a_fifth_of_peers_malicious(tmp_path: Path) -> None:
     data = data_of(6 * MB, 3)
     async with contextlib.AsyncExitStack() as stack:
         first = await stack.enter_async_context(peer())
@@ -210,9 +210,9 @@ async def test_a_fifth_of_the_peers_lies_and_no_false_byte_is_stored(tmp_path: P
         members = [Member(node, tmp_path / str(number), cap=2.0 * MB) for number, node in enumerate(nodes)]
         seeder, liars, honest = members[0], members[1:3], members[3:]
         root = seed(seeder, data)
-        for liar in liars:
-            seed(liar, data)
-            liar.node._handlers[PROTOCOL] = lie(liar.store)
+        for attacker in liars:
+            seed(attacker, data)
+            attacker.node._handlers[PROTOCOL] = corrupting_handler(attacker.store)
         for member in (seeder, *liars):
             await member.exchange.provide(root)
         await asyncio.gather(*(member.fetch(root) for member in honest))
@@ -220,44 +220,44 @@ async def test_a_fifth_of_the_peers_lies_and_no_false_byte_is_stored(tmp_path: P
             report = member.store.fsck()
             assert report.quarantined == ()
             assert b"".join(unixfs.export_file(root, member.store.get)) == data
-            assert member.exchange.liars.peers <= {liar.node.peer_id for liar in liars}
-        caught = set().union(*(member.exchange.liars.peers for member in honest))
-        assert caught == {liar.node.peer_id for liar in liars}
+            assert member.exchange.banlist.peers <= {attacker.node.peer_id for attacker in liars}
+        caught = set().union(*(member.exchange.banlist.peers for member in honest))
+        assert caught == {attacker.node.peer_id for attacker in liars}
         assert all(
-            BanList(tmp_path / str(n) / "liars.json").peers == members[n].exchange.liars.peers for n in range(3, 10)
+            BanList(tmp_path / str(n) / "liars.json").peers == members[n].exchange.banlist.peers for n in range(3, 10)
         )
 
 
-async def test_a_peer_that_claims_blocks_it_has_not_delays_nobody_for_long(tmp_path: Path) -> None:
+async def test_false_bitmap_does_not_stall_download(tmp_path: Path) -> None:
     data = data_of(3 * MB, 4)
-    async with peer() as one, peer(one) as boaster, peer(one) as reader:
+    async with peer() as one, peer(one) as impostor, peer(one) as reader:
         seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine")
         root = seed(seeder, data)
         empty = BlockStore(tmp_path / "boaster")
-        exchange = BlockExchange(boaster, empty)
+        exchange = BlockExchange(impostor, empty)
 
         async def claim_all(sender: PeerId, message: Message) -> Message:
             count = msgspec.msgpack.decode(message.body, type=Join).count
-            return Message(msgspec.msgpack.encode(Holding(known=True)), inventory.to_bitmap(range(count), count))
+            return Message(msgspec.msgpack.encode(JoinResponse(known=True)), inventory.to_bitmap(range(count), count))
 
-        boaster.handle(JOIN, claim_all)
+        impostor.handle(JOIN, claim_all)
         await exchange.provide(root)
         await seeder.exchange.provide(root)
         await mine.fetch(root)
         assert b"".join(unixfs.export_file(root, mine.store.get)) == data
-        assert mine.exchange.liars.peers == frozenset()
+        assert mine.exchange.banlist.peers == frozenset()
 
 
-async def test_bitmaps_of_a_false_length_and_gains_of_blocks_that_do_not_exist_do_no_harm(tmp_path: Path) -> None:
+async def test_invalid_bitmaps_and_have_messages_are_harmless(tmp_path: Path) -> None:
     data = data_of(3 * MB, 5)
     async with peer() as one, peer(one) as rude, peer(one) as reader:
         seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine")
         root = seed(seeder, data)
 
         async def short(sender: PeerId, message: Message) -> Message:
-            gained = Gained(bytes(root), 0, [0, 5000])
-            await rude.send(sender, GAINED, msgspec.msgpack.encode(gained))
-            return Message(msgspec.msgpack.encode(Holding(known=True)), b"\xff")
+            have = Have(bytes(root), 0, [0, 5000])
+            await rude.send(sender, HAVE, msgspec.msgpack.encode(have))
+            return Message(msgspec.msgpack.encode(JoinResponse(known=True)), b"\xff")
 
         rude.handle(JOIN, short)
         await rude.dht.publish(f"provider/{root}", b"", 600)
@@ -266,7 +266,7 @@ async def test_bitmaps_of_a_false_length_and_gains_of_blocks_that_do_not_exist_d
         assert b"".join(unixfs.export_file(root, mine.store.get)) == data
 
 
-async def test_messages_that_cannot_be_read_are_refused_by_name(tmp_path: Path) -> None:
+async def test_malformed_messages_are_rejected(tmp_path: Path) -> None:
     async with peer() as one, peer(one) as other:
         seeder = Member(one, tmp_path / "seeder")
         root = seed(seeder, data_of(MB))
@@ -286,17 +286,17 @@ async def test_messages_that_cannot_be_read_are_refused_by_name(tmp_path: Path) 
         assert inventory.from_bitmap(answer.payload, 4) == [0, 1, 2, 3]
 
 
-async def test_who_knows_nothing_of_a_root_says_so(tmp_path: Path) -> None:
+async def test_join_reports_unknown_root(tmp_path: Path) -> None:
     async with peer() as one, peer(one) as other:
         Member(one, tmp_path / "one")
         body = msgspec.msgpack.encode(Join(bytes(unixfs.cid_of(data_of(MB))), 0, 4))
         answer = await other.request(one.peer_id, JOIN, body, b"\0")
-        assert not msgspec.msgpack.decode(answer.body, type=Holding).known
+        assert not msgspec.msgpack.decode(answer.body, type=JoinResponse).known
 
 
-async def test_what_stays_missing_is_said_with_its_number(tmp_path: Path) -> None:
+async def test_stall_error_reports_missing_block_count(tmp_path: Path) -> None:
     async with peer() as one, peer(one) as reader:
-        seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine", patience=1.0)
+        seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine", stall_timeout=1.0)
         root = seed(seeder, data_of(2 * MB, 6))
         lost = list(seeder.store.walk(root))[-1]
         seeder.store._path(lost.digest).unlink()
@@ -316,7 +316,7 @@ async def test_a_full_store_ends_the_download_with_its_own_error(tmp_path: Path)
             await mine.fetch(root)
 
 
-async def test_two_callers_of_one_download_share_it(tmp_path: Path) -> None:
+async def test_concurrent_callers_share_one_download(tmp_path: Path) -> None:
     async with peer() as one, peer(one) as reader:
         seeder, mine = Member(one, tmp_path / "seeder"), Member(reader, tmp_path / "mine")
         data = data_of(4 * MB, 8)
@@ -326,7 +326,7 @@ async def test_two_callers_of_one_download_share_it(tmp_path: Path) -> None:
         assert mine.exchange.received <= len(data) + 2 * unixfs.CHUNK_BYTES
 
 
-async def test_many_segments_come_one_after_the_other(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_segments_download_sequentially(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inventory, "SEGMENT", 3)
     monkeypatch.setattr("hydra_node.p2p.exchange.download.SEGMENT", 3)
     async with peer() as one, peer(one) as reader:

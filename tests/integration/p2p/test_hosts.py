@@ -1,4 +1,4 @@
-"""Nodes elsewhere than on 127.0.0.1: over IPv6, and on all interfaces of a machine."""
+"""Nodes bound to IPv6 and wildcard addresses."""
 
 import asyncio
 import socket
@@ -7,7 +7,7 @@ import pytest
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.bulk.stream import Payload
-from hydra_node.p2p.bulk.transport import Bulk
+from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 from tests.support.p2p.peers import address_of, peer, until
@@ -27,7 +27,7 @@ needs_ipv6 = pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6
 
 
 async def check_payload(source: PeerNode, target: PeerNode) -> None:
-    """Send one over a connection of its own."""
+    """Send a payload over a bulk connection and check that it arrives."""
     got = asyncio.Event()
     loop = asyncio.get_running_loop()
 
@@ -35,7 +35,7 @@ async def check_payload(source: PeerNode, target: PeerNode) -> None:
         if (sender, bytes(payload.read())) == (source.peer_id, PAYLOAD):
             loop.call_soon_threadsafe(got.set)
 
-    async with Bulk.start(target, "test/1", read), Bulk.start(source, "test/1", read) as bulk:
+    async with BulkTransport.start(target, "test/1", read), BulkTransport.start(source, "test/1", read) as bulk:
         await bulk.send(target.peer_id, b"", PAYLOAD)
         async with asyncio.timeout(30):
             await got.wait()
@@ -50,7 +50,7 @@ async def test_peers_find_each_other_and_talk_over_ipv6() -> None:
         await until(lambda: len(c.dht.contacts) == 2)
         assert await b.dht.publish("k", b"v", 600) == 2
         assert [record.value for record in await c.dht.find("k")] == [b"v"]
-        assert (await b.seen_by(address_of(a))).failure == "", "it is dialled back"
+        assert (await b.request_dial_back(address_of(a))).failure == "", "dial-back succeeds"
         await check_payload(b, c)
 
 
@@ -59,10 +59,10 @@ async def test_a_node_on_all_interfaces_joins_peers_of_both_families() -> None:
     async with peer(host="::") as both:
         old, new = (PeerAddress(host, address_of(both).port, both.peer_id) for host in ("127.0.0.1", "::1"))
         async with peer() as one, peer(host="::1") as other:
-            one.enter([old])
-            other.enter([new])
-            assert not (await one.seen_by(old)).failure
-            assert not (await other.seen_by(new)).failure
+            one.set_extra_bootstrap([old])
+            other.set_extra_bootstrap([new])
+            assert not (await one.request_dial_back(old)).failure
+            assert not (await other.request_dial_back(new)).failure
             await until(lambda: len(both.dht.contacts) == 2)
             assert {contact.host for contact in both.dht.contacts} == {"127.0.0.1", "::1"}
             assert (await one.request(other.peer_id, "echo/1", b"x")).body == b"x"
@@ -76,12 +76,10 @@ async def test_a_node_on_all_interfaces_joins_peers_of_both_families() -> None:
         pytest.param("::", "::1", "2001:db8::1", marks=needs_ipv6),
     ],
 )
-async def test_payloads_reach_a_node_that_gives_out_the_address_of_its_router(
-    all_interfaces: str, here: str, router: str
-) -> None:
+async def test_bulk_reaches_node_that_advertises_its_nat_address(all_interfaces: str, here: str, router: str) -> None:
     async with (
         peer(host=all_interfaces, options=NodeOptions(advertise=router)) as target,
         peer(host=here) as source,
     ):
-        source.learn([PeerAddress(here, address_of(target).port, target.peer_id)])
+        source.add_addresses([PeerAddress(here, address_of(target).port, target.peer_id)])
         await check_payload(source, target)

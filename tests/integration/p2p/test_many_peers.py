@@ -25,4 +25,4 @@ def test_all_keys_are_found_after_a_tenth_of_the_peers_was_killed() -> None:
         readers = draw.sample([peer for peer in peers if peer not in killed], 16)
         for reader in readers:
             reader.pipe.send(names)
-        assert {reader.name: missing for reader in readers if (missing := reader.hear())} == {}
+        assert {reader.name: missing for reader in readers if (missing := reader.receive())} == {}

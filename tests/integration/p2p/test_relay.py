@@ -1,4 +1,4 @@
-"""Peers that reach each other only through a third one, which may lie, leave or be slow."""
+"""Circuit relay with malicious, departing and rate-limited relays."""
 
 import asyncio
 import os
@@ -10,36 +10,36 @@ import msgspec
 import pytest
 
 from hydra_node.collective.protocol.messages import Chunk
-from hydra_node.collective.runtime.send_queue import LARGE, Outbox
+from hydra_node.collective.runtime.send_queue import MIN_BULK_BYTES, SendQueue
 from hydra_node.collective.tensor.codec import Fp32
 from hydra_node.p2p.bulk.stream import Payload
-from hydra_node.p2p.bulk.transport import Bulk
+from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import PeerUnreachableError, RemoteError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node import reachability
 from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.frames import Message
-from tests.support.p2p.peers import PATIENCE, address_of, peer, until
+from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
 
 
 async def only_through(middle: PeerNode, far: PeerNode, near: PeerNode) -> None:
-    """Have `far` connected to the relay, and `near` know of no other way to it."""
+    """Connect `far` to the relay, and give `near` only its circuit address."""
     await far.request(middle.peer_id, "echo/1")
-    near.learn([address_of(middle).through(far.peer_id)])
+    near.add_addresses([address_of(middle).circuit_to(far.peer_id)])
 
 
-async def test_two_peers_talk_through_a_third_that_cannot_read_them() -> None:
+async def test_relay_sees_only_ciphertext() -> None:
     secret = os.urandom(64) * 10_000
     async with peer() as middle, peer(middle) as far, peer(middle) as near:
         seen: list[bytes] = []
-        serve = middle._handlers[relay.ONWARD]
+        serve = middle._handlers[relay.HOP_PROTOCOL]
 
         async def listening(sender: PeerId, message: Message) -> Message | None:
             seen.append(bytes(message.payload))
             return await serve(sender, message)
 
-        middle._handlers[relay.ONWARD] = listening
+        middle._handlers[relay.HOP_PROTOCOL] = listening
         await only_through(middle, far, near)
         answers = await asyncio.gather(
             near.request(far.peer_id, "echo/1", b"a", secret), near.request(far.peer_id, "echo/1", b"b", secret)
@@ -48,12 +48,12 @@ async def test_two_peers_talk_through_a_third_that_cannot_read_them() -> None:
         assert far.peer_id in near.peers
         assert (await far.request(near.peer_id, "echo/1", b"back")).body == b"back"
         carried = b"".join(seen)
-        assert len(carried) > 4 * len(secret), "the bytes went another way"
+        assert len(carried) > 4 * len(secret), "traffic bypassed the relay"
         assert secret[:64] not in carried
         assert near.peer_id.encode() not in carried, "the relay can read the handshake"
 
 
-async def test_a_large_payload_takes_the_common_connection_where_there_is_only_a_relay() -> None:
+async def test_bulk_uses_fallback_over_relay() -> None:
     arrived: queue.SimpleQueue[tuple[PeerId, int]] = queue.SimpleQueue()
 
     def keep(sender: PeerId, header: bytes, payload: Payload) -> None:
@@ -62,47 +62,47 @@ async def test_a_large_payload_takes_the_common_connection_where_there_is_only_a
     async with peer() as middle, peer(middle) as far, peer(middle) as near:
         await only_through(middle, far, near)
         async with (
-            Bulk.start(far, "test/payloads", keep),
-            Bulk.start(near, "test/payloads", lambda *_: None) as bulk,
+            BulkTransport.start(far, "test/payloads", keep),
+            BulkTransport.start(near, "test/payloads", lambda *_: None) as bulk,
             asyncio.TaskGroup() as tasks,
         ):
-            outbox = Outbox(near, "test/1", bulk, tasks, codec=Fp32(), on_unreachable=lambda peer: None)
-            outbox.send(far.peer_id, Chunk(step=1, start=0, payload=(memoryview(bytes(LARGE)),)))
-            assert await asyncio.to_thread(arrived.get, timeout=PATIENCE) == (near.peer_id, LARGE)
+            outbox = SendQueue(near, "test/1", bulk, tasks, codec=Fp32(), on_unreachable=lambda peer: None)
+            outbox.send(far.peer_id, Chunk(step=1, start=0, payload=(memoryview(bytes(MIN_BULK_BYTES)),)))
+            assert await asyncio.to_thread(arrived.get, timeout=TIMEOUT) == (near.peer_id, MIN_BULK_BYTES)
             outbox.close()
 
 
-async def test_a_relay_that_hands_over_to_another_peer_is_found_out() -> None:
+async def test_relay_redirecting_to_an_impostor_is_detected() -> None:
     async with peer() as middle, peer(middle) as far, peer(middle) as near, peer(middle) as impostor:
-        serve = middle._handlers[relay.ONWARD]
+        serve = middle._handlers[relay.HOP_PROTOCOL]
 
         async def diverting(sender: PeerId, message: Message) -> Message | None:
-            onward = relay.decode(message)
-            to = impostor.peer_id if onward.peer == far.peer_id else onward.peer
-            header = relay.encode(relay.Onward(to, onward.circuit, onward.number))
+            routing = relay.decode(message)
+            to = impostor.peer_id if routing.peer == far.peer_id else routing.peer
+            header = relay.encode(relay.RelayHeader(to, routing.circuit, routing.number))
             return await serve(far.peer_id if sender == impostor.peer_id else sender, Message(header, message.payload))
 
-        middle._handlers[relay.ONWARD] = diverting
+        middle._handlers[relay.HOP_PROTOCOL] = diverting
         await only_through(middle, far, near)
         await impostor.request(middle.peer_id, "echo/1")
         with pytest.raises(PeerUnreachableError, match="another peer answered"):
-            await near._transport.connect(far.peer_id, near._book.get(far.peer_id))
+            await near._transport.connect(far.peer_id, near._peerstore.get(far.peer_id))
         assert far.peer_id not in near.peers
         assert near.peer_id not in impostor.peers
 
 
-async def test_what_a_relay_does_not_pass_on_is_said() -> None:
+async def test_relay_refusals_are_reported() -> None:
     async with peer() as middle, peer(options=NodeOptions(relay_limit=0)) as unwilling, peer(middle) as near:
         stranger = PeerId("12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA")
         with pytest.raises(PeerUnreachableError, match="not connected to this relay"):
-            await near._transport.connect(stranger, [address_of(middle).through(stranger)])
+            await near._transport.connect(stranger, [address_of(middle).circuit_to(stranger)])
         async with peer(unwilling) as far:
             await far.request(unwilling.peer_id, "echo/1")
-            with pytest.raises(PeerUnreachableError, match="passes nothing on"):
-                await near._transport.connect(far.peer_id, [address_of(unwilling).through(far.peer_id)])
+            with pytest.raises(PeerUnreachableError, match="relaying is disabled"):
+                await near._transport.connect(far.peer_id, [address_of(unwilling).circuit_to(far.peer_id)])
 
 
-async def test_both_ends_hear_at_once_when_the_relay_leaves() -> None:
+async def test_relay_shutdown_disconnects_both_ends() -> None:
     async with peer() as entry, peer(entry) as far, peer(entry) as near:
         async with peer(entry) as middle:
             await only_through(middle, far, near)
@@ -113,34 +113,34 @@ async def test_both_ends_hear_at_once_when_the_relay_leaves() -> None:
         await until(lambda: {(near.peer_id, far.peer_id), (far.peer_id, near.peer_id)} <= lost)
 
 
-async def test_a_relay_passes_on_no_more_than_its_limit() -> None:
+async def test_relay_enforces_rate_limit() -> None:
     rate = 1e6
     async with peer(options=NodeOptions(relay_limit=rate)) as middle, peer(middle) as far, peer(middle) as near:
         await only_through(middle, far, near)
         await near.request(far.peer_id, "echo/1")
         begun = time.monotonic()
         await near.request(far.peer_id, "echo/1", b"", bytes(500_000))
-        assert time.monotonic() - begun >= 0.75 * 1e6 / rate, "a million bytes, there and back"
+        assert time.monotonic() - begun >= 0.75 * 1e6 / rate, "1 MB over the round trip"
 
 
-async def test_pieces_out_of_place_end_nothing_but_themselves() -> None:
+async def test_invalid_chunks_do_not_affect_other_circuits() -> None:
     async with peer() as middle, peer(middle) as far, peer(middle) as near:
         await only_through(middle, far, near)
         await near.request(far.peer_id, "echo/1")
-        for body in (b"", b"\xff", relay.encode(relay.Onward(far.peer_id, bytes(16), 7))):
+        for body in (b"", b"\xff", relay.encode(relay.RelayHeader(far.peer_id, bytes(16), 7))):
             with pytest.raises(Exception, match=r"MalformedFrameError|NotRelayedError"):
-                await near.request(middle.peer_id, relay.ONWARD, body)
+                await near.request(middle.peer_id, relay.HOP_PROTOCOL, body)
         assert (await near.request(far.peer_id, "echo/1", b"x")).body == b"x"
 
 
-async def test_a_peer_says_whether_it_can_dial_back_and_dials_nobody_else() -> None:
+async def test_dial_back_targets_only_the_requester() -> None:
     async with peer() as a, peer(a) as b:
 
-        async def ask(port: int) -> reachability.Seen:
+        async def ask(port: int) -> reachability.DialBackResult:
             answer = await b.request(a.peer_id, reachability.PROTOCOL, msgspec.msgpack.encode([port]))
-            return msgspec.msgpack.decode(answer.body, type=reachability.Seen)
+            return msgspec.msgpack.decode(answer.body, type=reachability.DialBackResult)
 
-        assert await ask(address_of(b).port) == reachability.Seen("127.0.0.1", "", True)
+        assert await ask(address_of(b).port) == reachability.DialBackResult("127.0.0.1", "", True)
         assert "another peer answered" in (await ask(address_of(a).port)).failure
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))

@@ -1,4 +1,4 @@
-"""Requests between real peers: large ones, many at once, and what happens when one side dies, stops or misbehaves."""
+"""Requests between real peers: multiplexing, limits, crashes and protocol violations."""
 
 import asyncio
 import os
@@ -25,15 +25,15 @@ from hydra_node.p2p.transport.manager import TransportOptions
 from tests.support.p2p.peers import address_of, peer, peer_process, until
 
 MB = 1024 * 1024
-PATIENT = NodeOptions(transport=TransportOptions(silence=600.0))
-"""So that a noticed death was a closed socket, not a missed sign of life."""
+LONG_IDLE_TIMEOUT = NodeOptions(transport=TransportOptions(idle_timeout=600.0))
+"""A long idle timeout, so that only a closed socket can cause a disconnect."""
 
 
 def with_limits(**limits: int) -> NodeOptions:
     return NodeOptions(transport=TransportOptions(connection=ConnectionOptions(Limits(**limits))))
 
 
-async def test_twenty_megabytes_go_there_and_back() -> None:
+async def test_large_payload_round_trip() -> None:
     payload = os.urandom(20 * MB)
     async with peer() as a, peer(a) as b:
         answer = await b.request(a.peer_id, "echo/1", b"body", payload)
@@ -41,7 +41,7 @@ async def test_twenty_megabytes_go_there_and_back() -> None:
         assert answer.payload == payload
 
 
-async def test_a_small_request_passes_two_large_ones() -> None:
+async def test_small_request_overtakes_large_ones() -> None:
     finished: list[str] = []
 
     async with peer() as a, peer(a) as b:
@@ -80,14 +80,14 @@ async def test_one_way_messages_arrive() -> None:
             assert await got.get() == b"x" * MB
 
 
-async def test_peers_that_dial_each_other_at_once_end_with_one_connection() -> None:
+async def test_simultaneous_dial_yields_one_connection() -> None:
     for _ in range(10):
         async with peer() as a, peer() as b:
             lost: list[PeerId] = []
             a.on_disconnect(lost.append)
             b.on_disconnect(lost.append)
-            a.learn([address_of(b)])
-            b.learn([address_of(a)])
+            a.add_addresses([address_of(b)])
+            b.add_addresses([address_of(a)])
             answers = await asyncio.gather(
                 *(one.request(two.peer_id, "echo/1", b"x") for one, two in [(a, b), (b, a)] * 3)
             )
@@ -96,11 +96,11 @@ async def test_peers_that_dial_each_other_at_once_end_with_one_connection() -> N
             assert lost == []
 
 
-async def test_a_killed_process_is_noticed_at_once_by_all_who_wait() -> None:
-    async with peer(options=PATIENT) as node, peer_process(node) as (process, at):
+async def test_killed_peer_fails_all_pending_requests() -> None:
+    async with peer(options=LONG_IDLE_TIMEOUT) as node, peer_process(node) as (process, at):
         lost: list[PeerId] = []
         node.on_disconnect(lost.append)
-        node.learn([at])
+        node.add_addresses([at])
         waiting = asyncio.create_task(node.request(at.peer_id, "hang/1", timeout=600))
         assert (await node.request(at.peer_id, "echo/1", b"x")).body == b"x"
         process.send_signal(signal.SIGKILL)
@@ -111,24 +111,24 @@ async def test_a_killed_process_is_noticed_at_once_by_all_who_wait() -> None:
             await node.request(at.peer_id, "echo/1")
 
 
-async def test_a_stopped_process_is_noticed_by_its_silence() -> None:
-    options = NodeOptions(transport=TransportOptions(keepalive=0.2, silence=1.0))
+async def test_suspended_peer_hits_idle_timeout() -> None:
+    options = NodeOptions(transport=TransportOptions(keepalive=0.2, idle_timeout=1.0))
     async with peer(options=options) as node, peer_process(node) as (process, at):
         lost: list[PeerId] = []
         node.on_disconnect(lost.append)
-        node.learn([at])
+        node.add_addresses([at])
         await node.request(at.peer_id, "echo/1")
         process.send_signal(signal.SIGSTOP)
         await until(lambda: lost == [at.peer_id])
 
 
-async def test_an_idle_connection_stays() -> None:
-    options = NodeOptions(transport=TransportOptions(keepalive=0.05, silence=0.5))
+async def test_keepalive_preserves_idle_connection() -> None:
+    options = NodeOptions(transport=TransportOptions(keepalive=0.05, idle_timeout=0.5))
     async with peer(options=options) as a, peer(a, options=options) as b:
         lost: list[PeerId] = []
         a.on_disconnect(lost.append)
         await b.request(a.peer_id, "echo/1")
-        await asyncio.sleep(1.0)  # twice the silence that would end it
+        await asyncio.sleep(1.0)  # twice the idle timeout
         assert lost == []
         assert a.peers == (b.peer_id,)
 
@@ -138,7 +138,7 @@ async def test_a_peer_that_restarts_is_reached_again() -> None:
     async with peer() as a:
         async with peer(a, identity=identity) as b:
             port = address_of(b).port
-            a.learn([address_of(b)])
+            a.add_addresses([address_of(b)])
             await a.request(b.peer_id, "echo/1")
         await until(lambda: a.peers == ())
         with pytest.raises(PeerUnreachableError):
@@ -147,7 +147,7 @@ async def test_a_peer_that_restarts_is_reached_again() -> None:
             assert (await a.request(identity.peer_id, "echo/1", b"again")).body == b"again"
 
 
-async def test_a_late_answer_is_a_timeout_and_the_work_for_it_stops() -> None:
+async def test_timeout_cancels_remote_handler() -> None:
     stopped = asyncio.Event()
 
     async def slow(sender: PeerId, message: Message) -> Message:
@@ -166,7 +166,7 @@ async def test_a_late_answer_is_a_timeout_and_the_work_for_it_stops() -> None:
         assert (await b.request(a.peer_id, "echo/1", b"x")).body == b"x"
 
 
-async def test_errors_travel_by_name() -> None:
+async def test_remote_errors_carry_their_class_name() -> None:
     async def broken(sender: PeerId, message: Message) -> Message:
         raise InvalidRecordError("no such thing", expected="another")
 
@@ -187,20 +187,20 @@ async def test_errors_travel_by_name() -> None:
         assert (await b.request(a.peer_id, "echo/1", b"x")).body == b"x"
 
 
-async def test_too_large_a_payload_is_refused_before_it_is_sent() -> None:
+async def test_oversized_payload_is_rejected_before_sending() -> None:
     async with peer() as a, peer(a, options=with_limits(payload=MB)) as b:
         with pytest.raises(FrameTooLargeError):
             await b.request(a.peer_id, "echo/1", payload=bytes(MB + 1))
 
 
-async def test_who_sends_more_than_agreed_is_dropped() -> None:
+async def test_peer_exceeding_limits_is_dropped() -> None:
     async with peer(options=with_limits(payload=MB)) as a, peer(a) as b, peer(a) as c:
         with pytest.raises(PeerDisconnectedError):
             await b.request(a.peer_id, "echo/1", payload=bytes(2 * MB))
         assert (await c.request(a.peer_id, "echo/1", b"x")).body == b"x"
 
 
-async def test_more_requests_than_can_be_handled_are_refused_not_queued() -> None:
+async def test_excess_requests_are_rejected_not_queued() -> None:
     options = NodeOptions(transport=TransportOptions(connection=ConnectionOptions(max_handlers=4)))
     async with peer(options=options) as a, peer(a) as b:
         hanging = [asyncio.create_task(b.request(a.peer_id, "hang/1", timeout=60)) for _ in range(4)]
@@ -214,7 +214,7 @@ async def test_more_requests_than_can_be_handled_are_refused_not_queued() -> Non
         await asyncio.gather(*hanging, *refused, return_exceptions=True)
 
 
-async def test_one_network_cannot_take_all_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_subnet_cannot_take_all_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     hosts = iter(["8.8.8.1", "8.8.8.2", "9.9.9.9", "8.8.8.3"])
     seen: dict[Link, str] = {}
     monkeypatch.setattr(Link, "remote_host", lambda link: seen.get(link) or seen.setdefault(link, next(hosts)))
@@ -223,30 +223,30 @@ async def test_one_network_cannot_take_all_connections(monkeypatch: pytest.Monke
         for each in (first, second, honest):
             await each.request(node.peer_id, "echo/1")
         assert set(node.peers) == {second.peer_id, honest.peer_id}
-        with pytest.raises(PeerUnreachableError, match="all the connections"):
+        with pytest.raises(PeerUnreachableError, match="connection limit reached"):
             await first.request(node.peer_id, "echo/1")
 
 
-async def test_an_occupied_port_is_named() -> None:
+async def test_occupied_port_is_reported() -> None:
     async with peer() as a:
         with pytest.raises(PortUnavailableError, match=f"{address_of(a).port}.*another port"):
             async with PeerNode.start(Identity.generate(), port=address_of(a).port):
                 pass
 
 
-async def test_an_address_of_another_machine_is_named_as_the_problem() -> None:
+async def test_nonlocal_bind_address_is_reported() -> None:
     with pytest.raises(PortUnavailableError, match="address of this machine"):
         async with peer(host="198.51.100.7"):
             """Never reached."""
 
 
-async def test_the_body_of_a_node_sees_its_own_exceptions() -> None:
+async def test_node_context_does_not_wrap_exceptions() -> None:
     with pytest.raises(ZeroDivisionError):
         async with peer():
             raise ZeroDivisionError
 
 
-async def test_a_request_that_looks_for_a_peer_goes_out_when_the_peer_comes_by_itself(
+async def test_inbound_connection_unblocks_request_during_lookup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     identity, looking = Identity.generate(), asyncio.Event()
@@ -260,7 +260,7 @@ async def test_a_request_that_looks_for_a_peer_goes_out_when_the_peer_comes_by_i
             await asyncio.Event().wait()
             return []
 
-        # the lookup of a peer's new address can take long: some of the nodes asked are gone, too
+        # Address lookups can be slow when some DHT nodes are dead too.
         monkeypatch.setattr(a, "resolve", endless)
         waiting = asyncio.create_task(a.request(identity.peer_id, "echo/1", b"at last", timeout=20.0))
         await looking.wait()

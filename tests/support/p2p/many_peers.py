@@ -1,4 +1,4 @@
-"""Peers as processes of their own, forked from one that has loaded the code: sixty-four take a second or two."""
+"""Peer subprocesses forked from a preloaded server, so that 64 start in a second or two."""
 
 import asyncio
 import contextlib
@@ -13,12 +13,12 @@ from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 
-PATIENCE = 400.0
-"""Seconds; a matter of a few on a machine that does nothing else."""
+TIMEOUT = 400.0
+"""In seconds. An idle machine needs only a few."""
 
 
 async def serve(pipe: Connection, bootstrap: list[str], name: str) -> None:
-    """Tell the address; publish a name once told to; then look for names and say which are missing."""
+    """Report the address, publish a key on command, then look up keys and report the missing ones."""
     start = [PeerAddress.parse(text) for text in bootstrap]
     async with PeerNode.start(Identity.generate(), bootstrap=start) as node:
         pipe.send(str(node.address))
@@ -34,27 +34,26 @@ async def serve(pipe: Connection, bootstrap: list[str], name: str) -> None:
 
 
 def live(pipe: Connection, bootstrap: list[str], name: str) -> None:
-    """What the process runs."""
     with contextlib.suppress(EOFError):
         asyncio.run(serve(pipe, bootstrap, name))
 
 
 @dataclass
 class PeerProcess:
-    """A running peer and the way to ask it."""
+    """A peer subprocess and its control pipe."""
 
     name: str
     process: BaseProcess
     pipe: Any
 
-    def hear(self) -> Any:
-        assert self.pipe.poll(PATIENCE), f"{self.name} says nothing"
+    def receive(self) -> Any:
+        assert self.pipe.poll(TIMEOUT), f"{self.name} says nothing"
         return self.pipe.recv()
 
 
 @contextlib.contextmanager
 def many_peers(count: int) -> Iterator[list[PeerProcess]]:
-    """Peers that all start from the first one and have published their names; all are killed at the end."""
+    """Yield peers that bootstrapped from the first one and published their keys. Kill them on exit."""
     forks = multiprocessing.get_context("forkserver")
     forks.set_forkserver_preload(["hydra_node.p2p.node.peer"])
     peers: list[PeerProcess] = []
@@ -68,13 +67,13 @@ def many_peers(count: int) -> Iterator[list[PeerProcess]]:
             theirs.close()
             peers.append(PeerProcess(name, process, ours))
             if not bootstrap:
-                bootstrap = [peers[0].hear()]
+                bootstrap = [peers[0].receive()]
         for peer in peers[1:]:
-            peer.hear()
+            peer.receive()
         for peer in peers:
             peer.pipe.send("publish")
         for peer in peers:
-            peer.hear()
+            peer.receive()
         yield peers
     finally:
         for peer in peers:

@@ -1,4 +1,4 @@
-"""A peer in a process of its own, for tests that kill or stop it: prints its address, then serves until the end."""
+"""A peer subprocess for tests to kill or suspend. It prints its address, then serves forever."""
 
 import asyncio
 import sys

@@ -1,4 +1,4 @@
-"""What the peer tests share: nodes, peers in other processes, waiting for facts, a client that breaks rules."""
+"""Shared p2p test helpers: nodes, peer subprocesses, polling and a raw TLS client."""
 
 import asyncio
 import contextlib
@@ -12,11 +12,19 @@ import msgspec
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.p2p.transport.frames import Arrived, FrameReader, Head, Limits, Message, MessageType, encode_head
-from hydra_node.p2p.transport.handshake import PROTOCOL, Challenge, Proof, Verdict, prove
+from hydra_node.p2p.transport.frames import (
+    FrameReader,
+    Head,
+    Limits,
+    Message,
+    MessageReceived,
+    MessageType,
+    encode_head,
+)
+from hydra_node.p2p.transport.handshake import PROTOCOL, Challenge, HandshakeResult, Proof, prove
 from hydra_node.p2p.transport.tls import client_context, fingerprint
 
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 async def echo(peer: PeerId, message: Message) -> Message:
@@ -30,7 +38,7 @@ async def hang(peer: PeerId, message: Message) -> Message:
 
 @contextlib.asynccontextmanager
 async def peer(*known: PeerNode, **options: Any) -> AsyncIterator[PeerNode]:
-    """A node that starts from `known` and answers echo/1 and hang/1."""
+    """Run a node that bootstraps from `known` and serves echo/1 and hang/1."""
     identity = options.pop("identity", None) or Identity.generate()
     start = [node.address for node in known if node.address is not None]
     async with PeerNode.start(identity, bootstrap=start, **options) as node:
@@ -39,11 +47,11 @@ async def peer(*known: PeerNode, **options: Any) -> AsyncIterator[PeerNode]:
         yield node
 
 
-async def until(fact: Callable[[], bool | Awaitable[bool]]) -> None:
-    """Return once `fact()` holds; fail after PATIENCE seconds."""
-    async with asyncio.timeout(PATIENCE):
+async def until(condition: Callable[[], bool | Awaitable[bool]]) -> None:
+    """Wait until `condition()` is true, failing after TIMEOUT seconds."""
+    async with asyncio.timeout(TIMEOUT):
         while True:
-            held = fact()
+            held = condition()
             if held if isinstance(held, bool) else await held:
                 return
             await asyncio.sleep(0.01)
@@ -56,14 +64,14 @@ def address_of(node: PeerNode) -> PeerAddress:
 
 @contextlib.asynccontextmanager
 async def peer_process(*known: PeerNode) -> AsyncIterator[tuple[asyncio.subprocess.Process, PeerAddress]]:
-    """A peer in another process; killed at the end, if it still lives."""
+    """Run a peer in a subprocess and kill it on exit."""
     script = Path(__file__).with_name("peer_process.py")
     process = await asyncio.create_subprocess_exec(
         sys.executable, str(script), *(str(node.address) for node in known), stdout=asyncio.subprocess.PIPE
     )
     try:
         assert process.stdout is not None
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             line = await process.stdout.readline()
         yield process, PeerAddress.parse(line.decode().strip())
     finally:
@@ -73,7 +81,7 @@ async def peer_process(*known: PeerNode) -> AsyncIterator[tuple[asyncio.subproce
 
 
 class RawClient:
-    """A TLS client without the manners of a peer."""
+    """A TLS client that can violate the peer protocol."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -93,18 +101,18 @@ class RawClient:
     def say(self, part: msgspec.Struct) -> None:
         self.write(encode_head(0, Head(MessageType.ONE_WAY, PROTOCOL, 0, msgspec.msgpack.encode(part), 0)))
 
-    def prove(self, identity: Identity, challenge: Challenge, boot: bytes = bytes(16)) -> Proof:
-        return prove(identity, self.server, challenge.nonce, boot, [])
+    def prove(self, identity: Identity, challenge: Challenge, incarnation: bytes = bytes(16)) -> Proof:
+        return prove(identity, self.server, challenge.nonce, incarnation, [])
 
     async def challenge(self) -> Challenge:
         return msgspec.msgpack.decode(await self._body(), type=Challenge)
 
-    async def verdict(self) -> Verdict:
-        return msgspec.msgpack.decode(await self._body(), type=Verdict)
+    async def result(self) -> HandshakeResult:
+        return msgspec.msgpack.decode(await self._body(), type=HandshakeResult)
 
     async def closed(self) -> bool:
         """Wait for the server to close."""
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             try:
                 while await self._reader.read(4096):
                     pass
@@ -118,10 +126,10 @@ class RawClient:
             await self._writer.wait_closed()
 
     async def _body(self) -> bytes:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while True:
                 data = await self._reader.readexactly(1)
                 self._frames.buffer()[:1] = data
                 for event in self._frames.received(1):
-                    if isinstance(event, Arrived):
+                    if isinstance(event, MessageReceived):
                         return event.head.body

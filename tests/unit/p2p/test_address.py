@@ -1,10 +1,10 @@
-"""Peer addresses as text."""
+"""Parsing of multiaddrs and listen addresses."""
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.host import listening, parse_listen
+from hydra_node.host import default_listen_address, parse_listen
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.identity import Identity
@@ -34,13 +34,13 @@ def test_text_round_trip(text: str) -> None:
         "/" * 10_000,
     ],
 )
-def test_what_is_no_address_is_refused_by_name(text: str) -> None:
+def test_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(InvalidAddressError, match="expected"):
         PeerAddress.parse(text)
 
 
 @given(st.text(max_size=300))
-def test_any_text_is_an_address_or_a_named_error(text: str) -> None:
+def test_arbitrary_text_parses_or_raises_invalid_address(text: str) -> None:
     try:
         address = PeerAddress.parse(text)
     except InvalidAddressError:
@@ -67,5 +67,5 @@ def test_listen() -> None:
         (["192.0.2.7", "2001:db8::7"], "[::]:0"),
     ],
 )
-def test_a_node_listens_where_its_first_peers_can_answer(others: list[str], place: str) -> None:
-    assert listening(others) == place
+def test_default_listen_address_is_reachable_by_bootstrap_peers(others: list[str], place: str) -> None:
+    assert default_listen_address(others) == place

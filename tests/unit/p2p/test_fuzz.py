@@ -1,6 +1,6 @@
-"""Damaged, truncated, oversized and repeated frames and datagrams: each is refused by name, and nothing grows.
+"""Fuzzing: corrupt, truncated, oversized and replayed frames and datagrams raise typed errors and leak no memory.
 
-`make fuzz-peers` sends a million; here are a few thousand of the same.
+`make fuzz-peers` runs a million cases; the default is a few thousand.
 """
 
 import asyncio
@@ -14,8 +14,8 @@ import pytest
 
 from hydra_node.p2p.dht import messages, rpc
 from hydra_node.p2p.dht.lookup_state import Contact
-from hydra_node.p2p.dht.messages import Answer, Find, Ping, Retry, Store, node_id_of, sign
-from hydra_node.p2p.dht.record_store import RecordStorage
+from hydra_node.p2p.dht.messages import Find, Ping, Response, Retry, Store, node_id_of, sign
+from hydra_node.p2p.dht.record_store import RecordStore
 from hydra_node.p2p.dht.records import make_record
 from hydra_node.p2p.errors import FrameError
 from hydra_node.p2p.identity import Identity
@@ -38,7 +38,7 @@ pytestmark = pytest.mark.timeout(7200)
 
 
 def damaged(draw: random.Random, data: bytes) -> bytes:
-    """One of the ways in which a sender can be wrong, or the same bytes again."""
+    """Return the bytes, randomly mutated or unchanged."""
     at = draw.randrange(len(data))
     match draw.randrange(7):
         case 0:
@@ -58,7 +58,7 @@ def damaged(draw: random.Random, data: bytes) -> bytes:
 
 
 def frames(draw: random.Random) -> Iterator[bytes]:
-    """Frames as a peer would send them, on few streams, so that repeated ones collide."""
+    """Generate valid frames on only a few streams, so that stream IDs collide."""
     while True:
         stream = draw.randrange(4)
         size = draw.choice([0, 10, 5000, 99_999, 100_001, 2**40])
@@ -82,7 +82,7 @@ def test_no_frame_breaks_the_reader() -> None:
                 reader.received(count)
                 data = data[count:]
         except FrameError as error:
-            # its connection is closed, and this is what the log says
+            # A real node would close the connection and log this message.
             assert error.what
             reader, dropped = FrameReader(LIMITS), dropped + 1
         assert reader._open_bytes <= LIMITS.open_bytes
@@ -90,8 +90,8 @@ def test_no_frame_breaks_the_reader() -> None:
     assert psutil.Process().memory_info().rss - before < GROWTH
 
 
-class Nowhere(asyncio.DatagramTransport):
-    """Counts what is sent."""
+class NullTransport(asyncio.DatagramTransport):
+    """A transport that counts and discards its output."""
 
     sent = 0
 
@@ -105,9 +105,9 @@ class Nowhere(asyncio.DatagramTransport):
 async def test_no_datagram_breaks_a_node() -> None:
     draw = random.Random(6)
     now = 1_700_000_000.0
-    storage = RecordStorage()
-    protocol = rpc.DhtProtocol(Identity.generate(), storage, lambda: now, wait=0.1, silence=1.0)
-    protocol.connection_made(wire := Nowhere())
+    storage = RecordStore()
+    protocol = rpc.DhtProtocol(Identity.generate(), storage, lambda: now, wait=0.1, cooldown=1.0)
+    protocol.connection_made(wire := NullTransport())
     other = Identity.generate()
     sender, tag = node_id_of(other.peer_id), bytes(8)
     record = make_record(other, "k", b"v" * 100, sequence=1, expires=int(now) + 60)
@@ -119,8 +119,8 @@ async def test_no_datagram_breaks_a_node() -> None:
             Store(tag, sender, msgspec.msgpack.encode(record), prove=False),
             Find(tag, sender, sender, True, prove=False),
             Retry(tag, tag),
-            Answer(tag, sender, nodes=[Contact(sender, "192.0.2.1", 1)] * 16),
-            sign(other, Answer(tag, sender)),
+            Response(tag, sender, nodes=[Contact(sender, "192.0.2.1", 1)] * 16),
+            sign(other, Response(tag, sender)),
             bytes(9000),
         )
     ]
@@ -132,8 +132,8 @@ async def test_no_datagram_breaks_a_node() -> None:
         if number % 500 == 0:
             await asyncio.sleep(0)
     assert 0 < wire.sent <= 5 * COUNT
-    assert len(protocol._asked) <= rpc.MAX_ASKED + 1
-    assert protocol.table.contacts() == [], "somebody entered who never answered"
+    assert len(protocol._pending) <= rpc.MAX_PENDING + 1
+    assert protocol.table.contacts() == [], "a node was added without responding"
     assert [found.value for found in storage.get(record.location, now)] in ([record.value], [])
-    assert len(storage) <= 1, "a damaged record was kept"
+    assert len(storage) <= 1, "a corrupt record was stored"
     assert psutil.Process().memory_info().rss - before < GROWTH

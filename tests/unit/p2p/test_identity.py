@@ -1,4 +1,4 @@
-"""A peer id is the key: who may sign, what is refused, and how the key file is kept."""
+"""Peer IDs, signatures and key files."""
 
 import stat
 from pathlib import Path
@@ -44,13 +44,13 @@ def test_peer_id_is_the_libp2p_form_of_the_public_key() -> None:
         " " + peer_id_of(RFC8032_PUBLIC),
     ],
 )
-def test_what_is_no_peer_id_is_refused_by_name(text: str) -> None:
+def test_invalid_peer_id_is_rejected(text: str) -> None:
     with pytest.raises(InvalidPeerIdError):
         parse_peer_id(text)
     assert not verify(text, b"message", bytes(64))
 
 
-def test_a_signature_holds_for_one_key_one_message_one_domain() -> None:
+def test_signature_is_bound_to_key_message_and_domain() -> None:
     mine, other = Identity.generate(), Identity.generate()
     signature = mine.sign(b"message", domain="vote")
     assert verify(mine.peer_id, b"message", signature, domain="vote")
@@ -61,12 +61,12 @@ def test_a_signature_holds_for_one_key_one_message_one_domain() -> None:
     assert not verify(mine.peer_id, b"message", signature[:-1], domain="vote")
 
 
-def test_domain_and_message_cannot_be_shifted_into_each_other() -> None:
+def test_domain_and_message_boundary_is_unambiguous() -> None:
     identity = Identity.generate()
     assert not verify(identity.peer_id, b"c", identity.sign(b"bc", domain="a"), domain="ab")
 
 
-def test_the_key_survives_a_restart_and_is_the_owners_alone(tmp_path: Path) -> None:
+def test_key_file_is_persistent_and_private(tmp_path: Path) -> None:
     path = tmp_path / "deep" / "peer.key"
     first = Identity.load_or_create(path)
     assert Identity.load_or_create(path).peer_id == first.peer_id
@@ -87,11 +87,11 @@ def test_a_damaged_or_exposed_key_file_is_never_replaced(tmp_path: Path) -> None
     assert path.read_bytes() == b""
 
 
-def test_a_folder_that_takes_no_files_is_named() -> None:
+def test_unwritable_directory_is_reported() -> None:
     with pytest.raises(IdentityFileUnusableError, match="in /proc"):
         Identity.load_or_create(Path("/proc/peer.key"))
 
 
-def test_the_private_key_is_not_shown() -> None:
+def test_repr_hides_private_key() -> None:
     identity = Identity.from_seed(RFC8032_SEED)
     assert repr(identity) == f"Identity({identity.peer_id})"

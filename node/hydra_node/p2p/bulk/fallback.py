@@ -1,8 +1,8 @@
-"""Payloads for peers whose payload port cannot be reached: in pieces, on the connection that carries everything else.
+"""Bulk transfer over the control connection, for peers whose bulk port is unreachable.
 
-The pieces make up the same stream of bytes as a payload connection carries (`bulk_wire`). The receiver feeds it to a
-socket of its own, at whose other end a thread reads as it does from any other sender. Each piece is answered once it is
-taken: a payload holds up other messages for one piece at most, and a reader that takes its time slows the sender.
+The chunks form the same byte stream as a bulk connection (see `stream`). The receiver feeds them into a socket pair,
+which a thread reads like any other bulk connection. Each chunk is acknowledged, so a payload delays other messages by
+at most one chunk, and a slow reader applies backpressure.
 """
 
 import asyncio
@@ -20,91 +20,91 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Buffer, Message
 
-PIECE_SECONDS = 60.0
-"""A piece is a megabyte at most: whoever takes longer for it than this is no use as a peer."""
+CHUNK_TIMEOUT = 60.0
+"""Seconds allowed per chunk of at most 1 MiB. A slower peer is unusable."""
 
 
-class _Place(msgspec.Struct, frozen=True, array_like=True):
-    """Which piece of which stream: the first has place 0."""
+class _Position(msgspec.Struct, frozen=True, array_like=True):
+    """A stream ID and a zero-based chunk index."""
 
     stream: int
-    piece: int
+    chunk: int
 
 
-_place = msgspec.msgpack.Decoder(_Place)
+_position = msgspec.msgpack.Decoder(_Position)
 
 
 @dataclass(slots=True)
-class _Arriving:
-    expected: _Place
+class _InboundStream:
+    expected: _Position
     writer: asyncio.StreamWriter
 
 
-class Detour:
-    """Both ends of it on one node. `receive(sender, connection)` has a thread read what comes from a new sender."""
+class BulkFallback:
+    """Sender and receiver of fallback streams. `receive(sender, socket)` starts a reader thread for a new stream."""
 
     def __init__(self, node: PeerNode, protocol: str, receive: Callable[[PeerId, socket.socket], None]) -> None:
         self._node = node
         self._protocol = protocol
         self._receive = receive
-        self._turns: dict[PeerId, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._send_locks: dict[PeerId, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._streams = itertools.count()
-        self._next: dict[PeerId, _Place] = {}
-        self._arriving: dict[PeerId, _Arriving] = {}
+        self._next: dict[PeerId, _Position] = {}
+        self._inbound: dict[PeerId, _InboundStream] = {}
         self._closed = False
-        self._undo = node.handle(protocol, self._take)
+        self._unregister = node.handle(protocol, self._on_chunk)
 
     async def send(self, peer: PeerId, header: bytes, *payload: Buffer) -> None:
-        """Sends one message after those sent before it; raises what `PeerNode.request` does."""
-        async with self._turns[peer]:
-            # where a message breaks off, what follows could not be told from its rest: the next one begins a new stream
-            place = self._next.pop(peer, None) or _Place(next(self._streams), 0)
-            for piece in stream(header, *payload):
-                await self._node.request(peer, self._protocol, msgspec.msgpack.encode(place), piece, PIECE_SECONDS)
-                place = _Place(place.stream, place.piece + 1)
-            self._next[peer] = place
+        """Send a message, preserving per-peer order. Raises the same errors as `PeerNode.request`."""
+        async with self._send_locks[peer]:
+            # A partial send loses the message boundary, so the next message must start a new stream.
+            position = self._next.pop(peer, None) or _Position(next(self._streams), 0)
+            for chunk in stream(header, *payload):
+                await self._node.request(peer, self._protocol, msgspec.msgpack.encode(position), chunk, CHUNK_TIMEOUT)
+                position = _Position(position.stream, position.chunk + 1)
+            self._next[peer] = position
 
-    async def _take(self, peer: PeerId, message: Message) -> Message:
+    async def _on_chunk(self, peer: PeerId, message: Message) -> Message:
         if self._closed:
-            raise UnknownProtocolError("no payloads are taken any more")
+            raise UnknownProtocolError("bulk transport is closed")
         try:
-            place = _place.decode(message.body)
+            position = _position.decode(message.body)
         except msgspec.DecodeError as error:
-            raise MalformedFrameError(f"a piece of a payload without its place: {error}") from error
-        if place.piece == 0:
-            await self._begin(peer, place)
-        arriving = self._arriving.get(peer)
-        if arriving is None or arriving.expected != place:
-            raise UnexpectedFrameError(f"piece {place.piece} of a payload that did not begin here, or has ended")
-        arriving.expected = _Place(place.stream, place.piece + 1)
+            raise MalformedFrameError(f"malformed bulk chunk header: {error}") from error
+        if position.chunk == 0:
+            await self._begin(peer, position)
+        inbound = self._inbound.get(peer)
+        if inbound is None or inbound.expected != position:
+            raise UnexpectedFrameError(f"unexpected chunk {position.chunk}: out of order, or its stream is not open")
+        inbound.expected = _Position(position.stream, position.chunk + 1)
         try:
-            arriving.writer.write(message.payload)
-            await arriving.writer.drain()
-        except (OSError, RuntimeError) as error:  # uvloop names a closed transport differently
+            inbound.writer.write(message.payload)
+            await inbound.writer.drain()
+        except (OSError, RuntimeError) as error:  # uvloop raises RuntimeError on a closed transport
             self._end(peer)
-            raise UnexpectedFrameError(f"the reader gave up before piece {place.piece}: {error}") from error
+            raise UnexpectedFrameError(f"reader closed before chunk {position.chunk}: {error}") from error
         return Message()
 
-    async def _begin(self, peer: PeerId, place: _Place) -> None:
+    async def _begin(self, peer: PeerId, position: _Position) -> None:
         self._end(peer)
         near, far = socket.socketpair()
         _, writer = await asyncio.open_connection(sock=near)
-        self._arriving[peer] = _Arriving(place, writer)
+        self._inbound[peer] = _InboundStream(position, writer)
         self._receive(peer, far)
 
     def disconnected(self, peer: PeerId) -> None:
-        """Whoever is gone begins anew."""
+        """Discard the peer's streams in both directions."""
         self._next.pop(peer, None)
         self._end(peer)
 
     def close(self) -> None:
-        """Ends what is still arriving, and takes nothing more."""
+        """Abort inbound streams and reject new ones."""
         self._closed = True
-        self._undo()
-        for peer in list(self._arriving):
+        self._unregister()
+        for peer in list(self._inbound):
             self._end(peer)
 
     def _end(self, peer: PeerId) -> None:
-        arriving = self._arriving.pop(peer, None)
-        if arriving is not None:
-            arriving.writer.transport.abort()
+        inbound = self._inbound.pop(peer, None)
+        if inbound is not None:
+            inbound.writer.transport.abort()

@@ -1,11 +1,11 @@
-"""Large payloads between peers: connections of their own, beside the one that carries all other messages.
+"""Transfer of large payloads over dedicated connections, separate from the control connection.
 
-    async with Bulk.start(node, "gradients/1", reader) as bulk:
+    async with BulkTransport.start(node, "gradients/1", reader) as bulk:
         await bulk.send(peer, header, payload)
 
-`reader(sender, header, payload)` runs in a thread of its own for each sender and reads the payload straight into where
-it belongs. Whoever sends dials: it asks the other for a ticket over the authenticated connection, and both prove that
-they know its secret when it connects, so nobody else can. Where the port cannot be reached, payloads take a `detour`.
+`reader(sender, header, payload)` runs on one thread per sender and reads directly into the destination buffer. The
+sender requests a ticket over the authenticated control connection and dials, and both ends prove that they know the
+ticket's secret. If the bulk port is unreachable, payloads use the control connection (see `fallback`).
 """
 
 import asyncio
@@ -21,9 +21,9 @@ from typing import Self
 import msgspec
 
 from hydra_node.errors import HydraError
-from hydra_node.p2p.bulk.fallback import Detour
-from hydra_node.p2p.bulk.stream import Reader, Receiving, Sending, Ticket, new_ticket
-from hydra_node.p2p.dualstack import plain, serves_both
+from hydra_node.p2p.bulk.fallback import BulkFallback
+from hydra_node.p2p.bulk.stream import BulkReceiver, BulkSender, Reader, Ticket, new_ticket
+from hydra_node.p2p.dualstack import is_dualstack, unmap_ipv4
 from hydra_node.p2p.errors import MalformedFrameError, PeerDisconnectedError, PeerError, PeerUnreachableError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
@@ -32,174 +32,174 @@ from hydra_node.p2p.transport.rate_limit import PendingConnections
 
 log = logging.getLogger(__name__)
 
-DIAL_SECONDS = 3.0
+DIAL_TIMEOUT = 3.0
 MAX_TICKETS = 256
-MAX_STRANGERS = 32
-"""Connections that have not shown a ticket yet."""
-ACCEPT_PAUSE = 0.1
-BARRED_SECONDS = 300.0
-"""How long nobody knocks again at a port that could not be reached."""
+MAX_PENDING = 32
+"""Limit on connections that have not yet presented a ticket."""
+ACCEPT_RETRY_DELAY = 0.1
+REDIAL_DELAY = 300.0
+"""Seconds before an unreachable bulk port is dialed again."""
 
 
-class _Ask(msgspec.Struct, frozen=True, array_like=True):
-    """Asks for a ticket; `plain`: the asker may do without encryption."""
+class _TicketRequest(msgspec.Struct, frozen=True, array_like=True):
+    """A ticket request. `plain` means that the requester accepts an unencrypted connection."""
 
     plain: bool
 
 
-_ask = msgspec.msgpack.Decoder(_Ask)
+_ticket_request = msgspec.msgpack.Decoder(_TicketRequest)
 _ticket = msgspec.msgpack.Decoder(Ticket)
 
 
-class _Line:
-    """The way to one peer: its connection, once it stands, and the thread that writes to it."""
+class _Channel:
+    """Outbound state for one peer: its bulk connection, once open, and its writer thread."""
 
     def __init__(self, peer: PeerId) -> None:
         self.opening = asyncio.Lock()
-        self.sending: Sending | None = None
-        self.barred_until = 0.0
+        self.sender: BulkSender | None = None
+        self.retry_at = 0.0
         self.thread = ThreadPoolExecutor(1, thread_name_prefix=f"to {peer[-6:]}")
 
     def close(self) -> None:
-        if self.sending is not None:
-            self.sending.close()
-        # what still waits for the thread fails by itself; if it were cancelled, so would be the task that waits for it
+        if self.sender is not None:
+            self.sender.close()
+        # Let queued sends fail: canceling them would also cancel the tasks that await them.
         self.thread.shutdown(wait=False)
 
 
-class Bulk:
-    """The payload connections of one protocol on one node. Make it with `start`."""
+class BulkTransport:
+    """The bulk connections of one protocol on one node. Create it with `start`."""
 
     def __init__(self, node: PeerNode, protocol: str, reader: Reader, *, encrypted: bool) -> None:
         self._node = node
         self._protocol = protocol
         self._reader = reader
         self._plain = not encrypted
-        self._lines: dict[PeerId, _Line] = {}
+        self._channels: dict[PeerId, _Channel] = {}
         self._lock = threading.Lock()
         self._tickets: dict[bytes, tuple[PeerId, Ticket]] = {}
-        self._receiving: dict[Receiving, PeerId | None] = {}
-        self._strangers = PendingConnections(MAX_STRANGERS)
+        self._receivers: dict[BulkReceiver, PeerId | None] = {}
+        self._pending = PendingConnections(MAX_PENDING)
         self._closed = threading.Event()
-        self._detour = Detour(node, f"{protocol}/detour", self._arrives)
+        self._fallback = BulkFallback(node, f"{protocol}/detour", self._accept_fallback)
         family = socket.AF_INET6 if ":" in node.host else socket.AF_INET
-        self._listener = socket.create_server((node.host, 0), family=family, dualstack_ipv6=serves_both(node.host))
+        self._listener = socket.create_server((node.host, 0), family=family, dualstack_ipv6=is_dualstack(node.host))
 
     @classmethod
     @contextlib.asynccontextmanager
     async def start(
         cls, node: PeerNode, protocol: str, reader: Reader, *, encrypted: bool = True
     ) -> AsyncIterator[Self]:
-        """Sends and receives for the duration of the `async with`.
+        """Run the transport for the duration of an `async with` block.
 
-        Connections are plain only if both ends say `encrypted=False`: for networks that belong to one owner.
+        Encryption is off only if both ends pass `encrypted=False`, which is meant for trusted private networks.
         """
         bulk = cls(node, protocol, reader, encrypted=encrypted)
-        undo = [node.handle(bulk._protocol, bulk._give_ticket), node.on_disconnect(bulk._disconnected)]
+        unregister = [node.handle(bulk._protocol, bulk._issue_ticket), node.on_disconnect(bulk._disconnected)]
         threading.Thread(target=bulk._accept, name="payloads", daemon=True).start()
         try:
             yield bulk
         finally:
-            for each in undo:
+            for each in unregister:
                 each()
             bulk._close()
 
     async def send(self, peer: PeerId, header: bytes, *payload: Buffer) -> None:
-        """Sends one message after those sent before it; returns when the system has taken all of it.
+        """Send a message, preserving per-peer order, and return once the kernel has accepted it.
 
-        The buffers of its `payload` arrive as one; they must not change until then. Raises PeerError.
+        The `payload` buffers arrive concatenated and must not be modified during the call. Raises PeerError.
         """
-        line = self._lines.get(peer)
-        if line is None:
-            line = self._lines[peer] = _Line(peer)
-        sending = await self._opened(peer, line)
-        if sending is None:
-            await self._detour.send(peer, header, *payload)
+        channel = self._channels.get(peer)
+        if channel is None:
+            channel = self._channels[peer] = _Channel(peer)
+        sender = await self._connect(peer, channel)
+        if sender is None:
+            await self._fallback.send(peer, header, *payload)
             return
         try:
-            await asyncio.get_running_loop().run_in_executor(line.thread, sending.send, header, *payload)
+            await asyncio.get_running_loop().run_in_executor(channel.thread, sender.send, header, *payload)
         except (OSError, RuntimeError) as error:
-            if self._lines.get(peer) is line:
-                del self._lines[peer]
-            line.close()
-            raise PeerDisconnectedError(f"the payload connection to {peer} broke: {error}") from error
+            if self._channels.get(peer) is channel:
+                del self._channels[peer]
+            channel.close()
+            raise PeerDisconnectedError(f"lost the bulk connection to {peer}: {error}") from error
 
-    # sending
+    # Sending
 
-    async def _opened(self, peer: PeerId, line: _Line) -> Sending | None:
-        """The connection for payloads; None where the peer's port cannot be reached."""
-        async with line.opening:
+    async def _connect(self, peer: PeerId, channel: _Channel) -> BulkSender | None:
+        """Return the bulk connection, dialing if necessary, or None if the peer's port is unreachable."""
+        async with channel.opening:
             now = asyncio.get_running_loop().time()
-            if line.sending is None and now >= line.barred_until:
-                ticket = await self._ask(peer)
+            if channel.sender is None and now >= channel.retry_at:
+                ticket = await self._request_ticket(peer)
                 try:
-                    line.sending = await self._dial(peer, ticket, line)
-                    if self._lines.get(peer) is not line:
-                        line.sending.close()
+                    channel.sender = await self._dial(peer, ticket, channel)
+                    if self._channels.get(peer) is not channel:
+                        channel.sender.close()
                 except RuntimeError as error:
-                    raise PeerDisconnectedError(f"peer {peer} left before it was dialled") from error
+                    raise PeerDisconnectedError(f"peer {peer} disconnected before the dial") from error
                 except (PeerError, OSError) as error:
-                    log.debug("no payload connection to %s: %s", peer, error)
-                    line.barred_until = now + BARRED_SECONDS
-            return line.sending
+                    log.debug("cannot open a bulk connection to %s: %s", peer, error)
+                    channel.retry_at = now + REDIAL_DELAY
+            return channel.sender
 
-    async def _ask(self, peer: PeerId) -> Ticket:
-        question = msgspec.msgpack.encode(_Ask(self._plain))
+    async def _request_ticket(self, peer: PeerId) -> Ticket:
+        request = msgspec.msgpack.encode(_TicketRequest(self._plain))
         try:
-            answer = await self._node.request(peer, self._protocol, question, timeout=DIAL_SECONDS)
-            return _ticket.decode(answer.body).between(self._node.peer_id, peer)
+            response = await self._node.request(peer, self._protocol, request, timeout=DIAL_TIMEOUT)
+            return _ticket.decode(response.body).bind(self._node.peer_id, peer)
         except (PeerError, msgspec.DecodeError) as error:
-            raise PeerUnreachableError(f"peer {peer} takes no payloads: {error}") from error
+            raise PeerUnreachableError(f"bulk ticket request to peer {peer} failed: {error}") from error
 
-    async def _dial(self, peer: PeerId, ticket: Ticket, line: _Line) -> Sending:
+    async def _dial(self, peer: PeerId, ticket: Ticket, channel: _Channel) -> BulkSender:
         if ticket.plain and not self._plain:
-            raise PeerUnreachableError("the peer wants to do without encryption")
+            raise PeerUnreachableError("the peer offered only an unencrypted connection")
         host = self._node.remote_host(peer)
-        dial = partial(Sending.dial, host, ticket, DIAL_SECONDS)
-        return await asyncio.get_running_loop().run_in_executor(line.thread, dial)
+        dial = partial(BulkSender.dial, host, ticket, DIAL_TIMEOUT)
+        return await asyncio.get_running_loop().run_in_executor(channel.thread, dial)
 
     def _disconnected(self, peer: PeerId) -> None:
-        """Whoever is gone, or came anew, is dialled anew."""
-        line = self._lines.pop(peer, None)
-        if line is not None:
-            line.close()
-        self._detour.disconnected(peer)
+        """Drop the bulk connections of a peer that disconnected or reconnected, so that the next send redials."""
+        channel = self._channels.pop(peer, None)
+        if channel is not None:
+            channel.close()
+        self._fallback.disconnected(peer)
         with self._lock:
-            gone = [receiving for receiving, sender in self._receiving.items() if sender == peer]
-        for receiving in gone:
-            receiving.interrupt()
+            gone = [receiver for receiver, sender in self._receivers.items() if sender == peer]
+        for receiver in gone:
+            receiver.interrupt()
 
-    # receiving
+    # Receiving
 
-    async def _give_ticket(self, peer: PeerId, message: Message) -> Message:
+    async def _issue_ticket(self, peer: PeerId, message: Message) -> Message:
         try:
-            asked = _ask.decode(message.body)
+            request = _ticket_request.decode(message.body)
         except msgspec.DecodeError as error:
-            raise MalformedFrameError(f"a request for a ticket that cannot be read: {error}") from error
-        ticket = new_ticket(self._listener.getsockname()[1], plain=asked.plain and self._plain)
+            raise MalformedFrameError(f"malformed ticket request: {error}") from error
+        ticket = new_ticket(self._listener.getsockname()[1], plain=request.plain and self._plain)
         with self._lock:
             if len(self._tickets) >= MAX_TICKETS:
                 self._tickets.pop(next(iter(self._tickets)))
-            self._tickets[ticket.number] = (peer, ticket.between(peer, self._node.peer_id))
+            self._tickets[ticket.number] = (peer, ticket.bind(peer, self._node.peer_id))
         return Message(msgspec.msgpack.encode(ticket))
 
     def _accept(self) -> None:
         while True:
             try:
-                connection, place = self._listener.accept()
+                connection, address = self._listener.accept()
             except OSError as error:
-                if self._closed.wait(ACCEPT_PAUSE):
+                if self._closed.wait(ACCEPT_RETRY_DELAY):
                     return
-                log.warning("a payload connection cannot be accepted: %s", error)
+                log.warning("cannot accept bulk connection: %s", error)
                 continue
-            receiving = Receiving(connection)
+            receiver = BulkReceiver(connection)
             with self._lock:
-                self._receiving[receiving] = None
-                self._strangers.enter(receiving, plain(place[0]), receiving.interrupt)
-            threading.Thread(target=self._receive, args=(receiving,), name="payloads in", daemon=True).start()
+                self._receivers[receiver] = None
+                self._pending.add(receiver, unmap_ipv4(address[0]), receiver.interrupt)
+            threading.Thread(target=self._receive, args=(receiver,), name="payloads in", daemon=True).start()
 
-    def _receive(self, receiving: Receiving) -> None:
-        """Lets the sender in and reads what it sends, until it leaves or breaks a rule."""
+    def _receive(self, receiver: BulkReceiver) -> None:
+        """Authenticate the sender and read until it disconnects or violates the protocol."""
         found: list[PeerId] = []
 
         def find(number: bytes) -> Ticket | None:
@@ -209,49 +209,49 @@ class Bulk:
                 found.append(peer)
             return ticket
 
-        with self._ended(receiving):
-            receiving.greet(find, DIAL_SECONDS)
+        with self._closing(receiver):
+            receiver.authenticate(find, DIAL_TIMEOUT)
             with self._lock:
-                self._receiving[receiving] = found[0]
-                self._strangers.leave(receiving)
-            receiving.run(found[0], self._reader)
+                self._receivers[receiver] = found[0]
+                self._pending.remove(receiver)
+            receiver.run(found[0], self._reader)
 
-    def _arrives(self, peer: PeerId, connection: socket.socket) -> None:
-        """Has a thread read what comes by the detour."""
-        receiving = Receiving(connection)
+    def _accept_fallback(self, peer: PeerId, connection: socket.socket) -> None:
+        """Start a reader thread for a fallback stream."""
+        receiver = BulkReceiver(connection)
         with self._lock:
-            self._receiving[receiving] = peer
-        threading.Thread(target=self._receive_from, args=(peer, receiving), name="payloads in", daemon=True).start()
+            self._receivers[receiver] = peer
+        threading.Thread(target=self._receive_from, args=(peer, receiver), name="payloads in", daemon=True).start()
 
-    def _receive_from(self, peer: PeerId, receiving: Receiving) -> None:
-        with self._ended(receiving):
-            receiving.run(peer, self._reader)
+    def _receive_from(self, peer: PeerId, receiver: BulkReceiver) -> None:
+        with self._closing(receiver):
+            receiver.run(peer, self._reader)
 
     @contextlib.contextmanager
-    def _ended(self, receiving: Receiving) -> Iterator[None]:
-        """Closes a connection at its end, and says why if that was not its sender's wish."""
+    def _closing(self, receiver: BulkReceiver) -> Iterator[None]:
+        """Close the connection on exit, and warn about any error other than a disconnect."""
         try:
             yield
         except PeerDisconnectedError as error:
             log.debug("%s", error)
         except (HydraError, OSError) as error:
-            log.warning("a payload connection is closed: %s", error)
+            log.warning("closing bulk connection: %s", error)
         finally:
             with self._lock:
-                del self._receiving[receiving]
-                self._strangers.leave(receiving)
-            receiving.close()
+                del self._receivers[receiver]
+                self._pending.remove(receiver)
+            receiver.close()
 
     def _close(self) -> None:
         self._closed.set()
-        # shutdown wakes the thread that accepts; close alone does not everywhere
+        # On some platforms close() alone does not wake a thread blocked in accept().
         with contextlib.suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
-        for line in self._lines.values():
-            line.close()
-        self._detour.close()
+        for channel in self._channels.values():
+            channel.close()
+        self._fallback.close()
         with self._lock:
-            receiving = list(self._receiving)
-        for each in receiving:
+            receiver = list(self._receivers)
+        for each in receiver:
             each.interrupt()

@@ -1,10 +1,9 @@
-"""How a node gets into the DHT and stays in one with all others.
+"""DHT bootstrap and partition healing.
 
-It asks its bootstrap addresses, and each node it newly meets, whom they know near it. Those who name only nodes it
-knows belong to the same network, and that was all. Whoever names a stranger there opens a part of the network that this
-node did not know: at the start all of it, after a split the other half. Then it looks for its neighbours anew and gets
-to know nodes in every part of the key space, who do the same with it. So halves grow together within seconds, from a
-single node that knows both.
+The node queries its bootstrap addresses and new contacts for the nodes closest to its own ID. An unknown neighbor in a
+response reveals an unseen part of the network: all of it at startup, or the other side of a partition. The node then
+repeats its self-lookup and refreshes every bucket, and the nodes it contacts do the same. A single node that knows both
+sides therefore merges a partitioned network within seconds.
 """
 
 import asyncio
@@ -18,112 +17,117 @@ from hydra_node.p2p.dht.routing_table import Address
 
 log = logging.getLogger(__name__)
 
-MET = 3
-"""How many of the newly met nodes are asked."""
-FIRST_PAUSE = 1.0
-"""Seconds until the next round after one in which strangers were found."""
-LONGEST_RETRY = 5.0
-"""Seconds between attempts while nobody answers, at last."""
-GUESTS = 4
-"""How many strangers in each part of the key space are greeted."""
-MAX_PARTS = 24
+NEW_CONTACTS_PER_ROUND = 3
+"""New contacts queried per round."""
+INITIAL_DELAY = 1.0
+"""Seconds until the next round after one that discovered new neighbors."""
+MAX_RETRY_DELAY = 5.0
+"""Maximum seconds between attempts while no node responds."""
+PINGS_PER_BUCKET = 4
+"""Unknown nodes pinged per bucket during a refresh."""
+MAX_REFRESH_BUCKETS = 24
 
 
-class Joining:
-    """Tries `addresses` for ever, and asks those in `patrol` again every `every` seconds once this node has joined."""
+class Bootstrapper:
+    """Retries `addresses` until one responds, then queries `refresh_addresses` at least every `interval` seconds."""
 
     def __init__(
-        self, lookup: Lookup, addresses: Iterable[Address], patrol: Iterable[Address], *, every: float, retry: float
+        self,
+        lookup: Lookup,
+        addresses: Iterable[Address],
+        refresh_addresses: Iterable[Address],
+        *,
+        interval: float,
+        retry: float,
     ) -> None:
         self._lookup = lookup
         self._protocol = lookup.protocol
         self._table = lookup.protocol.table
         self._addresses = list(dict.fromkeys(addresses))
-        self._patrol = list(patrol)
-        self._entered: list[Address] = []
-        self._every = every
+        self._refresh_addresses = list(refresh_addresses)
+        self._extra: list[Address] = []
+        self._interval = interval
         self._retry = retry
-        self._met: deque[Contact] = deque(maxlen=MET)
-        self.tried = asyncio.Event()
-        """Set once the first attempt has ended, however."""
+        self._new_contacts: deque[Contact] = deque(maxlen=NEW_CONTACTS_PER_ROUND)
+        self.first_attempt = asyncio.Event()
+        """Set when the first attempt finishes, successfully or not."""
 
-    def met(self, contact: Contact) -> None:
-        """A node has entered the table."""
-        self._met.append(contact)
+    def on_contact(self, contact: Contact) -> None:
+        """Schedule a query to a node that was just added to the routing table."""
+        self._new_contacts.append(contact)
 
-    def enter(self, addresses: Iterable[Address]) -> None:
-        """More addresses to ask, in both cases, in place of those of an earlier call."""
-        self._entered = list(addresses)
+    def set_extra_bootstrap(self, addresses: Iterable[Address]) -> None:
+        """Replace the extra addresses that are queried in every round."""
+        self._extra = list(addresses)
 
-    async def run(self, joined: Callable[[], None]) -> None:
-        """Join and stay joined, until cancelled. `joined` is called after each round.
-
-        As long as strangers are found the next round comes soon; in a quiet network the pauses grow.
-        """
-        pause, waiting = self._retry, False
+    async def run(self, on_round: Callable[[], None]) -> None:
+        """Run rounds until canceled, calling `on_round` after each. Back off while no new neighbors appear."""
+        delay, waiting = self._retry, False
         while True:
-            known = self._patrol if self._table.contacts() else self._addresses
-            hosts = [*known, *self._entered, *((contact.host, contact.port) for contact in self._met)]
-            self._met.clear()
-            strange = await self._visit(dict.fromkeys(hosts))
-            self.tried.set()
-            alone = not self._table.contacts()
-            if (self._addresses or self._entered) and alone != waiting:
-                waiting = alone
-                self._tell(waiting)
-            joined()
-            longest = LONGEST_RETRY if alone else self._every
-            pause = FIRST_PAUSE if strange else min(2 * pause, longest)
-            await asyncio.sleep(pause)
+            known = self._refresh_addresses if self._table.contacts() else self._addresses
+            hosts = [*known, *self._extra, *((contact.host, contact.port) for contact in self._new_contacts)]
+            self._new_contacts.clear()
+            discovered = await self._discover(dict.fromkeys(hosts))
+            self.first_attempt.set()
+            isolated = not self._table.contacts()
+            if (self._addresses or self._extra) and isolated != waiting:
+                waiting = isolated
+                self._log_status(waiting)
+            on_round()
+            max_delay = MAX_RETRY_DELAY if isolated else self._interval
+            delay = INITIAL_DELAY if discovered else min(2 * delay, max_delay)
+            await asyncio.sleep(delay)
 
-    async def _visit(self, addresses: Iterable[Address]) -> bool:
-        """Ask all of these whom they know near this node; go on with who knows of strangers. Whether any does."""
+    async def _discover(self, addresses: Iterable[Address]) -> bool:
+        """Query each address for this node's neighbors and follow up on unknown ones. Return whether any is live."""
         own = self._protocol.node_id
-        hosts = [host for host in await asyncio.gather(*map(self._who, addresses)) if host is not None]
-        strange = False
-        for host, named in zip(hosts, await asyncio.gather(*(self._named(host, own) for host in hosts)), strict=True):
-            strangers = [contact for contact in named if not self._knows(contact) and self._is_neighbour(contact)]
-            if strangers:
-                await self._lookup.nearest(own, named=strangers)
-                # others may go on naming nodes that are long gone
-                if not any(map(self._knows, strangers)):
+        hosts = [host for host in await asyncio.gather(*map(self._identify, addresses)) if host is not None]
+        discovered = False
+        for host, seeds in zip(
+            hosts, await asyncio.gather(*(self._find_unknown(host, own) for host in hosts)), strict=True
+        ):
+            unknown = [contact for contact in seeds if not self._knows(contact) and self._is_neighbor(contact)]
+            if unknown:
+                await self._lookup.nearest(own, seeds=unknown)
+                # Responses may list nodes that left long ago.
+                if not any(map(self._knows, unknown)):
                     continue
-                strange = True
-                await asyncio.gather(*(self._greet(host, place) for place in self._parts()))
-        return strange
+                discovered = True
+                await asyncio.gather(*(self._refresh_bucket(host, target) for target in self._refresh_targets()))
+        return discovered
 
-    async def _who(self, address: Address) -> Contact | None:
+    async def _identify(self, address: Address) -> Contact | None:
         return self._table.at(address) or await self._protocol.ping(address)
 
-    async def _named(self, host: Contact, target: bytes) -> list[Contact]:
-        answer = await self._protocol.find(host, target, records=False)
-        return [] if answer is None else [c for c in self._lookup.heard_of(answer) if not self._knows(c)]
+    async def _find_unknown(self, host: Contact, target: bytes) -> list[Contact]:
+        response = await self._protocol.find(host, target, records=False)
+        return [] if response is None else [c for c in self._lookup.responsive_contacts(response) if not self._knows(c)]
 
     def _knows(self, contact: Contact) -> bool:
         return contact.node_id == self._protocol.node_id or self._table.at((contact.host, contact.port)) == contact
 
-    def _is_neighbour(self, contact: Contact) -> bool:
-        """Whether an unknown node is nearer to this one than those that a lookup would find."""
+    def _is_neighbor(self, contact: Contact) -> bool:
+        """Return whether a node would rank among this node's closest known neighbors."""
         own = self._protocol.node_id
         near = self._table.near(own, self._lookup.width)
         return len(near) < self._lookup.width or contact.distance(own) < near[-1].distance(own)
 
-    def _parts(self) -> list[bytes]:
-        """A place in each part of the key space but this node's own: one that differs in bit 0 only, in bit 1, ..."""
+    def _refresh_targets(self) -> list[bytes]:
+        """Return one target per bucket outside this node's neighborhood: its own ID with one bit flipped."""
         own = int.from_bytes(self._protocol.node_id)
         size = len(self._protocol.node_id)
         nearest = self._table.near(self._protocol.node_id)
         width = nearest[-1].distance(self._protocol.node_id).bit_length() if nearest else 8 * size
-        return [(own ^ (1 << bit)).to_bytes(size) for bit in range(width, 8 * size)][-MAX_PARTS:]
+        return [(own ^ (1 << bit)).to_bytes(size) for bit in range(width, 8 * size)][-MAX_REFRESH_BUCKETS:]
 
-    async def _greet(self, host: Contact, place: bytes) -> None:
-        """Get to know some of those whom `host` knows in another part: by answering they enter the table."""
-        strangers = (await self._named(host, place))[:GUESTS]
-        await asyncio.gather(*(self._protocol.ping((contact.host, contact.port)) for contact in strangers))
+    async def _refresh_bucket(self, host: Contact, target: bytes) -> None:
+        """Ping some unknown nodes that `host` lists near `target`. Those that respond enter the routing table."""
+        unknown = (await self._find_unknown(host, target))[:PINGS_PER_BUCKET]
+        await asyncio.gather(*(self._protocol.ping((contact.host, contact.port)) for contact in unknown))
 
-    def _tell(self, waiting: bool) -> None:
+    def _log_status(self, waiting: bool) -> None:
         if waiting:
-            places = ", ".join(f"{host}:{port}" for host, port in [*self._addresses, *self._entered][:4])
-            log.warning("no other peer answers yet (%s): this one keeps trying until one does", places)
+            addresses = ", ".join(f"{host}:{port}" for host, port in [*self._addresses, *self._extra][:4])
+            log.warning("no bootstrap peer has responded yet (%s); retrying", addresses)
         else:
-            log.warning("another peer answers: this one is connected with the network")
+            log.warning("a peer responded; connected to the network")

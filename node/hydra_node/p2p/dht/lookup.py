@@ -1,24 +1,24 @@
-"""Lookups over the network: a Walk whose questions are asked, without waiting long for the last ones."""
+"""Iterative Kademlia lookup: drives a LookupState over the network, with a bounded wait for stragglers."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from hydra_node.p2p.dht.lookup_state import Contact, Walk
-from hydra_node.p2p.dht.messages import Answer
+from hydra_node.p2p.dht.lookup_state import Contact, LookupState
+from hydra_node.p2p.dht.messages import Response
 from hydra_node.p2p.dht.rpc import DhtProtocol
 
-MIN_PATIENCE = 0.05
+MIN_STRAGGLER_WAIT = 0.05
 
-Ask = Callable[[Contact], Coroutine[Any, Any, Answer | None]]
+Query = Callable[[Contact], Coroutine[Any, Any, Response | None]]
 
 
 @dataclass(frozen=True, slots=True)
 class Lookup:
-    """Finds the `width` nodes nearest to a place, with `alpha` questions under way.
+    """Finds the `width` nodes closest to a target, with up to `alpha` queries in flight.
 
-    `straggler` is the longest, in seconds, that a lookup which heard others waits for the last.
+    `straggler` is the maximum wait, in seconds, for the last responses once others have arrived.
     """
 
     protocol: DhtProtocol
@@ -29,111 +29,109 @@ class Lookup:
     async def nearest(
         self,
         target: bytes,
-        ask: Ask | None = None,
+        query: Query | None = None,
         *,
-        named: Iterable[Contact] = (),
+        seeds: Iterable[Contact] = (),
         enough: Callable[[], bool] = lambda: True,
     ) -> list[Contact]:
-        """Ask one node after another, nearer and nearer; the nearest that answered.
+        """Run a lookup and return the closest nodes that responded.
 
-        `ask` is how to ask one, by default whom it knows near the target; `named` are nodes to begin with besides those
-        in the table. Slow nodes are left out, unless `enough()` is false when all others have been heard.
+        `query` queries one node (default: FIND_NODE). `seeds` are initial candidates in addition to the routing table.
+        Stragglers are skipped unless `enough()` is still false after all other nodes have responded.
         """
         loop = asyncio.get_running_loop()
         began = loop.time()
-        ask = ask or self.asking(target)
-        silent: list[Contact] = []
-        start = self._awake([*self.protocol.table.near(target), *named], silent)
-        walk = Walk(target, self.protocol.node_id, start, width=self.width, alpha=self.alpha)
-        questions = _Questions(self.straggler)
+        query = query or self.find_node_query(target)
+        suspects: list[Contact] = []
+        start = self._filter_suspects([*self.protocol.table.near(target), *seeds], suspects)
+        state = LookupState(target, self.protocol.node_id, start, width=self.width, alpha=self.alpha)
+        queries = _PendingQueries(self.straggler)
         try:
             while True:
-                for contact in walk.next():
-                    questions.ask(contact, ask(contact))
-                if not questions.contacts:
-                    # if nobody answers, it is more likely this node that was cut off
-                    if silent and not (walk.nearest() and enough()):
-                        walk.learn(silent)
-                        silent.clear()
+                for contact in state.next():
+                    queries.start(contact, query(contact))
+                if not queries.contacts:
+                    # If no node responded, this node was probably the one offline, so retry the suspects.
+                    if suspects and not (state.nearest() and enough()):
+                        state.add_candidates(suspects)
+                        suspects.clear()
                         continue
-                    return walk.nearest()
-                hasty = bool(walk.settled and walk.nearest() and enough())
-                answers = await questions.wait(self._patience(loop.time() - began) if hasty else None)
-                for contact, answer in answers:
-                    if answer is None:
-                        walk.failed(contact)
+                    return state.nearest()
+                finishing = bool(state.settled and state.nearest() and enough())
+                responses = await queries.wait(self._straggler_wait(loop.time() - began) if finishing else None)
+                for contact, response in responses:
+                    if response is None:
+                        state.on_failure(contact)
                     else:
-                        walk.answered(contact, self._awake(self.protocol.contacts_of(answer), silent))
-                if hasty and not answers:
-                    for contact in questions.contacts:
+                        state.on_response(contact, self._filter_suspects(self.protocol.contacts_of(response), suspects))
+                if finishing and not responses:
+                    for contact in queries.contacts:
                         self.protocol.table.suspect((contact.host, contact.port))
-                    return walk.nearest()
-                # whoever names nodes that do not exist must not hold up the others
-                for contact in questions.overdue():
-                    walk.failed(contact)
+                    return state.nearest()
+                # A node that returns fake contacts must not stall the lookup.
+                for contact in queries.overdue():
+                    state.on_failure(contact)
         finally:
-            await questions.close()
+            await queries.close()
 
-    def asking(self, target: bytes) -> Ask:
-        """How to ask a node whom it knows near the target."""
+    def find_node_query(self, target: bytes) -> Query:
+        """Return a function that sends FIND_NODE for `target` to a contact."""
 
-        async def ask(contact: Contact) -> Answer | None:
+        async def query(contact: Contact) -> Response | None:
             return await self.protocol.find(contact, target, records=False)
 
-        return ask
+        return query
 
-    def heard_of(self, answer: Answer) -> list[Contact]:
-        """The nodes that an answer names, without those that lately were silent."""
-        return self.protocol.table.awake(self.protocol.contacts_of(answer))
+    def responsive_contacts(self, response: Response) -> list[Contact]:
+        """Return the contacts in a response, excluding recently unresponsive ones."""
+        return self.protocol.table.responsive(self.protocol.contacts_of(response))
 
-    def _awake(self, contacts: list[Contact], silent: list[Contact]) -> list[Contact]:
-        """The contacts without those that lately were silent, which go into `silent`."""
-        awake = self.protocol.table.awake(contacts)
-        if len(awake) < len(contacts):
-            silent += [contact for contact in contacts if contact not in awake]
-        return awake
+    def _filter_suspects(self, contacts: list[Contact], suspects: list[Contact]) -> list[Contact]:
+        """Return the responsive contacts and append the others to `suspects`."""
+        responsive = self.protocol.table.responsive(contacts)
+        if len(responsive) < len(contacts):
+            suspects += [contact for contact in contacts if contact not in responsive]
+        return responsive
 
-    def _patience(self, took: float) -> float:
-        """How long to wait for the last ones: twice as long as the others took, within bounds."""
-        return min(self.straggler, max(MIN_PATIENCE, 2 * took))
+    def _straggler_wait(self, elapsed: float) -> float:
+        """Return the straggler timeout: twice the elapsed time, clamped."""
+        return min(self.straggler, max(MIN_STRAGGLER_WAIT, 2 * elapsed))
 
 
-class _Questions:
-    """The questions of a lookup that are under way. Each is overdue after `grace` seconds and may still be answered."""
+class _PendingQueries:
+    """A lookup's in-flight queries. Each becomes overdue after `grace` seconds but may still complete."""
 
     def __init__(self, grace: float) -> None:
         self._grace = grace
         self._loop = asyncio.get_running_loop()
-        self._tasks: dict[asyncio.Task[Answer | None], Contact] = {}
+        self._tasks: dict[asyncio.Task[Response | None], Contact] = {}
         self._due: dict[Contact, float] = {}
 
     @property
     def contacts(self) -> list[Contact]:
-        """Who was asked and has not answered."""
         return list(self._tasks.values())
 
-    def ask(self, contact: Contact, question: Coroutine[Any, Any, Answer | None]) -> None:
-        """Begin a question."""
-        self._tasks[asyncio.create_task(question)] = contact
+    def start(self, contact: Contact, request: Coroutine[Any, Any, Response | None]) -> None:
+        self._tasks[asyncio.create_task(request)] = contact
         self._due[contact] = self._loop.time() + self._grace
 
-    async def wait(self, patience: float | None) -> list[tuple[Contact, Answer | None]]:
-        """The next answers, in the order of asking, so that a simulation runs the same again.
+    async def wait(self, max_wait: float | None) -> list[tuple[Contact, Response | None]]:
+        """Return the next responses in request order, which keeps simulations deterministic.
 
-        None come if for `patience` seconds, or until a question is overdue, nobody answers.
+        The result is empty if none arrives within `max_wait` seconds or, if that is None, before a query is overdue.
         """
-        if patience is None:
+        if max_wait is None:
             timeout = max(0.0, min(self._due.values()) - self._loop.time()) if self._due else None
         else:
-            timeout = patience if self._due else 0.0
+            timeout = max_wait if self._due else 0.0
         done, _ = await asyncio.wait(self._tasks, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-        answers = [(self._tasks.pop(task), task.result()) for task in list(self._tasks) if task in done]
-        for contact, _ in answers:
+        responses = [(self._tasks.pop(task), task.result()) for task in list(self._tasks) if task in done]
+        for contact, _ in responses:
             self._due.pop(contact, None)
-        return answers
+        return responses
 
     def overdue(self) -> list[Contact]:
-        """Who has become overdue since the last call."""
+        """Return the contacts that became overdue since the last call."""
         now = self._loop.time()
         late = [contact for contact, due in self._due.items() if due <= now]
         for contact in late:
@@ -141,7 +139,6 @@ class _Questions:
         return late
 
     async def close(self) -> None:
-        """Ask no more."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -1,7 +1,7 @@
-"""The Kademlia lookup, without a network: whom to ask next, and when enough was heard.
+"""Sans-IO state of a Kademlia lookup: candidate selection and termination.
 
-Maymounkov & Mazières, "Kademlia: A Peer-to-Peer Information System Based on the XOR Metric", 2002, section 2.3, as a
-sliding window: up to `alpha` questions are under way, so a node that does not answer holds up one place, not a round.
+Follows Maymounkov & Mazières, "Kademlia: A Peer-to-Peer Information System Based on the XOR Metric", 2002, section 2.3,
+with a sliding window of `alpha` queries, so an unresponsive node blocks one slot rather than a round.
 """
 
 from collections.abc import Iterable
@@ -22,12 +22,12 @@ class Contact(msgspec.Struct, frozen=True, array_like=True):
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
     def distance(self, target: bytes) -> int:
-        """The XOR distance to a place in the key space."""
+        """Return the XOR distance to `target`."""
         return int.from_bytes(self.node_id) ^ int.from_bytes(target)
 
 
-class Walk:
-    """Finds the `width` nodes nearest to `target` that answer."""
+class LookupState:
+    """A search for the `width` responsive nodes closest to `target`."""
 
     def __init__(self, target: bytes, own_id: bytes, start: Iterable[Contact], *, width: int, alpha: int) -> None:
         self._target = target
@@ -36,48 +36,47 @@ class Walk:
         self._alpha = alpha
         self._candidates: list[Contact] = []
         self._seen: set[bytes] = {own_id}
-        self._asked: set[bytes] = set()
-        self._answered: set[bytes] = set()
-        self._underway: set[bytes] = set()
-        self.learn(start)
+        self._queried: set[bytes] = set()
+        self._responded: set[bytes] = set()
+        self._in_flight: set[bytes] = set()
+        self.add_candidates(start)
 
     def next(self) -> list[Contact]:
-        """Whom to ask now. Each is to be reported by `answered` or `failed`."""
-        room = self._alpha - len(self._underway)
-        chosen = [c for c in self._candidates[: self._width] if c.node_id not in self._asked][: max(0, room)]
+        """Return the contacts to query now. Report each outcome with `on_response` or `on_failure`."""
+        slots = self._alpha - len(self._in_flight)
+        chosen = [c for c in self._candidates[: self._width] if c.node_id not in self._queried][: max(0, slots)]
         for contact in chosen:
-            self._asked.add(contact.node_id)
-            self._underway.add(contact.node_id)
+            self._queried.add(contact.node_id)
+            self._in_flight.add(contact.node_id)
         return chosen
 
-    def answered(self, contact: Contact, nodes: Iterable[Contact]) -> None:
-        """A node answered and named others."""
-        self._underway.discard(contact.node_id)
-        self._answered.add(contact.node_id)
+    def on_response(self, contact: Contact, nodes: Iterable[Contact]) -> None:
+        """Record a response and the contacts it lists."""
+        self._in_flight.discard(contact.node_id)
+        self._responded.add(contact.node_id)
         if contact not in self._candidates:
             self._insert([contact])
-        self.learn(nodes)
+        self.add_candidates(nodes)
 
-    def failed(self, contact: Contact) -> None:
-        """A node did not answer, or not yet: others take its place, and it is welcome if it still answers."""
-        self._underway.discard(contact.node_id)
+    def on_failure(self, contact: Contact) -> None:
+        """Free the slot of a failed or overdue query. A late response is still accepted."""
+        self._in_flight.discard(contact.node_id)
         self._candidates = [c for c in self._candidates if c.node_id != contact.node_id]
 
     @property
     def settled(self) -> bool:
-        """Whether all of the nearest were asked; answers may still be under way."""
-        return all(c.node_id in self._asked for c in self._candidates[: self._width])
+        """Whether all the closest candidates have been queried. Responses may still be pending."""
+        return all(c.node_id in self._queried for c in self._candidates[: self._width])
 
     def nearest(self) -> list[Contact]:
-        """The nearest nodes that answered, nearest first."""
-        return [c for c in self._candidates if c.node_id in self._answered][: self._width]
+        """Return the closest nodes that responded, closest first."""
+        return [c for c in self._candidates if c.node_id in self._responded][: self._width]
 
-    def learn(self, contacts: Iterable[Contact]) -> None:
-        """Take in nodes that may be asked."""
-        strangers = {contact.node_id: contact for contact in contacts if contact.node_id not in self._seen}
-        if strangers:
-            self._seen |= strangers.keys()
-            self._insert(strangers.values())
+    def add_candidates(self, contacts: Iterable[Contact]) -> None:
+        unseen = {contact.node_id: contact for contact in contacts if contact.node_id not in self._seen}
+        if unseen:
+            self._seen |= unseen.keys()
+            self._insert(unseen.values())
 
     def _insert(self, contacts: Iterable[Contact]) -> None:
         self._candidates += contacts

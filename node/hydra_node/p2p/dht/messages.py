@@ -1,15 +1,13 @@
-"""What DHT nodes say to each other, one datagram each: typed and bounded.
+"""DHT wire messages: typed, size-limited, one per datagram.
 
-    question    Ping, Store, Find     carries a tag of eight random bytes
-    answer      Answer                repeats the tag
-    answer      Signed(Answer)        the same, signed by the key that the node's id is made of
-    answer      Retry                 "ask again with this cookie", see `guard`
+    request     Ping, Store, Find     carries a random 8-byte tag
+    response    Response              echoes the tag
+    response    Signed(Response)      the same, signed with the key that the node ID is derived from
+    response    Retry                 demands an address validation cookie, see `rate_limit`
 
-Who asks an address for the first time wants the signature (`prove`); later the tag, which only that address has read,
-shows that the same node answers.
-
-Nothing is believed from a question, so it bears no signature: a record bears its publisher's own, and whoever asks
-enters the table only by answering a question at its address.
+The first request to an address asks for a signature (`prove`). After that the tag, which only that address has seen,
+authenticates responses. Requests are unsigned because nothing in them is trusted: records carry their publisher's
+signature, and a requester enters the routing table only after responding at its own address.
 """
 
 import hashlib
@@ -25,7 +23,7 @@ from hydra_node.p2p.transport.rate_limit import COOKIE_SIZE
 
 MAX_DATAGRAM = 8192
 MAX_NODES = 16
-"""How many nodes one answer names."""
+"""Maximum contacts per response."""
 DOMAIN = "dht-answer/1"
 
 Tag = Annotated[bytes, msgspec.Meta(min_length=8, max_length=8)]
@@ -34,12 +32,12 @@ Blob = Annotated[bytes, msgspec.Meta(max_length=MAX_DATAGRAM)]
 Key = Annotated[bytes, msgspec.Meta(min_length=PUBLIC_KEY_SIZE, max_length=PUBLIC_KEY_SIZE)]
 Signature = Annotated[bytes, msgspec.Meta(min_length=SIGNATURE_SIZE, max_length=SIGNATURE_SIZE)]
 
-UNLISTED = bytes(ID_SIZE)
-"""The sender of a question that does not want to be known: others could not reach it."""
+CLIENT_ID = bytes(ID_SIZE)
+"""Sender ID of a node in client mode, which is unreachable and must stay out of routing tables."""
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.ping"):
-    """Are you there?"""
+    """Kademlia PING."""
 
     tag: Tag
     sender: Id
@@ -47,7 +45,7 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.ping"):
 
 
 class Store(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.store"):
-    """Keep this record; and, if `nodes`, which do you know near it?"""
+    """Kademlia STORE. With `nodes`, also requests the contacts closest to the record."""
 
     tag: Tag
     sender: Id
@@ -58,7 +56,7 @@ class Store(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.store"):
 
 
 class Find(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.find"):
-    """Which nodes do you know near `target`; and, if `records`, what do you hold there after publisher `after`?"""
+    """Kademlia FIND_NODE or, with `records`, FIND_VALUE for the publishers that sort after `after`."""
 
     tag: Tag
     sender: Id
@@ -70,22 +68,22 @@ class Find(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.find"):
 
 
 class Retry(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.retry"):
-    """Ask again with this cookie, which shows that you are at your address."""
+    """An instruction to resend the request with this cookie, which validates the source address."""
 
     tag: Tag
     cookie: Cookie
 
 
 class Signed(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.signed"):
-    """An encoded Answer under the key of the node that gives it."""
+    """An encoded Response with the responder's public key and signature."""
 
     key: Key
     signature: Signature
     content: Blob
 
 
-class Answer(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.answer"):
-    """The answer to any question. `more`: the records did not fit; ask again after the last one's publisher."""
+class Response(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.answer"):
+    """The response to any request. If `more` is set, request the next page after the last record's publisher."""
 
     tag: Tag
     sender: Id
@@ -95,45 +93,44 @@ class Answer(msgspec.Struct, frozen=True, array_like=True, tag="hydra1.answer"):
     more: bool = False
 
 
-Question = Ping | Store | Find
-Datagram = Question | Retry | Signed | Answer
+Request = Ping | Store | Find
+Datagram = Request | Retry | Signed | Response
 
 _decoder = msgspec.msgpack.Decoder(Datagram)
-_answer = msgspec.msgpack.Decoder(Answer)
+_response = msgspec.msgpack.Decoder(Response)
 encode = msgspec.msgpack.Encoder().encode
 
 
 def node_id_of(peer_id: PeerId) -> bytes:
-    """The place of a peer in the DHT's key space: 20 bytes."""
+    """Return a peer's 20-byte Kademlia node ID."""
     return hashlib.sha256(b"hydra-dht-node:" + peer_id.encode()).digest()[:ID_SIZE]
 
 
 def decode(data: bytes) -> Datagram:
-    """A datagram; raises InvalidDatagramError."""
+    """Decode a datagram. Raises InvalidDatagramError."""
     if len(data) > MAX_DATAGRAM:
-        raise InvalidDatagramError(f"a datagram of {len(data)} bytes", expected=f"at most {MAX_DATAGRAM}")
+        raise InvalidDatagramError(f"datagram too large: {len(data)} bytes", expected=f"at most {MAX_DATAGRAM}")
     try:
         return _decoder.decode(data)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise InvalidDatagramError(f"a datagram that cannot be read: {error}") from error
+        raise InvalidDatagramError(f"malformed datagram: {error}") from error
 
 
-def sign(identity: Identity, answer: Answer) -> Signed:
-    """An answer as it travels."""
-    content = encode(answer)
+def sign(identity: Identity, response: Response) -> Signed:
+    content = encode(response)
     return Signed(identity.public_key, identity.sign(content, domain=DOMAIN), content)
 
 
-def open_answer(signed: Signed, asked: Container[bytes]) -> Answer:
-    """What a node answers; raises InvalidDatagramError if its tag is not in `asked` or the key of its id did not sign it."""
+def verify_response(signed: Signed, pending: Container[bytes]) -> Response:
+    """Unwrap a response. Raises InvalidDatagramError unless its tag is in `pending` and its sender signed it."""
     try:
         peer_id = peer_id_of(signed.key)
-        answer = _answer.decode(signed.content)
+        response = _response.decode(signed.content)
     except (InvalidPeerIdError, msgspec.DecodeError, RecursionError) as error:
-        raise InvalidDatagramError(f"an answer that cannot be read: {error}") from error
-    if answer.tag not in asked:
-        raise InvalidDatagramError("an answer to no question")
-    own = answer.sender == node_id_of(peer_id)
+        raise InvalidDatagramError(f"malformed response: {error}") from error
+    if response.tag not in pending:
+        raise InvalidDatagramError("unsolicited response")
+    own = response.sender == node_id_of(peer_id)
     if not own or not verify(peer_id, signed.content, signed.signature, domain=DOMAIN):
-        raise InvalidDatagramError("an answer that its node did not sign")
-    return answer
+        raise InvalidDatagramError("invalid response signature")
+    return response

@@ -1,8 +1,7 @@
-"""What the DHT holds: small values signed by whoever publishes them.
+"""DHT records: small values signed by their publisher.
 
-A record is good if its publisher signed exactly these fields, it has not expired, and it does not claim a longer life
-than allowed. Of one publisher's records under one key the one with the highest sequence counts. Keys that begin with
-`peer/` belong to the peer they name.
+A record is valid if its publisher signed all its fields, it has not expired, and its TTL is within the limit. For each
+key and publisher, the highest sequence number wins. A key `peer/<ID>` can be written only by that peer.
 """
 
 import hashlib
@@ -17,14 +16,14 @@ MAX_VALUE = 4095
 MAX_KEY = 256
 MAX_TTL = 24 * 3600
 CLOCK_SKEW = 600
-"""By how many seconds the clocks of two peers may differ. Records are signed for so much longer than they are meant."""
+"""Tolerated clock skew between peers, in seconds. It is added to every record's expiry."""
 DOMAIN = "dht-record/1"
 PEER_PREFIX = "peer/"
 KEY_SIZE = 20
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """A signed value. `expires` is Unix time in seconds; `publisher` is a peer id."""
+    """A signed value. `expires` is Unix time in seconds; `publisher` is a peer ID."""
 
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_KEY)]
     value: Annotated[bytes, msgspec.Meta(max_length=MAX_VALUE)]
@@ -35,12 +34,11 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def peer_id(self) -> PeerId:
-        """The publisher; its form is checked by `check`, with the signature."""
+        """The publisher, unvalidated until `check` has passed."""
         return PeerId(self.publisher)
 
     @property
     def location(self) -> bytes:
-        """Where in the DHT's key space it lives."""
         return location_of(self.key)
 
 
@@ -48,7 +46,7 @@ _decoder = msgspec.msgpack.Decoder(Record)
 
 
 def location_of(key: str) -> bytes:
-    """The 20-byte place of a key in the space of node ids."""
+    """Hash a key to its 20-byte location in the node ID space."""
     return hashlib.sha256(b"hydra-dht-key:" + key.encode()).digest()[:KEY_SIZE]
 
 
@@ -57,45 +55,44 @@ def _statement(key: str, value: bytes, publisher: str, sequence: int, expires: i
 
 
 def make_record(identity: Identity, key: str, value: bytes, *, sequence: int, expires: int) -> Record:
-    """Sign a value; raises InvalidRecordError if it is too large or the key is not this peer's to write."""
+    """Sign a value. Raises InvalidRecordError if it is too large or the key belongs to another peer."""
     if len(value) > MAX_VALUE:
-        raise InvalidRecordError(f"a DHT value of {len(value)} bytes", expected=f"at most {MAX_VALUE}")
+        raise InvalidRecordError(f"DHT value too large: {len(value)} bytes", expected=f"at most {MAX_VALUE}")
     if not 0 < len(key) <= MAX_KEY:
-        raise InvalidRecordError(f"a DHT key of {len(key)} characters", expected=f"1 to {MAX_KEY}")
+        raise InvalidRecordError(f"DHT key has {len(key)} characters", expected=f"1 to {MAX_KEY}")
     _check_owner(key, identity.peer_id)
     signature = identity.sign(_statement(key, value, identity.peer_id, sequence, expires), domain=DOMAIN)
     return Record(key, value, identity.peer_id, sequence, expires, signature)
 
 
 def encode(record: Record) -> bytes:
-    """A record as it travels and is stored."""
     return msgspec.msgpack.encode(record)
 
 
 def decode(data: bytes) -> Record:
-    """A record from the wire, not yet checked; raises InvalidRecordError."""
+    """Decode a record without validating it. Raises InvalidRecordError."""
     try:
         return _decoder.decode(data)
     except msgspec.DecodeError as error:
-        raise InvalidRecordError(f"a DHT record that cannot be read: {error}") from error
+        raise InvalidRecordError(f"malformed DHT record: {error}") from error
 
 
 def check(record: Record, location: bytes, now: float) -> None:
-    """Raise InvalidRecordError unless the record is good at Unix time `now` and belongs at `location`."""
+    """Raise InvalidRecordError unless the record is valid at Unix time `now` and belongs at `location`."""
     if record.location != location:
-        raise InvalidRecordError("a DHT record under another key than its own")
+        raise InvalidRecordError("DHT record belongs to another key")
     if record.expires <= now:
-        raise InvalidRecordError("a DHT record that has expired")
+        raise InvalidRecordError("DHT record has expired")
     if record.expires > now + MAX_TTL + 2 * CLOCK_SKEW:
-        raise InvalidRecordError("a DHT record that would live too long", expected=f"at most {MAX_TTL} s")
+        raise InvalidRecordError("DHT record TTL is too long", expected=f"at most {MAX_TTL} s")
     _check_owner(record.key, record.publisher)
     statement = _statement(record.key, record.value, record.publisher, record.sequence, record.expires)
     if not verify(record.publisher, statement, record.signature, domain=DOMAIN):
-        raise InvalidRecordError("a DHT record that its publisher did not sign")
+        raise InvalidRecordError("invalid DHT record signature")
 
 
 def _check_owner(key: str, publisher: str) -> None:
     if key.startswith(PEER_PREFIX) and key != PEER_PREFIX + publisher:
         raise InvalidRecordError(
-            "a peer record by another peer", expected=f"the publisher {key.removeprefix(PEER_PREFIX)}"
+            "peer record published by another peer", expected=f"the publisher {key.removeprefix(PEER_PREFIX)}"
         )

@@ -1,4 +1,4 @@
-"""Questions and answers between DHT nodes, over UDP."""
+"""Kademlia RPC over UDP."""
 
 import asyncio
 import logging
@@ -13,58 +13,58 @@ from kademlia.node import Node
 
 from hydra_node.p2p.dht.lookup_state import Contact
 from hydra_node.p2p.dht.messages import (
+    CLIENT_ID,
     MAX_DATAGRAM,
-    UNLISTED,
-    Answer,
     Datagram,
     Find,
     Ping,
-    Question,
+    Request,
+    Response,
     Retry,
     Signed,
     Store,
     decode,
     encode,
     node_id_of,
-    open_answer,
     sign,
+    verify_response,
 )
-from hydra_node.p2p.dht.record_store import RecordStorage
+from hydra_node.p2p.dht.record_store import RecordStore
 from hydra_node.p2p.dht.records import Record
 from hydra_node.p2p.dht.records import decode as decode_record
 from hydra_node.p2p.dht.records import encode as encode_record
-from hydra_node.p2p.dht.routing_table import Address, Table
-from hydra_node.p2p.dualstack import is_one_host, mapped, plain, reaches
+from hydra_node.p2p.dht.routing_table import Address, RoutingTable
+from hydra_node.p2p.dualstack import can_reach, is_unicast_ip, map_ipv4, unmap_ipv4
 from hydra_node.p2p.errors import InvalidDatagramError, InvalidRecordError
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.transport.rate_limit import Cookies, RateLimit, network_of
+from hydra_node.p2p.transport.rate_limit import Cookies, RateLimit, subnet_of
 
 log = logging.getLogger(__name__)
 
 RECORDS_BUDGET = 6144
-MAX_ASKED = 1024
-TRIES = 3
-"""How often a question is sent before its node counts as gone: single datagrams are lost all the time."""
-MAX_REMEMBERED = 4096
+MAX_PENDING = 1024
+MAX_ATTEMPTS = 3
+"""Transmissions of a request before the node is considered dead, since packet loss is routine."""
+MAX_CACHED = 4096
 
 
 @dataclass(slots=True)
-class _Asked:
-    question: Question
+class _PendingRequest:
+    request: Request
     address: Address
-    answer: asyncio.Future[Answer | None]
+    response: asyncio.Future[Response | None]
     repeated: bool = False
 
 
 class DhtProtocol(asyncio.DatagramProtocol):
-    """One node's side of the datagrams. `clock` gives Unix time; `wait` is the deadline of an answer in seconds."""
+    """DHT RPC client and server. `clock` returns Unix time; `wait` is the request timeout in seconds."""
 
     def __init__(
-        self, identity: Identity, storage: RecordStorage, clock: Callable[[], float], *, wait: float, silence: float
+        self, identity: Identity, storage: RecordStore, clock: Callable[[], float], *, wait: float, cooldown: float
     ) -> None:
         self.node_id = node_id_of(identity.peer_id)
-        self.listed = True
-        """Whether others may keep this node in their tables: false for one that they could not reach."""
+        self.server_mode = True
+        """Whether peers may add this node to their routing tables. False for an unreachable node."""
         self._identity = identity
         self._storage = storage
         self._clock = clock
@@ -72,223 +72,225 @@ class DhtProtocol(asyncio.DatagramProtocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.DatagramTransport | None = None
         self._bound = ""
-        self._asked: dict[bytes, _Asked] = {}
+        self._pending: dict[bytes, _PendingRequest] = {}
         self._due: deque[tuple[float, bytes, int]] = deque()
         self._cookies = Cookies()
-        self._given: OrderedDict[Address, bytes] = OrderedDict()
-        self._proven: OrderedDict[Address, bytes] = OrderedDict()
+        self._remote_cookies: OrderedDict[Address, bytes] = OrderedDict()
+        self._verified: OrderedDict[Address, bytes] = OrderedDict()
         self._limit = RateLimit()
-        self.table = Table(self.node_id, self, self._loop.time, silence)
+        self.table = RoutingTable(self.node_id, self, self._loop.time, cooldown)
         self.on_contact: Callable[[Contact], None] = lambda contact: None
 
-    # asking
-
     async def ping(self, address: Address) -> Contact | None:
-        """Who answers at an address, or None."""
-        answer = await self._ask(Ping(self._tag(), self._sender()), address)
-        return Contact(answer.sender, *address) if answer else None
+        """Return the node that responds at an address, or None."""
+        response = await self._request(Ping(self._tag(), self._sender()), address)
+        return Contact(response.sender, *address) if response else None
 
     async def call_ping(self, node: Node) -> None:
-        """What the routing table calls when a bucket is full, to see whether its oldest node is still there."""
+        """Probe the oldest node of a full bucket. Called by the `kademlia` routing table."""
         await self.ping((node.ip, node.port))
 
-    async def store(self, contact: Contact, record: Record) -> Answer | None:
-        """Whether the node keeps the record, and whom it knows near it; None as from `find`."""
+    async def store(self, contact: Contact, record: Record) -> Response | None:
+        """Send STORE and request the contacts closest to the record. Return None on failure, like `find`."""
         address = (contact.host, contact.port)
-        question = Store(
-            self._tag(), self._sender(), encode_record(record), nodes=True, cookie=self._given.get(address, b"")
+        request = Store(
+            self._tag(),
+            self._sender(),
+            encode_record(record),
+            nodes=True,
+            cookie=self._remote_cookies.get(address, b""),
         )
-        return self._from(contact, await self._ask(question, address))
+        return self._from(contact, await self._request(request, address))
 
-    async def find(self, contact: Contact, target: bytes, *, records: bool, after: str = "") -> Answer | None:
-        """What the node knows and holds near `target`; None if it does not answer or another one does."""
+    async def find(self, contact: Contact, target: bytes, *, records: bool, after: str = "") -> Response | None:
+        """Send FIND_NODE or FIND_VALUE. Return None on timeout or if a different node responds."""
         address = (contact.host, contact.port)
-        question = Find(self._tag(), self._sender(), target, records, after, self._given.get(address, b""))
-        return self._from(contact, await self._ask(question, address))
+        request = Find(self._tag(), self._sender(), target, records, after, self._remote_cookies.get(address, b""))
+        return self._from(contact, await self._request(request, address))
 
-    def contacts_of(self, answer: Answer) -> list[Contact]:
-        """The nodes an answer names, as far as these are hosts that this node's socket can send to."""
-        return [each for each in answer.nodes if is_one_host(each.host) and reaches(self._bound, each.host)]
+    def contacts_of(self, response: Response) -> list[Contact]:
+        """Return the contacts in a response whose addresses are unicast and reachable from this socket."""
+        return [each for each in response.nodes if is_unicast_ip(each.host) and can_reach(self._bound, each.host)]
 
-    def has_heard(self, contact: Contact) -> bool:
-        """Whether this very node has answered from its address before."""
-        return self._proven.get((contact.host, contact.port)) == contact.node_id
+    def is_verified(self, contact: Contact) -> bool:
+        """Return whether this contact has sent a signed response from its address."""
+        return self._verified.get((contact.host, contact.port)) == contact.node_id
 
-    def hand_over(self, contact: Contact, records: list[Record]) -> None:
-        """Send records to a node without waiting for its answers."""
+    def replicate(self, contact: Contact, records: list[Record]) -> None:
+        """Send records to a node without waiting for responses."""
         for record in records:
-            question = Store(self._tag(), self._sender(), encode_record(record), prove=False)
-            self._send(question, (contact.host, contact.port))
+            request = Store(self._tag(), self._sender(), encode_record(record), prove=False)
+            self._send(request, (contact.host, contact.port))
 
-    # what asyncio calls
+    # asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.DatagramTransport, transport)
         self._bound = transport.get_extra_info("sockname", ("", 0))[0]
         if hasattr(transport, "max_size"):
-            # asyncio makes a buffer of this size for each datagram: 256 KiB, which takes longer than all the rest
+            # By default asyncio allocates 256 KiB per datagram, which dominates the processing time.
             transport.max_size = MAX_DATAGRAM + 1
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        address = (plain(addr[0]), addr[1])
+        address = (unmap_ipv4(addr[0]), addr[1])
         try:
             message = decode(data)
             if isinstance(message, Signed):
-                answer = open_answer(message, self._asked)
-                _remember(self._proven, address, answer.sender)
-                self._answered(answer, address)
-            elif isinstance(message, Answer):
-                if self._proven.get(address) == message.sender:
-                    self._answered(message, address)
+                response = verify_response(message, self._pending)
+                _cache(self._verified, address, response.sender)
+                self._on_response(response, address)
+            elif isinstance(message, Response):
+                if self._verified.get(address) == message.sender:
+                    self._on_response(message, address)
             elif isinstance(message, Retry):
-                self._repeat(message, address)
+                self._on_retry(message, address)
             elif message.sender != self.node_id:
                 self._serve(message, address)
         except InvalidDatagramError as error:
-            log.debug("a datagram from %s port %d is ignored: %s", *address, error)
+            log.debug("dropping datagram from %s port %d: %s", *address, error)
 
     def error_received(self, exc: Exception) -> None:
         log.debug("a datagram could not be delivered: %s", exc)
 
-    # questions of ours
+    # Outbound requests
 
     def _tag(self) -> bytes:
         return secrets.token_bytes(8)
 
     def _sender(self) -> bytes:
-        return self.node_id if self.listed else UNLISTED
+        return self.node_id if self.server_mode else CLIENT_ID
 
-    def _from(self, contact: Contact, answer: Answer | None) -> Answer | None:
-        return answer if answer is not None and answer.sender == contact.node_id else None
+    def _from(self, contact: Contact, response: Response | None) -> Response | None:
+        return response if response is not None and response.sender == contact.node_id else None
 
     def _send(self, message: Datagram, address: Address) -> None:
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.sendto(encode(message), (mapped(self._bound, address[0]), address[1]))
+            self._transport.sendto(encode(message), (map_ipv4(self._bound, address[0]), address[1]))
 
-    def _ask(self, question: Question, address: Address) -> asyncio.Future[Answer | None]:
-        """Send a question, TRIES times if need be; None if no answer comes, and then the node leaves the table.
+    def _request(self, request: Request, address: Address) -> asyncio.Future[Response | None]:
+        """Send a request up to MAX_ATTEMPTS times, resolving to None on timeout.
 
-        It leaves the table also when the caller lost patience before.
+        A timeout evicts the node from the routing table, even if the caller has stopped waiting.
         """
-        if address in self._proven:
-            question = msgspec.structs.replace(question, prove=False)
-        answer: asyncio.Future[Answer | None] = self._loop.create_future()
-        self._asked[question.tag] = _Asked(question, address, answer)
-        self._try(question.tag, TRIES)
-        return answer
+        if address in self._verified:
+            request = msgspec.structs.replace(request, prove=False)
+        response: asyncio.Future[Response | None] = self._loop.create_future()
+        self._pending[request.tag] = _PendingRequest(request, address, response)
+        self._transmit(request.tag, MAX_ATTEMPTS)
+        return response
 
-    def _try(self, tag: bytes, left: int) -> None:
-        asked = self._asked.get(tag)
-        if asked is None:
+    def _transmit(self, tag: bytes, left: int) -> None:
+        pending = self._pending.get(tag)
+        if pending is None:
             return
         if left:
-            self._send(asked.question, asked.address)
-            due = self._loop.time() + self._wait / TRIES
+            self._send(pending.request, pending.address)
+            due = self._loop.time() + self._wait / MAX_ATTEMPTS
             self._due.append((due, tag, left - 1))
             if len(self._due) == 1:
-                self._loop.call_at(due, self._try_again)
+                self._loop.call_at(due, self._retransmit)
             return
-        del self._asked[tag]
-        if not asked.answer.done():
-            asked.answer.set_result(None)
-        self._proven.pop(asked.address, None)
-        self.table.forget(asked.address)
+        del self._pending[tag]
+        if not pending.response.done():
+            pending.response.set_result(None)
+        self._verified.pop(pending.address, None)
+        self.table.remove(pending.address)
 
-    def _try_again(self) -> None:
-        """Send what is due once more. All questions wait equally long, so that one timer serves them all."""
+    def _retransmit(self) -> None:
+        """Retransmit due requests. All have the same timeout, so a single timer suffices."""
         now = self._loop.time()
         due = [each for each in self._due if each[0] <= now]
         for _ in due:
             self._due.popleft()
         if self._due:
-            self._loop.call_at(self._due[0][0], self._try_again)
+            self._loop.call_at(self._due[0][0], self._retransmit)
         for _, tag, left in due:
-            self._try(tag, left)
+            self._transmit(tag, left)
 
-    def _answered(self, answer: Answer, address: Address) -> None:
-        asked = self._asked.get(answer.tag)
-        if asked is None or asked.address != address:
+    def _on_response(self, response: Response, address: Address) -> None:
+        pending = self._pending.get(response.tag)
+        if pending is None or pending.address != address:
             return
-        del self._asked[answer.tag]
-        if not asked.answer.done():
-            asked.answer.set_result(answer)
-        contact = Contact(answer.sender, *address)
-        if self.table.heard(contact):
+        del self._pending[response.tag]
+        if not pending.response.done():
+            pending.response.set_result(response)
+        contact = Contact(response.sender, *address)
+        if self.table.add(contact):
             self.on_contact(contact)
 
-    def _repeat(self, retry: Retry, address: Address) -> None:
-        """Ask once more, with the cookie that the other side wants to see."""
-        asked = self._asked.get(retry.tag)
-        if asked is None or asked.address != address or asked.repeated or isinstance(asked.question, Ping):
+    def _on_retry(self, retry: Retry, address: Address) -> None:
+        """Resend a request once, with the cookie that the remote node demands."""
+        pending = self._pending.get(retry.tag)
+        if pending is None or pending.address != address or pending.repeated or isinstance(pending.request, Ping):
             return
-        asked.repeated = True
-        _remember(self._given, address, retry.cookie)
-        asked.question = msgspec.structs.replace(asked.question, cookie=retry.cookie)
-        self._send(asked.question, address)
+        pending.repeated = True
+        _cache(self._remote_cookies, address, retry.cookie)
+        pending.request = msgspec.structs.replace(pending.request, cookie=retry.cookie)
+        self._send(pending.request, address)
 
-    # questions of others
+    # Inbound requests
 
-    def _serve(self, question: Question, address: Address) -> None:
+    def _serve(self, request: Request, address: Address) -> None:
         now = self._loop.time()
-        if not self._limit.admits(address[0], now):
-            raise InvalidDatagramError("more questions from one network than are answered")
-        match question:
-            case Find(cookie=cookie) | Store(nodes=True, cookie=cookie) if not self._cookies.holds(
+        if not self._limit.allow(address[0], now):
+            raise InvalidDatagramError("subnet rate limit exceeded")
+        match request:
+            case Find(cookie=cookie) | Store(nodes=True, cookie=cookie) if not self._cookies.verify(
                 cookie, *address, now
             ):
-                self._send(Retry(question.tag, self._cookies.make(*address, now)), address)
+                self._send(Retry(request.tag, self._cookies.make(*address, now)), address)
                 return
-        answer = self._answer(question, network_of(address[0]))
-        self._send(sign(self._identity, answer) if question.prove else answer, address)
-        if question.sender != UNLISTED:
-            self._meet(question.sender, address)
+        response = self._respond(request, subnet_of(address[0]))
+        self._send(sign(self._identity, response) if request.prove else response, address)
+        if request.sender != CLIENT_ID:
+            self._verify_requester(request.sender, address)
 
-    def _answer(self, question: Question, network: str) -> Answer:
-        if isinstance(question, Store):
-            return self._keep(question, network)
-        if isinstance(question, Find):
-            records, more = self._piece(question) if question.records else ([], False)
-            return Answer(question.tag, self.node_id, nodes=self._near(question.target), records=records, more=more)
-        return Answer(question.tag, self.node_id)
+    def _respond(self, request: Request, subnet: str) -> Response:
+        if isinstance(request, Store):
+            return self._handle_store(request, subnet)
+        if isinstance(request, Find):
+            records, more = self._page(request) if request.records else ([], False)
+            return Response(request.tag, self.node_id, nodes=self._near(request.target), records=records, more=more)
+        return Response(request.tag, self.node_id)
 
     def _near(self, target: bytes) -> list[Contact]:
-        return self.table.awake(self.table.near(target))
+        return self.table.responsive(self.table.near(target))
 
-    def _keep(self, question: Store, network: str) -> Answer:
+    def _handle_store(self, request: Store, subnet: str) -> Response:
         try:
-            record = decode_record(question.record)
+            record = decode_record(request.record)
             location = record.location
-            stored = self._storage.put(location, record, self._clock(), network)
+            stored = self._storage.put(location, record, self._clock(), subnet)
         except InvalidRecordError as error:
-            log.debug("a record is not kept: %s", error)
-            return Answer(question.tag, self.node_id)
-        return Answer(question.tag, self.node_id, stored=stored, nodes=self._near(location) if question.nodes else [])
+            log.debug("rejecting record: %s", error)
+            return Response(request.tag, self.node_id)
+        return Response(request.tag, self.node_id, stored=stored, nodes=self._near(location) if request.nodes else [])
 
-    def _piece(self, question: Find) -> tuple[list[bytes], bool]:
-        """As many records, by publisher, as fit one datagram, and whether there are more."""
-        piece: list[bytes] = []
+    def _page(self, request: Find) -> tuple[list[bytes], bool]:
+        """Return the records that fit in one datagram, ordered by publisher, and whether more remain."""
+        page: list[bytes] = []
         size = 0
-        for record in self._storage.get(question.target, self._clock()):
-            if record.publisher <= question.after:
+        for record in self._storage.get(request.target, self._clock()):
+            if record.publisher <= request.after:
                 continue
             data = encode_record(record)
-            if piece and size + len(data) > RECORDS_BUDGET:
-                return piece, True
-            piece.append(data)
+            if page and size + len(data) > RECORDS_BUDGET:
+                return page, True
+            page.append(data)
             size += len(data)
-        return piece, False
+        return page, False
 
-    def _meet(self, node_id: bytes, address: Address) -> None:
-        """A question came from a node: if it is not known at that address, see whether it answers there."""
-        if self.table.greeted(Contact(node_id, *address)) or len(self._asked) > MAX_ASKED:
+    def _verify_requester(self, node_id: bytes, address: Address) -> None:
+        """Ping a requester that is not yet known at its address, so that it can enter the routing table."""
+        if self.table.touch(Contact(node_id, *address)) or len(self._pending) > MAX_PENDING:
             return
-        if not any(asked.address == address for asked in self._asked.values()):
-            self._ask(Ping(self._tag(), self._sender()), address)
+        if not any(pending.address == address for pending in self._pending.values()):
+            self._request(Ping(self._tag(), self._sender()), address)
 
 
-def _remember(notes: OrderedDict[Address, bytes], address: Address, note: bytes) -> None:
-    """Keep a note of an address, and of the newest MAX_REMEMBERED only."""
-    notes[address] = note
-    notes.move_to_end(address)
-    while len(notes) > MAX_REMEMBERED:
-        notes.popitem(last=False)
+def _cache(cache: OrderedDict[Address, bytes], address: Address, value: bytes) -> None:
+    """Insert into a per-address cache that keeps the newest MAX_CACHED entries."""
+    cache[address] = value
+    cache.move_to_end(address)
+    while len(cache) > MAX_CACHED:
+        cache.popitem(last=False)

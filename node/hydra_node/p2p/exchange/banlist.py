@@ -1,6 +1,4 @@
-"""Peers that sent bytes which are not what they were asked for: not asked again for a month, also after a restart."""
-
-from __future__ import annotations
+"""Persistent 30-day bans for peers that served corrupt blocks."""
 
 import time
 from collections import OrderedDict
@@ -12,16 +10,13 @@ from hydra_node.p2p.errors import InvalidPeerIdError
 from hydra_node.p2p.identity import PeerId, parse_peer_id
 from hydra_node.p2p.transport.peerstore import read_json, write_json
 
-MAX_LIARS = 4096
+MAX_BANS = 4096
 BAN_SECONDS = 30 * 86_400.0
-"""A disk that decayed may have been replaced since."""
+"""Bans expire because the cause may be a failing disk that gets replaced."""
 
 
 class BanList:
-    """A set of peer ids, kept in `file` if one is given; the oldest leave when it is full. Safe for several threads.
-
-    `clock` gives seconds since 1970.
-    """
+    """A thread-safe set of banned peers, saved to `file`, that evicts the oldest. `clock` returns Unix time."""
 
     def __init__(self, file: Path | None = None, clock: Callable[[], float] = time.time) -> None:
         self._file = file
@@ -35,26 +30,25 @@ class BanList:
 
     @property
     def peers(self) -> frozenset[PeerId]:
-        """All of them."""
         now = self._clock()
         with self._lock:
             return frozenset(peer for peer, until in self._until.items() if until > now)
 
     def add(self, peer: PeerId) -> None:
-        """Remember a peer, on the disk when this returns."""
+        """Ban a peer and persist the ban before returning."""
         if peer in self:
             return
         with self._lock:
             self._until.pop(peer, None)
             self._until[peer] = self._clock() + BAN_SECONDS
-            while len(self._until) > MAX_LIARS:
+            while len(self._until) > MAX_BANS:
                 self._until.popitem(last=False)
             if self._file:
                 write_json(self._file, dict(self._until))
 
 
 def _bans(stored: dict[object, object]) -> dict[PeerId, float]:
-    """The bans among stored values, and when they end; what is none is left out."""
+    """Parse saved bans into expiry times, skipping invalid entries."""
     found = {}
     for peer, until in stored.items():
         if isinstance(peer, str) and isinstance(until, int | float):

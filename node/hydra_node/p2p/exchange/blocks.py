@@ -1,8 +1,8 @@
-"""Blocks between peers: who has them (DHT), asking for them, and checking every one against its CID.
+"""Block exchange: provider discovery in the DHT, block requests, and verification against CIDs.
 
-Protocol `blocks/1`: a Want names CIDs; the answer gives for each its size, or that the block is not here, or that it
-did not fit, and the payload holds the blocks one after the other. Only roots are announced in the DHT; what hangs
-below a root is asked of the peers that had the block above it. Many blocks below one root: see download.py.
+In `blocks/1`, a Want lists CIDs. The response gives each block's size, or marks it as absent or not sent, and its
+payload concatenates the blocks. Only roots have provider records; a child block is requested from the peers that had
+its parent. See download.py for downloading whole DAGs.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from hydra_node.p2p.exchange.banlist import BanList
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.p2p.transport.upload_scheduler import Uploads
+from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 from hydra_node.storage.blockstore.fetching import first_error
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.errors import (
@@ -33,9 +33,8 @@ from hydra_node.storage.errors import (
     MalformedNodeError,
     StorageError,
 )
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.ipld.layout import MAX_BLOCK_BYTES
-from hydra_node.storage.ipld.links import links_of
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
+from hydra_node.storage.ipld.links import decode_links
 
 log = logging.getLogger(__name__)
 
@@ -43,23 +42,23 @@ PROTOCOL = "blocks/1"
 PROVIDER_PREFIX = "provider/"
 PROVIDER_TTL = 3600.0
 MAX_WANTED = 64
-MAX_ANSWER = 8 * 1024 * 1024
-TOGETHER = 4
-"""Blocks of a file that one request asks for: more would come too late over a slow link."""
+MAX_RESPONSE = 8 * 1024 * 1024
+BATCH_SIZE = 4
+"""Sibling blocks per request. Larger batches would time out on slow links."""
 MAX_PARENTS = 65536
-MAX_AT_HAND = 16
+MAX_FALLBACK_PEERS = 16
 ABSENT = -1
 NOT_SENT = -2
 
 
 class Want(msgspec.Struct, frozen=True, array_like=True):
-    """Send me these blocks: CIDs in binary form."""
+    """A want list of binary CIDs."""
 
     cids: Annotated[list[Annotated[bytes, msgspec.Meta(max_length=64)]], msgspec.Meta(max_length=MAX_WANTED)]
 
 
-class Have(msgspec.Struct, frozen=True, array_like=True):
-    """For each wanted block its size in the payload, or ABSENT, or NOT_SENT (ask again for it alone)."""
+class BlockSizes(msgspec.Struct, frozen=True, array_like=True):
+    """Each wanted block's size in the payload, or ABSENT, or NOT_SENT (request it again separately)."""
 
     sizes: Annotated[
         list[Annotated[int, msgspec.Meta(ge=NOT_SENT, le=MAX_BLOCK_BYTES)]], msgspec.Meta(max_length=MAX_WANTED)
@@ -67,79 +66,70 @@ class Have(msgspec.Struct, frozen=True, array_like=True):
 
 
 _want = msgspec.msgpack.Decoder(Want)
-_have = msgspec.msgpack.Decoder(Have)
+_sizes = msgspec.msgpack.Decoder(BlockSizes)
 _encode = msgspec.msgpack.encode
 
 
 @dataclass(frozen=True, slots=True)
 class ExchangeOptions:
-    """Times in seconds: `timeout` of a fetch, `answer` of one request, `hedge` before a second provider is asked too,
-    `retry` the first pause before providers are looked for again (it doubles up to `longest_retry`).
+    """Block exchange settings. Times are in seconds; `upload` is a total limit in bytes per second, or None.
 
-    `upload` bounds what is sent to all peers together, in bytes a second; None for no bound.
+    `timeout` limits a fetch and `request_timeout` one request. After `hedge`, a second provider is tried in parallel.
+    The delay between provider searches doubles from `retry` to `max_retry`.
     """
 
     timeout: float = 30.0
-    answer: float = 15.0
+    request_timeout: float = 15.0
     hedge: float = 1.0
     retry: float = 0.25
-    longest_retry: float = 4.0
+    max_retry: float = 4.0
     upload: float | None = None
 
 
 class BlockExchange:
-    """Serves the store's blocks to peers and fetches missing ones into it.
-
-    `received` counts the bytes of good blocks that came, `uploads.sent` those that were sent.
-    """
+    """Serves local blocks and fetches missing ones. `received` (verified) and `uploads.sent` count block bytes."""
 
     def __init__(
-        self, node: PeerNode, store: BlockStore, options: ExchangeOptions | None = None, liars: BanList | None = None
+        self, node: PeerNode, store: BlockStore, options: ExchangeOptions | None = None, banlist: BanList | None = None
     ) -> None:
         self._node = node
         self._store = store
         self._options = options or ExchangeOptions()
-        self.liars = BanList() if liars is None else liars
-        self.uploads = Uploads(self._options.upload)
+        self.banlist = BanList() if banlist is None else banlist
+        self.uploads = UploadScheduler(self._options.upload)
         self.received = 0
         self._parents: OrderedDict[bytes, tuple[PeerId, ...]] = OrderedDict()
         self._recent: OrderedDict[PeerId, None] = OrderedDict()
         self._provided: Counter[Cid] = Counter()
         self._locks: weakref.WeakValueDictionary[bytes, asyncio.Lock] = weakref.WeakValueDictionary()
-        self._turn = itertools.count()
+        self._rotation = itertools.count()
         node.handle(PROTOCOL, self._serve)
 
     async def provide(self, cid: Cid) -> None:
-        """Announce in the DHT that this node has `cid` and what hangs below it, as long as the node runs.
-
-        A visiting node does not: nobody could come to it.
-        """
-        if self._node.visiting:
+        """Publish a provider record for the DAG rooted at `cid` while the node runs. Does nothing in client mode."""
+        if self._node.client_mode:
             return
         self._provided[cid] += 1
         await self._node.dht.publish(PROVIDER_PREFIX + str(cid), b"", PROVIDER_TTL)
 
     def withdraw(self, cid: Cid) -> None:
-        """Announce it no longer, once it was withdrawn as often as it was provided."""
+        """Undo one `provide` call, and stop republishing when the reference count reaches zero."""
         self._provided[cid] -= 1
         if self._provided[cid] <= 0:
             del self._provided[cid]
             self._node.dht.withdraw(PROVIDER_PREFIX + str(cid))
 
     async def providers(self, cid: Cid) -> list[PeerId]:
-        """The peers that announced a root, this node left out."""
+        """Return the providers of a root, excluding this node."""
         records = await self._node.dht.find(PROVIDER_PREFIX + str(cid))
         return [record.peer_id for record in records if record.peer_id != self._node.peer_id]
 
     async def fetch(self, *cids: Cid, timeout: float | None = None) -> None:
-        """Bring blocks into the store, verified. Looks for providers again until `timeout` (seconds) is over.
-
-        Raises ContentNotFoundError.
-        """
-        alone = await self._fetch_siblings(cids) if len(cids) > 1 else cids
+        """Fetch, verify and store blocks, retrying for up to `timeout` seconds. Raises ContentNotFoundError."""
+        remaining = await self._fetch_siblings(cids) if len(cids) > 1 else cids
         try:
             async with asyncio.TaskGroup() as tasks:
-                for cid in alone:
+                for cid in remaining:
                     tasks.create_task(self._fetch_one(cid, timeout))
         except ExceptionGroup as group:
             raise first_error(group) from group
@@ -149,34 +139,34 @@ class BlockExchange:
         lock = self._locks.setdefault(cid.digest, asyncio.Lock())
         try:
             async with asyncio.timeout(limit), lock:
-                await self._bring(cid)
+                await self._fetch_with_retry(cid)
         except TimeoutError as error:
             raise ContentNotFoundError(
                 f"block {cid} was not found",
-                expected=f"a peer that has it, within {limit:g} s",
-                remedy="check that whoever published it still runs",
+                expected=f"a provider within {limit:g} s",
+                remedy="check that a provider is online",
             ) from error
 
     async def candidates(self, cid: Cid) -> AsyncIterator[Sequence[PeerId]]:
-        """Whom to ask, best first: who had the block above it; who announced it; who is at hand."""
+        """Yield groups of peers to try: holders of the parent block, providers, then recent and connected peers."""
         asked: set[PeerId] = set()
 
         def fresh(peers: Iterable[PeerId]) -> list[PeerId]:
-            found = [p for p in dict.fromkeys(peers) if p not in asked and p not in self.liars]
+            found = [p for p in dict.fromkeys(peers) if p not in asked and p not in self.banlist]
             asked.update(found)
             return found
 
-        if above := fresh(self._parents.get(cid.digest, ())):
-            yield self._rotated(above)
+        if parent_holders := fresh(self._parents.get(cid.digest, ())):
+            yield self._rotated(parent_holders)
         if announced := fresh(await self.providers(cid)):
             yield self._rotated(announced)
-        if at_hand := fresh((*reversed(self._recent), *self._node.peers)):
-            yield at_hand[:MAX_AT_HAND]
+        if fallback := fresh((*reversed(self._recent), *self._node.peers)):
+            yield fallback[:MAX_FALLBACK_PEERS]
 
-    async def ask(self, peer: PeerId, cid: Cid) -> bytes:
-        """The block from one peer, verified; who sends anything else is remembered as a liar.
+    async def request_block(self, peer: PeerId, cid: Cid) -> bytes:
+        """Request and verify one block from a peer.
 
-        Raises BlockUnavailableError (the peer has it not), PeerBusyError, CorruptBlockError or MalformedFrameError (a lie), PeerError.
+        Raises BlockUnavailableError, PeerBusyError or PeerError. CorruptBlockError and MalformedFrameError also ban it.
         """
         blocks = await self._request(peer, [cid])
         if not blocks:
@@ -184,99 +174,99 @@ class BlockExchange:
         return blocks[cid]
 
     async def _request(self, peer: PeerId, cids: Sequence[Cid]) -> dict[Cid, bytes]:
-        """Those of the blocks that the peer has and that fit into one answer, verified. Raises as `ask` does."""
+        """Return the verified blocks that the peer has and that fit in one response. Raises like `request_block`."""
         want = _encode(Want([bytes(cid) for cid in cids]))
         try:
-            answer = await self._node.request(peer, PROTOCOL, want, timeout=self._options.answer)
-            sent = zip(cids, _blocks(answer, len(cids)), strict=True)
+            response = await self._node.request(peer, PROTOCOL, want, timeout=self._options.request_timeout)
+            sent = zip(cids, _blocks(response, len(cids)), strict=True)
             blocks = {cid: block for cid, block in sent if block is not None}
             await asyncio.to_thread(_verify, blocks)
         except RemoteError as error:
             if error.name == PeerBusyError.__name__:
-                raise PeerBusyError(f"peer {peer} has much to send", remedy="ask later") from error
+                raise PeerBusyError(f"peer {peer} is busy", remedy="retry later") from error
             raise
         except (CorruptBlockError, MalformedFrameError) as error:
-            log.warning("peer %s sent a false block and is not asked again: %s", peer, error)
-            await asyncio.to_thread(self.liars.add, peer)
+            log.warning("banning peer %s for sending an invalid block: %s", peer, error)
+            await asyncio.to_thread(self.banlist.add, peer)
             raise
         self.received += sum(map(len, blocks.values()))
         return blocks
 
-    # fetching
+    # Fetching
 
     async def _fetch_siblings(self, cids: Sequence[Cid]) -> list[Cid]:
-        """Ask who had the block above them for several blocks at once; returns those that did not come."""
-        below: dict[tuple[PeerId, ...], list[Cid]] = {}
+        """Request blocks in batches from the holders of their parent, and return the CIDs still missing."""
+        groups: dict[tuple[PeerId, ...], list[Cid]] = {}
         for cid in cids:
-            below.setdefault(self._parents.get(cid.digest, ()), []).append(cid)
-        asking = [
-            self._bring_from(self._rotated(givers), siblings[at : at + TOGETHER])
-            for peers, siblings in below.items()
-            if (givers := [peer for peer in peers if peer not in self.liars])
-            for at in range(0, len(siblings), TOGETHER)
+            groups.setdefault(self._parents.get(cid.digest, ()), []).append(cid)
+        requests = [
+            self._fetch_from(self._rotated(sources), siblings[at : at + BATCH_SIZE])
+            for peers, siblings in groups.items()
+            if (sources := [peer for peer in peers if peer not in self.banlist])
+            for at in range(0, len(siblings), BATCH_SIZE)
         ]
-        came = set().union(*await asyncio.gather(*asking))
-        return [cid for cid in cids if cid not in came]
+        fetched = set().union(*await asyncio.gather(*requests))
+        return [cid for cid in cids if cid not in fetched]
 
-    async def _bring(self, cid: Cid) -> None:
+    async def _fetch_with_retry(self, cid: Cid) -> None:
         if await asyncio.to_thread(self._store.has, cid):
             return
-        pause = self._options.retry
+        delay = self._options.retry
         while True:
             async for providers in self.candidates(cid):
-                if await self._bring_from(providers, [cid]):
+                if await self._fetch_from(providers, [cid]):
                     return
-            await asyncio.sleep(pause)
-            pause = min(pause * 2, self._options.longest_retry)
+            await asyncio.sleep(delay)
+            delay = min(delay * 2, self._options.max_retry)
 
-    async def _bring_from(self, providers: Sequence[PeerId], cids: Sequence[Cid]) -> Collection[Cid]:
-        """Store what the first of these peers has that has any of the blocks; returns which came."""
-        giver, blocks = await self._race(cids, providers)
+    async def _fetch_from(self, providers: Sequence[PeerId], cids: Sequence[Cid]) -> Collection[Cid]:
+        """Store the blocks of the first provider that has any of them, and return their CIDs."""
+        source, blocks = await self._race(cids, providers)
         if blocks:
-            await self._keep(blocks, giver, providers)
+            await self._save(blocks, source, providers)
         return blocks.keys()
 
     def _rotated(self, peers: list[PeerId]) -> list[PeerId]:
-        """The same peers from another start each time, so that all donors carry the load."""
-        start = next(self._turn) % len(peers)
+        """Rotate the list on every call to spread load across providers."""
+        start = next(self._rotation) % len(peers)
         return peers[start:] + peers[:start]
 
     async def _race(self, cids: Sequence[Cid], providers: Sequence[PeerId]) -> tuple[PeerId, dict[Cid, bytes]]:
-        """Ask one provider; the next at once if it fails, or besides it if it is slow. The first good answer wins."""
+        """Send hedged requests, trying the next provider when one fails or is slow. The first valid response wins."""
         waiting = list(reversed(providers))
-        asking: dict[asyncio.Task[dict[Cid, bytes]], PeerId] = {}
+        requests: dict[asyncio.Task[dict[Cid, bytes]], PeerId] = {}
         try:
-            while waiting or asking:
+            while waiting or requests:
                 if waiting:
                     peer = waiting.pop()
-                    asking[asyncio.create_task(self._ask(peer, cids))] = peer
-                patience = self._options.hedge if waiting else None
-                done, _ = await asyncio.wait(asking, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
+                    requests[asyncio.create_task(self._try_request(peer, cids))] = peer
+                delay = self._options.hedge if waiting else None
+                done, _ = await asyncio.wait(requests, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
-                    peer = asking.pop(task)
+                    peer = requests.pop(task)
                     if blocks := task.result():
                         return peer, blocks
             return providers[0], {}
         finally:
-            for task in asking:
+            for task in requests:
                 task.cancel()
-            await asyncio.gather(*asking, return_exceptions=True)
+            await asyncio.gather(*requests, return_exceptions=True)
 
-    async def _ask(self, peer: PeerId, cids: Sequence[Cid]) -> dict[Cid, bytes]:
-        """The blocks from one peer; none if it has none, is away, busy or lies."""
+    async def _try_request(self, peer: PeerId, cids: Sequence[Cid]) -> dict[Cid, bytes]:
+        """Request blocks from one peer, returning an empty result on any peer failure."""
         try:
             return await self._request(peer, cids)
         except (CorruptBlockError, PeerError) as error:
             log.debug("no block %s from %s: %s", cids[0], peer, error)
             return {}
 
-    async def _keep(self, blocks: Mapping[Cid, bytes], giver: PeerId, providers: Sequence[PeerId]) -> None:
+    async def _save(self, blocks: Mapping[Cid, bytes], source: PeerId, providers: Sequence[PeerId]) -> None:
         children = await asyncio.to_thread(_store_blocks, self._store, blocks)
-        self._recent[giver] = None
-        self._recent.move_to_end(giver)
+        self._recent[source] = None
+        self._recent.move_to_end(source)
         while len(self._recent) > 16:
             self._recent.popitem(last=False)
-        peers = (giver, *(peer for peer in providers if peer != giver))
+        peers = (source, *(peer for peer in providers if peer != source))
         for child in children:
             self._parents[child.digest] = peers
             self._parents.move_to_end(child.digest)
@@ -285,15 +275,15 @@ class BlockExchange:
         while len(self._parents) > MAX_PARENTS:
             self._parents.popitem(last=False)
 
-    # serving
+    # Serving
 
     async def _serve(self, peer: PeerId, message: Message) -> Message:
         try:
             wanted = [Cid.from_bytes(data) for data in _want.decode(message.body).cids]
         except (msgspec.DecodeError, InvalidCidError) as error:
-            raise MalformedFrameError(f"a want list that cannot be read: {error}") from error
-        await self.uploads.turn(peer, await asyncio.to_thread(_size, self._store, wanted))
-        return await asyncio.to_thread(_answer, self._store, wanted)
+            raise MalformedFrameError(f"malformed want list: {error}") from error
+        await self.uploads.acquire(peer, await asyncio.to_thread(_size, self._store, wanted))
+        return await asyncio.to_thread(_build_response, self._store, wanted)
 
 
 def _verify(blocks: Mapping[Cid, bytes]) -> None:
@@ -302,25 +292,25 @@ def _verify(blocks: Mapping[Cid, bytes]) -> None:
 
 
 def _store_blocks(store: BlockStore, blocks: Mapping[Cid, bytes]) -> list[Cid]:
-    """Keep verified blocks; the CIDs that they link to, as far as they can be read."""
+    """Store verified blocks and return their child CIDs, skipping blocks that cannot be decoded."""
     store.put_all(blocks)
     children: list[Cid] = []
     for cid, block in blocks.items():
         with contextlib.suppress(MalformedNodeError):
-            children += links_of(cid, block)
+            children += decode_links(cid, block)
     return children
 
 
 def _size(store: BlockStore, wanted: Sequence[Cid]) -> int:
-    """How many bytes the answer may have."""
+    """Return an upper bound on the response size, in bytes."""
     size = 0
     for cid in wanted:
         with contextlib.suppress(BlockNotFoundError):
             size += store.size(cid)
-    return min(size, MAX_ANSWER)
+    return min(size, MAX_RESPONSE)
 
 
-def _answer(store: BlockStore, wanted: Sequence[Cid]) -> Message:
+def _build_response(store: BlockStore, wanted: Sequence[Cid]) -> Message:
     sizes: list[int] = []
     payload = bytearray()
     for cid in wanted:
@@ -331,25 +321,25 @@ def _answer(store: BlockStore, wanted: Sequence[Cid]) -> Message:
             block = None
         if block is None:
             sizes.append(ABSENT)
-        elif payload and len(payload) + len(block) > MAX_ANSWER:
+        elif payload and len(payload) + len(block) > MAX_RESPONSE:
             sizes.append(NOT_SENT)
         else:
             sizes.append(len(block))
             payload += block
-    return Message(_encode(Have(sizes)), payload)
+    return Message(_encode(BlockSizes(sizes)), payload)
 
 
-def _blocks(answer: Message, count: int) -> list[bytes | None]:
-    """The blocks of an answer, unverified; raises MalformedFrameError if sizes and payload do not agree."""
+def _blocks(response: Message, count: int) -> list[bytes | None]:
+    """Split a response into unverified blocks. Raises MalformedFrameError if the sizes and payload disagree."""
     try:
-        sizes = _have.decode(answer.body).sizes
+        sizes = _sizes.decode(response.body).sizes
     except msgspec.DecodeError as error:
-        raise MalformedFrameError(f"a block answer that cannot be read: {error}") from error
-    if len(sizes) != count or sum(size for size in sizes if size > 0) != len(answer.payload):
-        raise MalformedFrameError("a block answer whose sizes do not fit its payload")
+        raise MalformedFrameError(f"malformed block response: {error}") from error
+    if len(sizes) != count or sum(size for size in sizes if size > 0) != len(response.payload):
+        raise MalformedFrameError("block sizes in the response do not match its payload")
     blocks: list[bytes | None] = []
     position = 0
     for size in sizes:
-        blocks.append(bytes(answer.payload[position : position + size]) if size >= 0 else None)
+        blocks.append(bytes(response.payload[position : position + size]) if size >= 0 else None)
         position += max(size, 0)
     return blocks

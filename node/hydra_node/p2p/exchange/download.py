@@ -1,9 +1,9 @@
-"""What hangs below a root, from many peers at once: the driver of a Swarm (swarm.py).
+"""BitTorrent-style download of a DAG's leaves from many peers, scheduled by a PiecePicker.
 
-Protocol `swarm/1`: a Join names a root and a segment of the blocks below it (shares.py), its payload the bitmap of what
-the sender has; the answer is a Holding with the other side's bitmap. Who downloads the same is a partner from then on,
-both ways: one-way `gained/1` messages tell it the numbers of new blocks. The blocks themselves go by `blocks/1`. A
-downloader announces the root like those that have all of it, so that what is here in part already relieves them.
+In `swarm/1`, a Join names a root and a segment of its leaves (inventory.py) and carries the sender's bitmap; the
+JoinResponse carries the receiver's. Peers downloading the same segment then announce new blocks to each other with
+one-way `gained/1` messages. Blocks are transferred with `blocks/1`. Downloaders also publish provider records, so that
+partial copies take load off the seeders.
 """
 
 from __future__ import annotations
@@ -34,77 +34,76 @@ from hydra_node.storage.ipld.cid import Cid
 log = logging.getLogger(__name__)
 
 JOIN = "swarm/1"
-GAINED = "gained/1"
-MAX_PARTNERS = 32
-"""Peers that one download asks; twice as many may ask to be told of gains."""
-MAX_UNDER_WAY = 64
+HAVE = "gained/1"
+MAX_PEERS = 32
+"""Peers that one download contacts. Up to twice as many may subscribe to its Have messages."""
+MAX_IN_FLIGHT = 64
 MAX_UNWRITTEN = 64
-LOOK_SECONDS = 2.0
-"""How often peers that have part of it are looked for."""
+DISCOVERY_INTERVAL = 2.0
+"""Seconds between provider searches."""
 REFRESH_SECONDS = 10.0
-"""How often a peer that takes part is asked anew what it has."""
-GATHER_SECONDS = 0.1
-"""How long arrived blocks gather, to reach the disk at one barrier and the partners in one message."""
+"""Seconds between refreshes of a peer's bitmap."""
+FLUSH_DELAY = 0.1
+"""Seconds to batch received blocks, so that they share one disk sync and one Have message."""
 TICK_SECONDS = 0.5
 BUSY_SECONDS = 2.0
-JOIN_SECONDS = 10.0
-TELL_SECONDS = 2.0
+JOIN_TIMEOUT = 10.0
+HAVE_TIMEOUT = 2.0
 
 
 class Join(msgspec.Struct, frozen=True, array_like=True):
-    """I download this segment of `count` blocks below `root`; the payload is the bitmap of what I have of it."""
+    """A request to join the swarm for a segment of `count` blocks. The payload is the sender's bitmap."""
 
     root: Annotated[bytes, msgspec.Meta(max_length=64)]
     segment: Annotated[int, msgspec.Meta(ge=0, lt=inventory.MAX_SEGMENTS)]
     count: Annotated[int, msgspec.Meta(ge=1, le=SEGMENT)]
 
 
-class Holding(msgspec.Struct, frozen=True, array_like=True):
-    """Whether I know what hangs below the root; if so, the payload is the bitmap of what I have of it."""
+class JoinResponse(msgspec.Struct, frozen=True, array_like=True):
+    """Whether the responder can enumerate the root's leaves. If so, the payload is its bitmap."""
 
     known: bool
 
 
-class Gained(msgspec.Struct, frozen=True, array_like=True):
-    """I have these blocks too."""
+class Have(msgspec.Struct, frozen=True, array_like=True):
+    """An announcement of newly stored blocks, like BitTorrent's HAVE."""
 
     root: Annotated[bytes, msgspec.Meta(max_length=64)]
     segment: Annotated[int, msgspec.Meta(ge=0, lt=inventory.MAX_SEGMENTS)]
     blocks: Annotated[
-        list[Annotated[int, msgspec.Meta(ge=0, lt=SEGMENT)]], msgspec.Meta(max_length=MAX_UNWRITTEN + MAX_UNDER_WAY)
+        list[Annotated[int, msgspec.Meta(ge=0, lt=SEGMENT)]], msgspec.Meta(max_length=MAX_UNWRITTEN + MAX_IN_FLIGHT)
     ]
 
 
 _join = msgspec.msgpack.Decoder(Join)
-_holding = msgspec.msgpack.Decoder(Holding)
-_gained = msgspec.msgpack.Decoder(Gained)
+_join_response = msgspec.msgpack.Decoder(JoinResponse)
+_have = msgspec.msgpack.Decoder(Have)
 _encode = msgspec.msgpack.encode
 
 
 class Downloads:
-    """All downloads of one node, and its answers to those of others.
+    """Runs this node's downloads and serves swarm requests. `stall_timeout` is the seconds allowed without progress."""
 
-    `patience` is how long, in seconds, a download goes on without a new block.
-    """
-
-    def __init__(self, node: PeerNode, store: BlockStore, exchange: BlockExchange, *, patience: float = 30.0) -> None:
+    def __init__(
+        self, node: PeerNode, store: BlockStore, exchange: BlockExchange, *, stall_timeout: float = 30.0
+    ) -> None:
         self._node = node
         self._store = store
         self._exchange = exchange
-        self._patience = patience
-        self._shares = Inventory(store)
+        self._stall_timeout = stall_timeout
+        self._inventory = Inventory(store)
         self._running: dict[tuple[Cid, int], _Download] = {}
         self._locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
-        node.handle(JOIN, self._answer)
-        node.handle(GAINED, self._told)
+        node.handle(JOIN, self._on_join)
+        node.handle(HAVE, self._on_have)
 
     async def fetch_below(self, root: Cid) -> None:
-        """Bring the raw blocks below `root` into the store, which has all above them. Raises ContentNotFoundError."""
+        """Fetch the raw leaves under `root`, whose interior nodes must be stored. Raises ContentNotFoundError."""
         lock = self._locks.setdefault(root, asyncio.Lock())
         async with lock, self._announced(root):
             for number in range(inventory.MAX_SEGMENTS):
-                segment = await asyncio.to_thread(self._shares.segment, root, number)
-                held = await asyncio.to_thread(self._shares.held, segment)
+                segment = await asyncio.to_thread(self._inventory.segment, root, number)
+                held = await asyncio.to_thread(self._inventory.held, segment)
                 if len(held) < len(segment):
                     await self._run(segment, held)
                 if len(segment) < SEGMENT:
@@ -124,18 +123,18 @@ class Downloads:
         download = _Download(self._node, self._store, self._exchange, segment, held)
         self._running[segment.root, segment.number] = download
         try:
-            await download.run(self._patience)
+            await download.run(self._stall_timeout)
         except ExceptionGroup as group:
             raise first_error(group) from group
         finally:
             del self._running[segment.root, segment.number]
 
-    async def _answer(self, peer: PeerId, message: Message) -> Message:
+    async def _on_join(self, peer: PeerId, message: Message) -> Message:
         try:
             join = _join.decode(message.body)
             root = Cid.from_bytes(join.root)
         except (msgspec.DecodeError, InvalidCidError) as error:
-            raise MalformedFrameError(f"a join that cannot be read: {error}") from error
+            raise MalformedFrameError(f"malformed join request: {error}") from error
         theirs = inventory.from_bitmap(message.payload, join.count)
         download = self._running.get((root, join.segment))
         if download is not None:
@@ -144,30 +143,30 @@ class Downloads:
             try:
                 count, held = await asyncio.to_thread(self._stored, root, join.segment)
             except StorageError as error:
-                log.debug("peer %s asks for what is not here: %s", peer, error)
-                return Message(_encode(Holding(known=False)))
+                log.debug("peer %s requested unavailable content: %s", peer, error)
+                return Message(_encode(JoinResponse(known=False)))
         if count != join.count:
-            raise MalformedFrameError(f"a join to {join.count} blocks", expected=f"{count}")
+            raise MalformedFrameError(f"join request specifies {join.count} blocks", expected=f"{count}")
         if download is not None:
-            download.met(peer, theirs)
-        return Message(_encode(Holding(known=True)), inventory.to_bitmap(held, count))
+            download.on_have(peer, theirs)
+        return Message(_encode(JoinResponse(known=True)), inventory.to_bitmap(held, count))
 
     def _stored(self, root: Cid, number: int) -> tuple[int, set[int]]:
-        segment = self._shares.segment(root, number)
-        return len(segment), self._shares.held(segment)
+        segment = self._inventory.segment(root, number)
+        return len(segment), self._inventory.held(segment)
 
-    async def _told(self, peer: PeerId, message: Message) -> None:
+    async def _on_have(self, peer: PeerId, message: Message) -> None:
         try:
-            gained = _gained.decode(message.body)
-            download = self._running.get((Cid.from_bytes(gained.root), gained.segment))
+            have = _have.decode(message.body)
+            download = self._running.get((Cid.from_bytes(have.root), have.segment))
         except (msgspec.DecodeError, InvalidCidError) as error:
-            raise MalformedFrameError(f"a message of gains that cannot be read: {error}") from error
+            raise MalformedFrameError(f"malformed have message: {error}") from error
         if download is not None:
-            download.met(peer, [block for block in gained.blocks if block < len(download.segment)])
+            download.on_have(peer, [block for block in have.blocks if block < len(download.segment)])
 
 
 class _Download:
-    """One segment's download. `held` are the numbers of the blocks in the store."""
+    """The download of one segment. `held` contains the indices of the stored blocks."""
 
     def __init__(
         self, node: PeerNode, store: BlockStore, exchange: BlockExchange, segment: Segment, held: set[int]
@@ -177,25 +176,25 @@ class _Download:
         self._exchange = exchange
         self.segment = segment
         self.held = held
-        self._swarm = PiecePicker(len(segment), held, np.random.default_rng())
-        self._heard: dict[PeerId, float] = {}
-        self._partners: set[PeerId] = set()
+        self._picker = PiecePicker(len(segment), held, np.random.default_rng())
+        self._last_join: dict[PeerId, float] = {}
+        self._subscribers: set[PeerId] = set()
         self._unwritten: dict[int, bytes] = {}
         self._changed = asyncio.Event()
         self._arrived = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._progress = self._loop.time()
 
-    async def run(self, patience: float) -> None:
-        """Return when every block is in the store; raises ContentNotFoundError after `patience` s without a new one."""
+    async def run(self, stall_timeout: float) -> None:
+        """Download all blocks. Raises ContentNotFoundError after `stall_timeout` seconds without progress."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._write())
-            others = {tasks.create_task(self._look())}
+            others = {tasks.create_task(self._discover())}
             while len(self.held) < len(self.segment):
-                if self._loop.time() - self._progress > patience:
-                    raise self._stuck(patience)
+                if self._loop.time() - self._progress > stall_timeout:
+                    raise self._stall_error(stall_timeout)
                 self._changed.clear()
-                for request in self._swarm.requests(self._loop.time(), self._room()):
+                for request in self._picker.requests(self._loop.time(), self._free_slots()):
                     task = tasks.create_task(self._get(request))
                     others.add(task)
                     task.add_done_callback(others.discard)
@@ -205,88 +204,88 @@ class _Download:
             for task in others:
                 task.cancel()
 
-    def met(self, peer: PeerId, blocks: Iterable[int]) -> None:
-        """A peer says that it has these blocks; if it is new and there is room, it is a partner from now on."""
-        if peer in self._exchange.liars:
+    def on_have(self, peer: PeerId, blocks: Iterable[int]) -> None:
+        """Record the blocks a peer announced, adding the peer to the swarm if there is capacity."""
+        if peer in self._exchange.banlist:
             return
-        if len(self._partners) < 2 * MAX_PARTNERS:
-            self._partners.add(peer)
-        if len(self._swarm.sources) < 2 * MAX_PARTNERS:
-            self._swarm.joined(peer)
-        self._swarm.holds(peer, blocks)
+        if len(self._subscribers) < 2 * MAX_PEERS:
+            self._subscribers.add(peer)
+        if len(self._picker.sources) < 2 * MAX_PEERS:
+            self._picker.add_peer(peer)
+        self._picker.on_have(peer, blocks)
         self._changed.set()
 
-    def _room(self) -> int:
+    def _free_slots(self) -> int:
         if len(self._unwritten) >= MAX_UNWRITTEN:
             return 0
-        return MAX_UNDER_WAY - self._swarm.under_way
+        return MAX_IN_FLIGHT - self._picker.in_flight
 
-    def _stuck(self, patience: float) -> ContentNotFoundError:
+    def _stall_error(self, stall_timeout: float) -> ContentNotFoundError:
         missing = len(self.segment) - len(self.held)
         return ContentNotFoundError(
             f"{missing} of {len(self.segment)} blocks below {self.segment.root} were not found",
-            expected=f"a new one every {patience:g} s",
-            remedy="check that whoever published it still runs",
+            expected=f"a new block every {stall_timeout:g} s",
+            remedy="check that a provider is online",
         )
 
-    # finding peers
+    # Peer discovery
 
-    async def _look(self) -> None:
-        """Join whoever may have part of it, again and again: peers come, get more, and say so in vain at times."""
+    async def _discover(self) -> None:
+        """Join candidate peers periodically, since new peers appear and Have messages can be lost."""
         async with asyncio.TaskGroup() as joins:
             while True:
                 async for peers in self._exchange.candidates(self.segment.root):
                     for peer in peers:
                         if self._is_due(peer):
-                            self._heard[peer] = self._loop.time()
+                            self._last_join[peer] = self._loop.time()
                             joins.create_task(self._join(peer))
-                await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(DISCOVERY_INTERVAL)
 
     def _is_due(self, peer: PeerId) -> bool:
-        if peer in self._swarm.sources:
-            return self._loop.time() - self._heard.get(peer, 0.0) >= REFRESH_SECONDS
-        return len(self._swarm.sources) < MAX_PARTNERS
+        if peer in self._picker.sources:
+            return self._loop.time() - self._last_join.get(peer, 0.0) >= REFRESH_SECONDS
+        return len(self._picker.sources) < MAX_PEERS
 
     async def _join(self, peer: PeerId) -> None:
         count = len(self.segment)
         body = _encode(Join(bytes(self.segment.root), self.segment.number, count))
         try:
-            answer = await self._node.request(
-                peer, JOIN, body, inventory.to_bitmap(self.held, count), timeout=JOIN_SECONDS
+            response = await self._node.request(
+                peer, JOIN, body, inventory.to_bitmap(self.held, count), timeout=JOIN_TIMEOUT
             )
-            if _holding.decode(answer.body).known:
-                self.met(peer, inventory.from_bitmap(answer.payload, count))
+            if _join_response.decode(response.body).known:
+                self.on_have(peer, inventory.from_bitmap(response.payload, count))
         except (PeerError, msgspec.DecodeError) as error:
-            log.debug("peer %s takes no part in %s: %s", peer, self.segment.root, error)
+            log.debug("join request to peer %s for %s failed: %s", peer, self.segment.root, error)
 
-    # getting blocks
+    # Block transfer
 
     async def _get(self, request: Request) -> None:
         peer, block = request.peer, request.block
         try:
-            data = await self._exchange.ask(peer, self.segment.leaves[block])
+            data = await self._exchange.request_block(peer, self.segment.leaves[block])
         except (CorruptBlockError, FrameError):
-            self._swarm.left(peer)
-            self._partners.discard(peer)
+            self._picker.remove_peer(peer)
+            self._subscribers.discard(peer)
         except PeerBusyError:
-            self._swarm.busy(block, peer, self._loop.time() + BUSY_SECONDS)
+            self._picker.on_busy(block, peer, self._loop.time() + BUSY_SECONDS)
         except BlockUnavailableError:
-            self._swarm.absent(block, peer)
+            self._picker.on_absent(block, peer)
         except PeerError as error:
             log.debug("no block from %s: %s", peer, error)
-            self._swarm.unanswered(block, peer)
+            self._picker.on_timeout(block, peer)
         else:
-            if self._swarm.arrived(block, peer, self._loop.time()):
+            if self._picker.on_block(block, peer, self._loop.time()):
                 self._unwritten[block] = data
                 self._arrived.set()
         self._changed.set()
 
     async def _write(self) -> None:
-        """Store what arrived, many blocks at one barrier, and say so to the partners."""
+        """Store received blocks in batches and announce them to the swarm."""
         async with asyncio.TaskGroup() as messages:
             while len(self.held) < len(self.segment):
                 await self._arrived.wait()
-                await asyncio.sleep(GATHER_SECONDS)
+                await asyncio.sleep(FLUSH_DELAY)
                 self._arrived.clear()
                 written = dict(self._unwritten)
                 await asyncio.to_thread(self._store_all, written)
@@ -295,18 +294,18 @@ class _Download:
                 self.held |= written.keys()
                 self._progress = self._loop.time()
                 self._changed.set()
-                gained = _encode(Gained(bytes(self.segment.root), self.segment.number, sorted(written)))
-                for peer in self._partners:
-                    messages.create_task(self._tell(peer, gained))
+                have = _encode(Have(bytes(self.segment.root), self.segment.number, sorted(written)))
+                for peer in self._subscribers:
+                    messages.create_task(self._send_have(peer, have))
 
     def _store_all(self, blocks: dict[int, bytes]) -> None:
         with self._store.batch() as batch:
             for block, data in blocks.items():
                 batch.put_verified(self.segment.leaves[block], data)
 
-    async def _tell(self, peer: PeerId, gained: bytes) -> None:
+    async def _send_have(self, peer: PeerId, have: bytes) -> None:
         try:
-            await self._node.send(peer, GAINED, gained, timeout=TELL_SECONDS)
+            await self._node.send(peer, HAVE, have, timeout=HAVE_TIMEOUT)
         except PeerError as error:
-            log.debug("peer %s is told no more of %s: %s", peer, self.segment.root, error)
-            self._partners.discard(peer)
+            log.debug("unsubscribing peer %s from %s: %s", peer, self.segment.root, error)
+            self._subscribers.discard(peer)

@@ -1,6 +1,4 @@
-"""What this node holds below a root: its raw blocks in the order of a walk, numbered, in segments of bounded length."""
-
-from __future__ import annotations
+"""Inventory of the raw leaves under a root, indexed in traversal order and split into segments."""
 
 from collections import OrderedDict
 from collections.abc import Collection
@@ -15,14 +13,14 @@ from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid, Codec
 
 SEGMENT = 16384
-"""Blocks that one download is about; what hangs below a root beyond them is another one (4 GiB of a file each)."""
+"""Maximum blocks per segment (4 GiB of file data). Each segment is downloaded separately."""
 MAX_SEGMENTS = 65536
 _CACHED = 8
 
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """The raw blocks `number * SEGMENT` and on below `root`, at most SEGMENT of them."""
+    """Up to SEGMENT raw leaves under `root`, starting at index `number * SEGMENT`."""
 
     root: Cid
     number: int
@@ -33,7 +31,7 @@ class Segment:
 
 
 class Inventory:
-    """Lists the raw blocks below roots of a store; safe for several threads."""
+    """A thread-safe index of the raw leaves under a store's roots."""
 
     def __init__(self, store: BlockStore) -> None:
         self._store = store
@@ -41,7 +39,7 @@ class Inventory:
         self._lock = Lock()
 
     def segment(self, root: Cid, number: int) -> Segment:
-        """One segment, its blocks here or not. Raises BlockNotFoundError unless every block above them is here."""
+        """List a segment's leaves, stored or not. Raises BlockNotFoundError if an interior node is missing."""
         with self._lock:
             key = (root, number)
             if key not in self._segments:
@@ -54,21 +52,21 @@ class Inventory:
             return self._segments[key]
 
     def held(self, segment: Segment) -> set[int]:
-        """The numbers of the blocks that are here."""
+        """Return the indices of the segment's locally stored blocks."""
         return {number for number, cid in enumerate(segment.leaves) if self._store.has(cid)}
 
 
 def to_bitmap(numbers: Collection[int], count: int) -> bytes:
-    """One bit a block, lowest bit of the first byte first."""
+    """Encode block indices as a bitmap, least significant bit first."""
     bits = np.zeros(count, np.uint8)
     bits[list(numbers)] = 1
     return np.packbits(bits, bitorder="little").tobytes()
 
 
 def from_bitmap(data: bytes | bytearray | memoryview, count: int) -> list[int]:
-    """The numbers whose bits are set; raises MalformedFrameError if the length is not that of `count` bits."""
+    """Decode a bitmap of `count` bits into indices. Raises MalformedFrameError if its length is wrong."""
     if len(data) != (count + 7) // 8:
-        raise MalformedFrameError(f"a bitmap of {len(data)} bytes", expected=f"{(count + 7) // 8} for {count} blocks")
+        raise MalformedFrameError(f"bitmap has {len(data)} bytes", expected=f"{(count + 7) // 8} for {count} blocks")
     bits = np.unpackbits(np.frombuffer(data, np.uint8), count=count, bitorder="little")
     found: list[int] = np.flatnonzero(bits).tolist()
     return found

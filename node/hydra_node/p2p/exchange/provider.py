@@ -1,4 +1,4 @@
-"""Tells the DHT which roots this node keeps: the pins of its store, also those that other processes set."""
+"""Provider records for the store's pins, including pins added by other processes."""
 
 import asyncio
 from pathlib import Path
@@ -11,8 +11,8 @@ from hydra_node.storage.ipld.cid import Cid, Codec
 POLL_SECONDS = 0.2
 
 
-class Announcer:
-    """Follows the store's pins. A pin is a file (pins.py), so the folder's time of change says when to look."""
+class PinProvider:
+    """Keeps provider records in sync with pins. Pins are files, so their directory's mtime signals changes."""
 
     def __init__(self, store: BlockStore, exchange: BlockExchange) -> None:
         self._store = store
@@ -22,17 +22,17 @@ class Announcer:
         self._announced: set[Cid] = set()
 
     async def run(self) -> None:
-        """Announce new pins and withdraw removed ones, until cancelled."""
+        """Provide new pins and withdraw removed ones until canceled."""
         while True:
             await self.catch_up()
             await asyncio.sleep(POLL_SECONDS)
 
     async def catch_up(self) -> None:
-        """Bring the announcements in line with the pins of this moment."""
+        """Reconcile provider records with the current pins."""
         changed = self._folder.stat().st_mtime_ns
         if changed == self._seen:
             return
-        # Who looks for a raw block that is kept alone asks those who have the block above it.
+        # Directly pinned raw blocks need no record: peers request them from the holders of their parent.
         kept = await asyncio.to_thread(self._store.pins)
         pins = {cid for cid, mode in kept.items() if mode is PinMode.RECURSIVE or cid.codec is not Codec.RAW}
         for cid in self._announced - pins:

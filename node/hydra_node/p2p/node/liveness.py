@@ -1,8 +1,8 @@
-"""Who of the known peers is still there: a few are called now and then, and who has left is forgotten.
+"""Periodic liveness probes that remove departed peers from the peer store.
 
-Only a machine that answers without the peer shows that the peer has left. Silence may be this machine's own, when it is
-offline: then the last known peers are the way back. So the silent ones that were heard last are kept, and while nobody
-at all answers no call counts.
+Only a refused connection or a different peer ID proves that a peer has left. A timeout may mean that this node is
+offline, in which case it needs its known peers to rejoin. The most recently seen unresponsive peers are therefore kept,
+and failures are not counted while no peer at all responds.
 """
 
 import asyncio
@@ -15,98 +15,95 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.reachability import dial
 from hydra_node.p2p.transport.peerstore import PeerStore
 
-PAUSE_SECONDS = 120.0
-"""Between rounds: so a peer that is started anew has some minutes until it is forgotten."""
-TOGETHER = 16
-CALLS = 3
-"""How many calls in a row a peer misses before it may be forgotten."""
-MAX_SILENT = 64
+PROBE_INTERVAL = 120.0
+"""Seconds between rounds, which gives a restarting peer several minutes before it is removed."""
+BATCH_SIZE = 16
+MAX_FAILURES = 3
+"""Consecutive failed probes before a peer may be removed."""
+MAX_UNRESPONSIVE = 64
 
 
-class Answer(Enum):
-    """What is found where a peer was known to listen."""
-
-    HERE = auto()
-    LEFT = auto()
-    SILENT = auto()
+class ProbeResult(Enum):
+    ALIVE = auto()
+    GONE = auto()
+    UNRESPONSIVE = auto()
 
 
-async def call(address: PeerAddress) -> Answer:
-    """Dial a peer where it was known to listen. A relay that answers does not say whether the peer is there."""
+async def probe(address: PeerAddress) -> ProbeResult:
+    """Probe an address. Reaching a relay says nothing about the peer behind it."""
     at = address if address.relay is None else PeerAddress(address.host, address.port, address.relay)
     try:
         await dial(at)
     except (ConnectionRefusedError, WrongPeerError):
-        return Answer.LEFT
+        return ProbeResult.GONE
     except (OSError, PeerError):
-        return Answer.SILENT
-    return Answer.HERE if address.relay is None else Answer.SILENT
+        return ProbeResult.UNRESPONSIVE
+    return ProbeResult.ALIVE if address.relay is None else ProbeResult.UNRESPONSIVE
 
 
-class RollCall:
-    """Calls the peers of a book in turn, for the peer `me`.
-
-    `connected` gives those that need no call; `lasting` are never forgotten.
-    """
+class LivenessProber:
+    """Probes the peer store round-robin, skipping `local_id` and `connected` peers. `protected` peers are kept."""
 
     def __init__(
         self,
-        me: PeerId,
-        book: PeerStore,
+        local_id: PeerId,
+        peerstore: PeerStore,
         connected: Callable[[], Collection[PeerId]],
-        lasting: Collection[PeerId] = (),
-        call: Callable[[PeerAddress], Awaitable[Answer]] = call,
+        protected: Collection[PeerId] = (),
+        probe: Callable[[PeerAddress], Awaitable[ProbeResult]] = probe,
     ) -> None:
-        self._me = me
-        self._book = book
+        self._local_id = local_id
+        self._peerstore = peerstore
         self._connected = connected
-        self._lasting = lasting
-        self._call = call
-        self._missed: dict[PeerId, int] = {}
-        """Calls missed in a row; who was called last is at the end."""
-        self._here: set[PeerId] = set()
-        """Who answered the last call."""
+        self._protected = protected
+        self._probe = probe
+        self._failures: dict[PeerId, int] = {}
+        """Consecutive failures per peer, most recently probed last."""
+        self._alive: set[PeerId] = set()
+        """Peers that responded to their latest probe."""
 
     async def run(self) -> None:
-        """Call some, now and then, until cancelled."""
+        """Probe periodically until canceled."""
         while True:
-            await asyncio.sleep(PAUSE_SECONDS)
+            await asyncio.sleep(PROBE_INTERVAL)
             await self.round()
 
     async def round(self) -> None:
-        """Call those whose turn it is."""
-        turn = self._turn()
-        answers = dict(zip(turn, await asyncio.gather(*map(self._find, turn)), strict=True))
-        here = {peer for peer, answer in answers.items() if answer is Answer.HERE}
-        self._here = self._here.intersection(self._missed).difference(turn) | here
-        alone = not (self._here or self._connected())
-        for peer in turn:
-            missed = self._missed.pop(peer)
-            self._missed[peer] = 0 if peer in here else missed + (not alone)
-        if not alone:
-            self._forget({peer for peer, answer in answers.items() if answer is Answer.LEFT})
+        """Probe the next batch of peers."""
+        batch = self._next_batch()
+        results = dict(zip(batch, await asyncio.gather(*map(self._probe_peer, batch)), strict=True))
+        alive = {peer for peer, result in results.items() if result is ProbeResult.ALIVE}
+        self._alive = self._alive.intersection(self._failures).difference(batch) | alive
+        isolated = not (self._alive or self._connected())
+        for peer in batch:
+            failures = self._failures.pop(peer)
+            self._failures[peer] = 0 if peer in alive else failures + (not isolated)
+        if not isolated:
+            self._prune({peer for peer, result in results.items() if result is ProbeResult.GONE})
 
-    def _turn(self) -> list[PeerId]:
-        """Of those that are not connected, some that were never called or not for longest."""
-        connected = {self._me, *self._connected()}
-        absent = dict.fromkeys(peer for peer in self._book.peers() if peer not in connected)
-        called = {peer: missed for peer, missed in self._missed.items() if peer in absent}
-        self._missed = {peer: 0 for peer in absent if peer not in called} | called
-        return list(self._missed)[:TOGETHER]
+    def _next_batch(self) -> list[PeerId]:
+        """Select disconnected peers that were never probed or least recently probed."""
+        connected = {self._local_id, *self._connected()}
+        absent = dict.fromkeys(peer for peer in self._peerstore.peers() if peer not in connected)
+        probed = {peer: failures for peer, failures in self._failures.items() if peer in absent}
+        self._failures = {peer: 0 for peer in absent if peer not in probed} | probed
+        return list(self._failures)[:BATCH_SIZE]
 
-    async def _find(self, peer: PeerId) -> Answer:
-        """Call a peer at all its addresses. If it is at one of them, those that it has left are forgotten."""
-        addresses = self._book.get(peer)
-        answers = await asyncio.gather(*map(self._call, addresses))
-        left = [address for address, answer in zip(addresses, answers, strict=True) if answer is Answer.LEFT]
-        if Answer.HERE in answers:
-            self._book.forget(left)
-            return Answer.HERE
-        return Answer.LEFT if len(left) == len(addresses) else Answer.SILENT
+    async def _probe_peer(self, peer: PeerId) -> ProbeResult:
+        """Probe all of a peer's addresses. If it is alive, remove the stale ones."""
+        addresses = self._peerstore.get(peer)
+        results = await asyncio.gather(*map(self._probe, addresses))
+        gone = [address for address, result in zip(addresses, results, strict=True) if result is ProbeResult.GONE]
+        if ProbeResult.ALIVE in results:
+            self._peerstore.remove(gone)
+            return ProbeResult.ALIVE
+        return ProbeResult.GONE if len(gone) == len(addresses) else ProbeResult.UNRESPONSIVE
 
-    def _forget(self, left: Collection[PeerId]) -> None:
-        """Forget who missed its calls: those that have left, and of the silent ones those heard longest ago."""
-        missing = [peer for peer in self._book.peers() if self._missed.get(peer, 0) >= CALLS]
-        silent = [peer for peer in missing if peer not in left]
-        for peer in {*left, *silent[MAX_SILENT:]}.intersection(missing).difference(self._lasting, self._connected()):
-            self._book.forget(self._book.get(peer))
+    def _prune(self, gone: Collection[PeerId]) -> None:
+        """Remove repeatedly failing peers: all that are gone, and the least recently seen unresponsive ones."""
+        missing = [peer for peer in self._peerstore.peers() if self._failures.get(peer, 0) >= MAX_FAILURES]
+        unresponsive = [peer for peer in missing if peer not in gone]
+        for peer in {*gone, *unresponsive[MAX_UNRESPONSIVE:]}.intersection(missing).difference(
+            self._protected, self._connected()
+        ):
+            self._peerstore.remove(self._peerstore.get(peer))

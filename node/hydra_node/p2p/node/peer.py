@@ -1,4 +1,4 @@
-"""A peer: its identity, its connections and its place in the DHT."""
+"""A peer: identity, connections and DHT node."""
 
 import asyncio
 import contextlib
@@ -17,54 +17,58 @@ from hydra_node.p2p.dht.service import STATE_FILE, Dht, DhtOptions
 from hydra_node.p2p.errors import PeerDisconnectedError, PeerUnreachableError, PortUnavailableError
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node import reachability
-from hydra_node.p2p.node.liveness import RollCall
-from hydra_node.p2p.node.reachability import Reachability, Seen, own_hosts
+from hydra_node.p2p.node.liveness import LivenessProber
+from hydra_node.p2p.node.reachability import DialBackResult, Reachability, local_hosts
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.connection import Connection, Handler
 from hydra_node.p2p.transport.frames import Buffer, Message
 from hydra_node.p2p.transport.manager import Transport, TransportOptions
 from hydra_node.p2p.transport.peerstore import (
-    BOOK_FILE,
     MAX_ADDRESSES,
+    PEERSTORE_FILE,
     PeerStore,
-    keep_json,
+    parse_addresses,
     read_addresses,
     read_json,
-    read_texts,
+    try_write_json,
 )
 from hydra_node.p2p.transport.relay import Relay
 
 log = logging.getLogger(__name__)
 
 PEER_TTL = 3600.0
-BOOK_SECONDS = 30.0
-COPY_SECONDS = 60.0
-"""How often a node looks whether another one has its key."""
+SAVE_INTERVAL = 30.0
+DUPLICATE_CHECK_INTERVAL = 60.0
+"""Seconds between checks for another process using this node's key."""
 _PORT_TRIES = 20
-_RESOLVE_PAUSES = (0.2, 0.4, 0.8, 1.6)
+_RESOLVE_DELAYS = (0.2, 0.4, 0.8, 1.6)
 _addresses_decoder = msgspec.msgpack.Decoder(list[str])
 
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """How a node behaves. `advertise` is the host that others shall dial, by default those it binds.
+    """Settings of a `PeerNode`.
 
-    `relay_limit` is how much it passes on between other peers, in bytes a second; 0 for nothing. `reach` is how often
-    it asks whether others can dial it, in seconds. A `visiting` node asks and leaves: it tells nobody where it listens,
-    so that nobody looks for it afterwards.
+    Attributes:
+        transport: Connection limits and timeouts.
+        dht: DHT replication and timeouts.
+        advertise: IP address for peers to dial. Defaults to the bound addresses.
+        relay_limit: Bandwidth for relaying between other peers, in bytes per second; 0 disables relaying.
+        reachability_interval: Seconds between checks of whether peers can dial this node.
+        client_mode: Advertise no addresses or content. Use it for short-lived nodes, which peers should not redial.
     """
 
     transport: TransportOptions = field(default_factory=TransportOptions)
     dht: DhtOptions = field(default_factory=DhtOptions)
     advertise: str | None = None
     relay_limit: float = 2e6
-    reach: float = 60.0
-    visiting: bool = False
+    reachability_interval: float = 60.0
+    client_mode: bool = False
 
 
 class PeerNode:
-    """Requests to peers by id, handlers for theirs, and the DHT. Make it with `start`."""
+    """A peer that sends and serves requests by peer ID and takes part in the DHT. Create it with `start`."""
 
     def __init__(
         self, identity: Identity, bootstrap: Iterable[PeerAddress], state_dir: Path | None, options: NodeOptions
@@ -73,34 +77,40 @@ class PeerNode:
             state_dir.mkdir(parents=True, exist_ok=True)
         self.identity = identity
         self.host = "127.0.0.1"
-        """What its sockets are bound to: an address of this machine, or 0.0.0.0 or :: for all of them."""
+        """The bound IP address; 0.0.0.0 or :: for all interfaces."""
         self.address: PeerAddress | None = None
         self._options = options
         self._handlers: dict[str, Handler] = {}
-        self._book = PeerStore()
-        self._book_file = state_dir / BOOK_FILE if state_dir else None
-        self._book_saved: list[str] = []
-        self._port_file = state_dir / "port.json" if state_dir and not options.visiting else None
-        self._book.add(read_addresses(self._book_file) if self._book_file else [])
+        self._peerstore = PeerStore()
+        self._peerstore_file = state_dir / PEERSTORE_FILE if state_dir else None
+        self._peerstore_saved: list[str] = []
+        self._port_file = state_dir / "port.json" if state_dir and not options.client_mode else None
+        self._peerstore.add(read_addresses(self._peerstore_file) if self._peerstore_file else [])
         entries = list(bootstrap)
-        self._book.add(entries)
+        self._peerstore.add(entries)
         self._tasks = TaskOwner()
         self._transport = Transport(
             identity,
             self._handlers,
             self._tasks,
             options.transport,
-            on_met=lambda _, found: self._book.tell(found),
+            on_addresses=lambda _, found: self._peerstore.update(found),
         )
-        self._roll_call = RollCall(self.peer_id, self._book, lambda: self.peers, {entry.peer_id for entry in entries})
+        self._prober = LivenessProber(
+            self.peer_id, self._peerstore, lambda: self.peers, {entry.peer_id for entry in entries}
+        )
         self._relay = Relay(self._transport.connection, options.relay_limit)
         self._reachability = Reachability(
-            self._transport, self._others, self._publish, relays=self._relay.willing, every=options.reach
+            self._transport,
+            self._direct_addresses,
+            self._publish,
+            relays=self._relay.enabled,
+            interval=options.reachability_interval,
         )
         self._transport.on_disconnect(self._reachability.disconnected)
         self._handlers |= {
-            relay.ONWARD: self._relay.serve,
-            relay.ARRIVING: self._transport.tunnels.arrived,
+            relay.HOP_PROTOCOL: self._relay.serve,
+            relay.STOP_PROTOCOL: self._transport.tunnels.on_message,
             reachability.PROTOCOL: self._reachability.serve,
         }
         self.dht = Dht(
@@ -122,149 +132,172 @@ class PeerNode:
         *,
         options: NodeOptions | None = None,
     ) -> AsyncIterator[Self]:
-        """A running node for the duration of the `async with`.
+        """Run a node for the duration of an `async with` block.
 
-        TCP and UDP use the same port; if 0, that of the last run or one that the system chooses. Bootstrap peers need
-        not be up: they are tried for ever in the background. `state_dir` keeps port and known peers over a restart.
-        Raises PortUnavailableError.
+        Args:
+            identity: The node's key pair.
+            host: IP address to bind.
+            port: TCP and UDP port; 0 reuses the last run's port if possible, or else picks a free one.
+            bootstrap: Bootstrap peers. Offline ones are retried indefinitely in the background.
+            state_dir: Directory that persists the port and known peers across restarts.
+            options: Transport, DHT and relay settings.
+
+        Raises:
+            PortUnavailableError: The address cannot be bound.
         """
         node = cls(identity, bootstrap, state_dir, options or NodeOptions())
         async with contextlib.AsyncExitStack() as stack:
-            stack.callback(node._save_book)
+            stack.callback(node._save_peerstore)
             stack.push_async_callback(node._tasks.close)
             stack.push_async_callback(node._transport.close)
             await node._bind(stack, host, port)
             node._tasks.start(node._transport.keep_alive())
             node._tasks.start(node.dht.run())
-            node._tasks.start(node._keep_book())
-            node._tasks.start(node._roll_call.run())
-            node._tasks.start(node._beware_of_copies())
+            node._tasks.start(node._save_loop())
+            node._tasks.start(node._prober.run())
+            node._tasks.start(node._detect_duplicate_identity())
             if node._transport.addresses and not ip_address(node._transport.addresses[0].host).is_loopback:
                 node._tasks.start(node._reachability.run(list(node._transport.addresses)))
             yield node
 
-    # use
-
     @property
     def peer_id(self) -> PeerId:
-        """This node's own id."""
+        """This node's peer ID."""
         return self.identity.peer_id
 
     @property
-    def visiting(self) -> bool:
-        """Whether it will be gone in a moment, so that nobody shall come to it."""
-        return self._options.visiting
+    def client_mode(self) -> bool:
+        """Whether this node advertises no addresses or content (see `NodeOptions`)."""
+        return self._options.client_mode
 
     @property
     def peers(self) -> tuple[PeerId, ...]:
-        """The peers connected now."""
+        """The currently connected peers."""
         return self._transport.peers
 
     def connected(self) -> list[tuple[PeerId, str]]:
-        """The peers connected now, each with an address known of it, or an empty text."""
-        return [(peer, next(map(str, self._book.get(peer)), "")) for peer in self.peers]
+        """Return each connected peer with its multiaddr, or with an empty string if none is known."""
+        return [(peer, next(map(str, self._peerstore.get(peer)), "")) for peer in self.peers]
 
     def remote_host(self, peer_id: PeerId) -> str:
-        """The IP address at the other end of the connection with a peer.
+        """Return the remote IP address of the connection to `peer_id`.
 
-        Raises PeerDisconnectedError without a connection, PeerUnreachableError for one that goes through a relay.
+        Raises:
+            PeerDisconnectedError: The peer is not connected.
+            PeerUnreachableError: The connection is relayed.
         """
         connection = self._transport.connection(peer_id)
         if connection is None:
             raise PeerDisconnectedError(f"peer {peer_id} is not connected")
         host = connection.link.remote_host()
         if host is None:
-            raise PeerUnreachableError(f"peer {peer_id} is reached through a relay only")
+            raise PeerUnreachableError(f"peer {peer_id} is reachable only through a relay")
         return host
 
     def handle(self, protocol: str, handler: Handler) -> Callable[[], None]:
-        """Answer requests of a protocol with `async handler(peer_id, message) -> Message | None`; the result undoes it.
+        """Register a request handler. Handlers run concurrently and in no guaranteed order.
 
-        Handlers run at the same time and in no promised order. A HydraError raised in one reaches the peer as a
-        RemoteError with its name and text.
+        Args:
+            protocol: Protocol ID, such as `"echo/1"`.
+            handler: `async (peer_id, message) -> Message | None`. Its errors reach the requester as `RemoteError`.
+
+        Returns:
+            A function that unregisters the handler.
+
+        Raises:
+            ValueError: The protocol already has a handler.
         """
         if protocol in self._handlers:
             raise ValueError(f"protocol {protocol!r} already has a handler")
         self._handlers[protocol] = handler
 
-        def undo() -> None:
+        def unregister() -> None:
             self._handlers.pop(protocol, None)
 
-        return undo
+        return unregister
 
     async def request(
         self, peer_id: PeerId, protocol: str, body: bytes = b"", payload: Buffer = b"", timeout: float = 30.0
     ) -> Message:
-        """Ask a peer and wait for its answer, connecting first if need be, all within `timeout` seconds.
+        """Send a request, connecting first if necessary, and return the response.
 
-        Raises PeerUnreachableError, PeerDisconnectedError (the connection was lost meanwhile; the peer may or may not have
-        acted), RequestTimeoutError, RemoteError, FrameTooLargeError. `payload` must not change until this returns.
+        Args:
+            peer_id: Destination peer.
+            protocol: Protocol ID of the remote handler.
+            body: Encoded request, under 63 KiB.
+            payload: Raw data, up to 64 MiB by default. It must not be modified during the call.
+            timeout: Total seconds allowed, including connecting.
+
+        Raises:
+            PeerUnreachableError: No connection could be established.
+            PeerDisconnectedError: The connection was lost. The peer may or may not have handled the request.
+            RequestTimeoutError: No response arrived in time.
+            RemoteError: The peer responded with an error.
+            FrameTooLargeError: The body or payload exceeds its limit.
         """
-        ends = asyncio.get_running_loop().time() + timeout
+        deadline = asyncio.get_running_loop().time() + timeout
         connection = await self._connected(peer_id, timeout)
-        left = ends - asyncio.get_running_loop().time()
+        left = deadline - asyncio.get_running_loop().time()
         return await connection.request(protocol, Message(body, payload), left)
 
     async def send(
         self, peer_id: PeerId, protocol: str, body: bytes = b"", payload: Buffer = b"", timeout: float = 30.0
     ) -> None:
-        """Send a one-way message; returns when it is on its way. Raises as `request` does, but for RemoteError."""
-        ends = asyncio.get_running_loop().time() + timeout
+        """Send a one-way message. Arguments and errors are those of `request`, except for `RemoteError`."""
+        deadline = asyncio.get_running_loop().time() + timeout
         connection = await self._connected(peer_id, timeout)
-        await connection.send(protocol, Message(body, payload), ends - asyncio.get_running_loop().time())
+        await connection.send(protocol, Message(body, payload), deadline - asyncio.get_running_loop().time())
 
     def on_disconnect(self, callback: Callable[[PeerId], None]) -> Callable[[], None]:
-        """Have `callback` called at once when a peer's connection closes, however; the result undoes it."""
+        """Call `callback(peer_id)` whenever a connection closes, and return a function that unregisters it."""
         return self._transport.on_disconnect(callback)
 
-    async def seen_by(self, address: PeerAddress) -> Seen:
-        """What the peer at an address says of this node: where it sees it, and why it cannot dial it back, if so.
+    async def request_dial_back(self, address: PeerAddress) -> DialBackResult:
+        """Ask the peer at `address` to dial this node back, and return the observed IP address and any dial error.
 
-        Raises PeerError.
+        Raises:
+            PeerError: The request failed.
         """
         assert self.address is not None
-        return await self._reachability.ask(address, self.address.port)
+        return await self._reachability.request_dial_back(address, self.address.port)
 
-    def learn(self, addresses: Iterable[PeerAddress]) -> None:
-        """Remember where peers listen."""
-        self._book.add(addresses)
+    def add_addresses(self, addresses: Iterable[PeerAddress]) -> None:
+        """Add `addresses` to the peer store."""
+        self._peerstore.add(addresses)
 
-    def enter(self, addresses: Sequence[PeerAddress]) -> None:
-        """Try to join the network here too, besides the bootstrap peers; the places of an earlier call are dropped."""
-        self._book.add(addresses)
-        self.dht.enter([(address.host, address.port) for address in addresses])
+    def set_extra_bootstrap(self, addresses: Sequence[PeerAddress]) -> None:
+        """Use `addresses` as additional bootstrap peers, replacing those of the previous call."""
+        self._peerstore.add(addresses)
+        self.dht.set_extra_bootstrap([(address.host, address.port) for address in addresses])
 
     async def resolve(self, peer_id: PeerId) -> list[PeerAddress]:
-        """The addresses that a peer published of itself in the DHT; they are remembered."""
+        """Look up the addresses of `peer_id` in the DHT, add them to the peer store and return them."""
         found: list[PeerAddress] = []
         for record in await self.dht.find(PEER_PREFIX + peer_id):
-            # a record of other form was signed by the peer itself: it says nothing we can use
+            # A peer can sign a malformed record, so a valid signature does not imply that it decodes.
             with contextlib.suppress(msgspec.DecodeError):
-                found += read_texts(_addresses_decoder.decode(record.value))
+                found += parse_addresses(_addresses_decoder.decode(record.value))
         own = [address for address in found if address.peer_id == peer_id][:MAX_ADDRESSES]
-        self._book.add(reversed(own))
+        self._peerstore.add(reversed(own))
         return own
 
-    # inside
-
     async def _bind(self, stack: contextlib.AsyncExitStack, host: str, port: int) -> None:
-        """Bind TCP and UDP on one port number and say so to the DHT.
+        """Bind TCP and UDP to the same port and publish the addresses in the DHT.
 
-        Where any will do it is that of the last run, if it is free: others may know no other place to look for this
-        peer, least of all if they were started anew, too.
+        Port 0 prefers the last run's port: it may be the only one that peers know, especially if they restarted too.
         """
         chosen = await (self._bind_both(stack, host, port) if port else self._bind_any(stack, host))
         if self._port_file is not None:
-            keep_json(self._port_file, chosen)
+            try_write_json(self._port_file, chosen)
         self.host = host
-        hosts = [self._options.advertise] if self._options.advertise else own_hosts(host)
+        hosts = [self._options.advertise] if self._options.advertise else local_hosts(host)
         own = [PeerAddress(each, chosen, self.peer_id) for each in hosts[:MAX_ADDRESSES]]
         self.address = own[0]
-        if self._options.visiting:
-            self.dht.listed = False
+        if self._options.client_mode:
+            self.dht.server_mode = False
             return
         self._transport.addresses = own
-        await self._publish(own, dialled=True)
+        await self._publish(own, dialable=True)
 
     async def _bind_any(self, stack: contextlib.AsyncExitStack, host: str) -> int:
         for port in [*self._last_port(), *[0] * _PORT_TRIES]:
@@ -287,39 +320,41 @@ class PeerNode:
                 return [port]
         return []
 
-    async def _publish(self, addresses: list[PeerAddress], dialled: bool) -> None:
-        """Tell the DHT where this node can be dialled, and leave others' tables if nobody could."""
-        self.dht.listed = dialled
+    async def _publish(self, addresses: list[PeerAddress], dialable: bool) -> None:
+        """Publish this node's addresses, and put the DHT in client mode if the node is not dialable."""
+        self.dht.server_mode = dialable
         texts = [str(address) for address in addresses]
         await self.dht.publish(PEER_PREFIX + self.peer_id, msgspec.msgpack.encode(texts), PEER_TTL)
 
-    def _others(self) -> list[PeerAddress]:
-        """Where other peers can be dialled: first those connected now, then those last heard of."""
-        known = dict.fromkeys([*self.peers, *self._book.peers()])
-        return [address for peer in known for address in self._book.get(peer) if address.relay is None]
+    def _direct_addresses(self) -> list[PeerAddress]:
+        """Return other peers' direct addresses: connected peers first, then the most recently seen."""
+        known = dict.fromkeys([*self.peers, *self._peerstore.peers()])
+        return [address for peer in known for address in self._peerstore.get(peer) if address.relay is None]
 
     async def _connected(self, peer_id: PeerId, timeout: float) -> Connection:
-        """The connection with a peer: the one there is, or the first that either side makes."""
+        """Return the existing connection to a peer, or the first one that either side establishes."""
         connection = self._transport.connection(peer_id)
         if connection is not None:
             return connection
-        dialling = asyncio.create_task(self._connect(peer_id))
-        coming = asyncio.create_task(self._transport.arrival(peer_id, timeout))
+        dialing = asyncio.create_task(self._connect(peer_id))
+        inbound = asyncio.create_task(self._transport.wait_connected(peer_id, timeout))
         try:
-            await asyncio.wait([dialling, coming], timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([dialing, inbound], timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
             if found := self._transport.connection(peer_id):
                 return found
-            if dialling.done():
-                return dialling.result()
+            if dialing.done():
+                return dialing.result()
         finally:
-            dialling.cancel()
-            coming.cancel()
-            await asyncio.gather(dialling, coming, return_exceptions=True)
-        raise PeerUnreachableError(f"peer {peer_id} was not reached in time", expected=f"within {timeout:g} s")
+            dialing.cancel()
+            inbound.cancel()
+            await asyncio.gather(dialing, inbound, return_exceptions=True)
+        raise PeerUnreachableError(
+            f"connecting to peer {peer_id} timed out", expected=f"a connection within {timeout:g} s"
+        )
 
     async def _connect(self, peer_id: PeerId) -> Connection:
-        """Try the addresses that are known, then those that the DHT knows."""
-        known = self._book.get(peer_id)
+        """Dial the addresses in the peer store, then those found in the DHT."""
+        known = self._peerstore.get(peer_id)
         failure: PeerUnreachableError | None = None
         if known:
             try:
@@ -332,33 +367,33 @@ class PeerNode:
         return await self._transport.connect(peer_id, fresh or await self._await_address(peer_id))
 
     async def _await_address(self, peer_id: PeerId) -> Sequence[PeerAddress]:
-        """The addresses of a peer that may have started this moment, so that the DHT does not know it yet."""
-        for pause in _RESOLVE_PAUSES:
-            await asyncio.sleep(pause)
-            found = self._book.get(peer_id) or await self.resolve(peer_id)
+        """Poll for the addresses of a peer that may have just started and not yet published them."""
+        for delay in _RESOLVE_DELAYS:
+            await asyncio.sleep(delay)
+            found = self._peerstore.get(peer_id) or await self.resolve(peer_id)
             if found:
                 return found
         return ()
 
-    async def _beware_of_copies(self) -> None:
-        """Tells the owner, once, that two machines run with one folder: others reach now one, now the other."""
+    async def _detect_duplicate_identity(self) -> None:
+        """Log one error if another process uses this node's key, for example from a copied data directory."""
         while True:
-            if await self.dht.is_outdone(PEER_PREFIX + self.peer_id):
+            if await self.dht.is_superseded(PEER_PREFIX + self.peer_id):
                 log.error(
-                    "another process runs with a copy of this node's key, so that others take both for one and lose "
-                    "them in turn: give one of them a folder and a wallet of its own"
+                    "another process runs with a copy of this node's key, so peers will keep disconnecting both; "
+                    "give one of them its own data directory and wallet"
                 )
                 return
-            await asyncio.sleep(COPY_SECONDS)
+            await asyncio.sleep(DUPLICATE_CHECK_INTERVAL)
 
-    async def _keep_book(self) -> None:
+    async def _save_loop(self) -> None:
         while True:
-            await asyncio.sleep(BOOK_SECONDS)
-            self._save_book()
+            await asyncio.sleep(SAVE_INTERVAL)
+            self._save_peerstore()
 
-    def _save_book(self) -> None:
-        texts = self._book.texts()
-        if self._book_file is None or texts == self._book_saved:
+    def _save_peerstore(self) -> None:
+        texts = self._peerstore.multiaddrs()
+        if self._peerstore_file is None or texts == self._peerstore_saved:
             return
-        if keep_json(self._book_file, texts):
-            self._book_saved = texts
+        if try_write_json(self._peerstore_file, texts):
+            self._peerstore_saved = texts

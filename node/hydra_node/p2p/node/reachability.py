@@ -1,8 +1,7 @@
-"""Whether others can dial this node, and through whom they reach it if not.
+"""NAT detection by dial-back, and relay selection (like libp2p's AutoNAT and AutoRelay).
 
-A peer that is asked `reach/1` dials back the address it sees the question come from, never another, so that nobody can
-be made to dial strangers. A node that is not reached, or whose address means something in its own network only, keeps
-connections to a few peers that it could dial, and gives out addresses through them.
+A `reach/1` server dials only the request's observed IP address, so it cannot be made to dial third parties. A node that
+is undialable or has only private addresses stays connected to a few dialable peers and advertises them as relays.
 """
 
 import asyncio
@@ -21,7 +20,7 @@ import msgspec
 import psutil
 
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.dualstack import serves_both
+from hydra_node.p2p.dualstack import is_dualstack
 from hydra_node.p2p.errors import MalformedFrameError, PeerError, WrongPeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Message
@@ -32,22 +31,21 @@ from hydra_node.p2p.transport.tls import client_context, peer_of_certificate
 log = logging.getLogger(__name__)
 
 PROTOCOL = "reach/1"
-WITNESSES = 3
+MAX_OBSERVERS = 3
 RELAYS = 2
-DIAL_SECONDS = 3.0
-ANSWER_SECONDS = 3 * DIAL_SECONDS
-FIRST_PAUSE = 0.25
+DIAL_TIMEOUT = 3.0
+REQUEST_TIMEOUT = 3 * DIAL_TIMEOUT
+INITIAL_DELAY = 0.25
 
 
 class DialBack(msgspec.Struct, frozen=True, array_like=True):
-    """Can you dial me on this port?"""
+    """A request to dial the sender back on `port`."""
 
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 
-class Seen(msgspec.Struct, frozen=True, array_like=True):
-    """What the other side saw: the host that asked, why it could not be dialled (empty if it could), and whether the
-    other side passes connections on."""
+class DialBackResult(msgspec.Struct, frozen=True, array_like=True):
+    """The requester's observed IP address, the dial error (empty on success), and whether the responder relays."""
 
     host: Annotated[str, msgspec.Meta(max_length=45)]
     failure: Annotated[str, msgspec.Meta(max_length=256)]
@@ -55,20 +53,20 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
 
 
 _dial_back = msgspec.msgpack.Decoder(DialBack)
-_seen = msgspec.msgpack.Decoder(Seen)
+_result = msgspec.msgpack.Decoder(DialBackResult)
 
 
 @dataclass(frozen=True, slots=True)
-class Witness:
-    """What one peer said of this node's reachability. `at` is where that peer was dialled."""
+class Observation:
+    """A dial-back result and the address of the peer that reported it."""
 
     at: PeerAddress
-    seen: Seen
+    result: DialBackResult
 
 
 async def dial(address: PeerAddress) -> None:
-    """See whether a peer answers at an address, and close. Raises OSError, TimeoutError, WrongPeerError."""
-    async with asyncio.timeout(DIAL_SECONDS):
+    """Check that the expected peer is listening at an address. Raises OSError, TimeoutError or WrongPeerError."""
+    async with asyncio.timeout(DIAL_TIMEOUT):
         _, writer = await asyncio.open_connection(address.host, address.port, ssl=client_context())
     try:
         found = peer_of_certificate(writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
@@ -78,28 +76,28 @@ async def dial(address: PeerAddress) -> None:
         writer.transport.abort()
 
 
-async def failure_of(address: PeerAddress) -> str:
-    """Why a peer cannot be dialled at an address; empty if it can."""
-    place = f"{address.host}:{address.port}"
+async def dial_error(address: PeerAddress) -> str:
+    """Dial an address and return a description of the failure, or an empty string on success."""
+    endpoint = f"{address.host}:{address.port}"
     try:
         await dial(address)
     except TimeoutError:
-        return f"{place} did not answer within {DIAL_SECONDS:g} s"
+        return f"{endpoint} did not respond within {DIAL_TIMEOUT:g} s"
     except ssl.SSLError:
-        return f"what answers at {place} is no peer"
+        return f"the service at {endpoint} is not a Hydra peer"
     except OSError as error:
-        return f"{place}: {os.strerror(error.errno or errno.ECONNABORTED).lower()}"
+        return f"{endpoint}: {os.strerror(error.errno or errno.ECONNABORTED).lower()}"
     except PeerError as error:
-        return f"{place}: {error}"[:256]
+        return f"{endpoint}: {error}"[:256]
     return ""
 
 
-def own_hosts(bound: str) -> list[str]:
-    """The addresses at which a socket bound to `bound` can be dialled: of all interfaces if it is 0.0.0.0 or ::."""
+def local_hosts(bound: str) -> list[str]:
+    """Return the IP addresses of a socket bound to `bound`: those of all interfaces for 0.0.0.0 or ::."""
     if not ip_address(bound).is_unspecified:
         return [bound]
     families = {socket.AF_INET6 if ":" in bound else socket.AF_INET}
-    if serves_both(bound):
+    if is_dualstack(bound):
         families.add(socket.AF_INET)
     found = [
         ip_address(each.address)
@@ -107,31 +105,30 @@ def own_hosts(bound: str) -> list[str]:
         for each in interface
         if each.family in families and "%" not in each.address
     ]
-    # what the whole world can use first, this machine's own last
+    # Public addresses first, loopback last.
     return [str(host) for host in sorted(found, key=lambda host: (host.is_loopback, not host.is_global))]
 
 
-def addresses(own: Sequence[PeerAddress], witnesses: Iterable[Witness]) -> list[PeerAddress]:
-    """What to tell others, best first: own addresses, those at which a witness reached us, and ways through witnesses.
+def addresses(own: Sequence[PeerAddress], observations: Iterable[Observation]) -> list[PeerAddress]:
+    """Return the addresses to advertise, best first: confirmed external, local, then relayed.
 
-    No relay is needed where the whole world can dial: at a global address that a witness reached.
+    Relay addresses are omitted once a public address is confirmed dialable.
     """
-    heard = list(witnesses)
+    reports = list(observations)
     reached = [
-        PeerAddress(witness.seen.host, own[0].port, own[0].peer_id) for witness in heard if not witness.seen.failure
+        PeerAddress(report.result.host, own[0].port, own[0].peer_id) for report in reports if not report.result.failure
     ]
     direct = list(dict.fromkeys([*(a for a in reached if a not in own), *own]))[: MAX_ADDRESSES - RELAYS]
     if any(ip_address(address.host).is_global for address in reached):
         return direct
-    through = [witness.at.through(own[0].peer_id) for witness in heard if witness.seen.relays]
-    return [*direct, *through[:RELAYS]]
+    relayed = [report.at.circuit_to(own[0].peer_id) for report in reports if report.result.relays]
+    return [*direct, *relayed[:RELAYS]]
 
 
 class Reachability:
-    """Serves `reach/1`, asks others the same, and tells `announce` what has changed: the addresses to give out, and
-    whether anybody could dial this node.
+    """Client and server of `reach/1`.
 
-    `candidates` gives addresses of other peers, those to ask first before the others.
+    `candidates` returns peers to ask, best first. `announce(addresses, dialable)` is called when either value changes.
     """
 
     def __init__(
@@ -141,71 +138,68 @@ class Reachability:
         announce: Callable[[list[PeerAddress], bool], Awaitable[None]],
         *,
         relays: bool,
-        every: float,
+        interval: float,
     ) -> None:
         self._transport = transport
         self._candidates = candidates
         self._announce = announce
         self._relays = relays
-        self._every = every
+        self._interval = interval
         self._lost = asyncio.Event()
 
     async def serve(self, sender: PeerId, message: Message) -> Message:
-        """Dial back who asks. Raises MalformedFrameError."""
+        """Dial the requester back. Raises MalformedFrameError."""
         try:
-            question = _dial_back.decode(message.body)
+            request = _dial_back.decode(message.body)
         except msgspec.DecodeError as error:
-            raise MalformedFrameError(f"a reach question that cannot be read: {error}") from error
+            raise MalformedFrameError(f"malformed dial-back request: {error}") from error
         connection = self._transport.connection(sender)
         host = connection.link.remote_host() if connection else None
         if host is None:
-            return Message(msgspec.msgpack.encode(Seen("", "the question came through a relay", self._relays)))
-        failure = await failure_of(PeerAddress(host, question.port, sender))
-        return Message(msgspec.msgpack.encode(Seen(host, failure, self._relays)))
+            return Message(msgspec.msgpack.encode(DialBackResult("", "the request came through a relay", self._relays)))
+        failure = await dial_error(PeerAddress(host, request.port, sender))
+        return Message(msgspec.msgpack.encode(DialBackResult(host, failure, self._relays)))
 
     def disconnected(self, peer_id: PeerId) -> None:
-        """Look at once for another way when a relay is gone."""
+        """Trigger an immediate check if the disconnected peer was one of this node's relays."""
         if any(address.relay == peer_id for address in self._transport.addresses):
             self._lost.set()
 
     async def run(self, own: Sequence[PeerAddress]) -> None:
-        """Ask again and again, and keep the connections with the relays; until cancelled."""
-        pause, dialled = FIRST_PAUSE, True
+        """Check reachability periodically and maintain relay connections until canceled."""
+        delay, dialable = INITIAL_DELAY, True
         while True:
             self._lost.clear()
-            heard = await self._witnesses(own[0].port)
-            found, before = addresses(own, heard), dialled
-            dialled = not heard or any(not witness.seen.failure for witness in heard)
-            if (found, dialled) != (self._transport.addresses, before):
+            reports = await self._observe(own[0].port)
+            found, before = addresses(own, reports), dialable
+            dialable = not reports or any(not report.result.failure for report in reports)
+            if (found, dialable) != (self._transport.addresses, before):
                 self._transport.addresses = found
-                await self._announce(found, dialled)
-            pause = self._every if len(found) > len(own) else min(2 * pause, self._every)
+                await self._announce(found, dialable)
+            delay = self._interval if len(found) > len(own) else min(2 * delay, self._interval)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause):
+                async with asyncio.timeout(delay):
                     await self._lost.wait()
 
-    async def ask(self, address: PeerAddress, port: int) -> Seen:
-        """What the peer at an address, connected there if it is not yet, says of this node's `port`.
-
-        Raises PeerError.
-        """
+    async def request_dial_back(self, address: PeerAddress, port: int) -> DialBackResult:
+        """Ask the peer at `address` to dial back on `port`, connecting first if necessary. Raises PeerError."""
         connection = await self._transport.connect(address.peer_id, [address])
-        answer = await connection.request(PROTOCOL, Message(msgspec.msgpack.encode(DialBack(port))), ANSWER_SECONDS)
+        response = await connection.request(PROTOCOL, Message(msgspec.msgpack.encode(DialBack(port))), REQUEST_TIMEOUT)
         try:
-            return _seen.decode(answer.body)
+            return _result.decode(response.body)
         except msgspec.DecodeError as error:
-            raise MalformedFrameError(f"a reach answer that cannot be read: {error}") from error
+            raise MalformedFrameError(f"malformed dial-back response: {error}") from error
 
-    async def _witnesses(self, port: int) -> list[Witness]:
-        """What up to WITNESSES peers say of this node's `port`. Each was dialled itself, so others can dial it too."""
-        found: list[Witness] = []
+    async def _observe(self, port: int) -> list[Observation]:
+        """Collect up to MAX_OBSERVERS dial-back results, only from dialable peers, which can serve as relays."""
+        found: list[Observation] = []
         for address in list(self._candidates()):
-            if len(found) == WITNESSES:
+            if len(found) == MAX_OBSERVERS:
                 break
-            if address.peer_id in {witness.at.peer_id for witness in found} or await failure_of(address):
+            if address.peer_id in {report.at.peer_id for report in found} or await dial_error(address):
                 continue
             try:
-                found.append(Witness(address, await self.ask(address, port)))
+                found.append(Observation(address, await self.request_dial_back(address, port)))
             except PeerError as error:
-                log.debug("peer %s does not say whether it can dial this node: %s", address.peer_id, error)
+                log.debug("dial-back request to peer %s failed: %s", address.peer_id, error)
         return found

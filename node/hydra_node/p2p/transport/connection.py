@@ -1,4 +1,4 @@
-"""Requests, answers and one-way messages, many at a time, over one link to a peer that is known."""
+"""Multiplexed requests, responses and one-way messages over a link to an authenticated peer."""
 
 import asyncio
 import itertools
@@ -23,7 +23,7 @@ from hydra_node.p2p.errors import (
     UnknownProtocolError,
 )
 from hydra_node.p2p.identity import PeerId
-from hydra_node.p2p.transport.frames import Arrived, Head, Limits, Message, MessageType, encode_head
+from hydra_node.p2p.transport.frames import Head, Limits, Message, MessageReceived, MessageType, encode_head
 from hydra_node.p2p.transport.link import Link
 from hydra_node.p2p.transport.send_queue import Outgoing
 
@@ -37,14 +37,14 @@ MAX_ERROR_TEXT = 1024
 
 @dataclass(frozen=True, slots=True)
 class ConnectionOptions:
-    """What one peer may ask of us at once."""
+    """Per-connection limits on inbound messages and concurrent handlers."""
 
     limits: Limits = field(default_factory=Limits)
     max_handlers: int = 256
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True):
-    """Why a request was not answered: the error's name and text."""
+    """An error response: the exception's class name and message."""
 
     name: str
     text: str
@@ -54,15 +54,15 @@ _failure_decoder = msgspec.msgpack.Decoder(Failure)
 
 
 class Connection:
-    """The one connection with a peer, whoever dialled it. `boot` tells the peer's runs apart."""
+    """The single connection to a peer, inbound or outbound. `incarnation` changes when the peer restarts."""
 
     def __init__(
         self,
         link: Link,
         *,
         peer_id: PeerId,
-        boot: bytes,
-        dialled: bool,
+        incarnation: bytes,
+        outbound: bool,
         handlers: Mapping[str, Handler],
         spawn: Spawn,
         on_closed: Callable[["Connection", PeerError], None],
@@ -70,43 +70,43 @@ class Connection:
     ) -> None:
         self.link = link
         self.peer_id = peer_id
-        self.boot = boot
-        self.dialled = dialled
+        self.incarnation = incarnation
+        self.outbound = outbound
         self._handlers = handlers
         self._spawn = spawn
         self._on_closed = on_closed
         self._options = options
         self._streams = itertools.count(1)
-        self._waiting: dict[int, asyncio.Future[Message]] = {}
+        self._pending: dict[int, asyncio.Future[Message]] = {}
         self._sending: set[asyncio.Future[None]] = set()
         self._handling: dict[int, asyncio.Task[None]] = {}
 
     async def request(self, protocol: str, message: Message, timeout: float) -> Message:
-        """Send a request and wait for its answer, at most `timeout` seconds.
+        """Send a request and wait up to `timeout` seconds for the response. Do not modify the payload meanwhile.
 
-        Raises RequestTimeoutError, PeerDisconnectedError, RemoteError, FrameTooLargeError. The payload must not change meanwhile.
+        Raises RequestTimeoutError, PeerDisconnectedError, RemoteError or FrameTooLargeError.
         """
         stream = next(self._streams)
-        answer: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
+        response: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
         outgoing = self._outgoing(stream, MessageType.REQUEST, protocol, message)
-        self._waiting[stream] = answer
+        self._pending[stream] = response
         try:
             self.link.send(outgoing)
             async with asyncio.timeout(timeout):
-                return await answer
+                return await response
         except TimeoutError as error:
             raise RequestTimeoutError(
-                f"peer {self.peer_id} did not answer a {protocol} request", expected=f"within {timeout:.2g} s"
+                f"{protocol} request to peer {self.peer_id} timed out", expected=f"a response within {timeout:.2g} s"
             ) from error
         finally:
-            del self._waiting[stream]
-            if not answer.done() or answer.cancelled():
-                self.link.abandon(outgoing)
+            del self._pending[stream]
+            if not response.done() or response.cancelled():
+                self.link.abort_message(outgoing)
 
     async def send(self, protocol: str, message: Message, timeout: float) -> None:
-        """Send a one-way message; returns when all of it was handed to the operating system's side of TLS.
+        """Send a one-way message and return once TLS has buffered it. Do not modify the payload meanwhile.
 
-        Raises RequestTimeoutError, PeerDisconnectedError, FrameTooLargeError. The payload must not change meanwhile.
+        Raises RequestTimeoutError, PeerDisconnectedError or FrameTooLargeError.
         """
         sent: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -124,40 +124,40 @@ class Connection:
                 await sent
         except TimeoutError as error:
             raise RequestTimeoutError(
-                f"peer {self.peer_id} did not take a {protocol} message", expected=f"within {timeout:.2g} s"
+                f"{protocol} message to peer {self.peer_id} was not sent in time", expected=f"within {timeout:.2g} s"
             ) from error
         finally:
             self._sending.discard(sent)
             if not sent.done() or sent.cancelled():
-                self.link.abandon(outgoing)
+                self.link.abort_message(outgoing)
 
-    # Listener
+    # LinkHandler interface
 
-    def ready(self, link: Link) -> None:
-        """A connection is made from a link that is ready already."""
+    def on_ready(self, link: Link) -> None:
+        """Do nothing: the link is ready before the connection is created."""
 
-    def arrived(self, link: Link, event: Arrived) -> None:
-        """Hand an answer to who waits for it, a request to its handler."""
+    def on_message(self, link: Link, event: MessageReceived) -> None:
+        """Dispatch a response to its waiter, or a request to its handler."""
         match event.head.type:
             case MessageType.RESPONSE:
-                self._answer(event, Message(event.head.body, event.payload))
+                self._resolve(event, Message(event.head.body, event.payload))
             case MessageType.FAILURE:
-                self._answer(event, self._remote_error(event.head))
+                self._resolve(event, self._remote_error(event.head))
             case MessageType.REQUEST | MessageType.ONE_WAY:
                 self._serve(event)
 
-    def reset(self, stream: int) -> None:
-        """The peer no longer wants the answer to its request `stream`."""
+    def on_reset(self, stream: int) -> None:
+        """Cancel the handler of the request on `stream`."""
         task = self._handling.get(stream)
         if task is not None:
             task.cancel()
 
-    def closed(self, reason: PeerError) -> None:
-        """Fail whoever waits, stop whoever works for the peer, tell the owner."""
+    def on_closed(self, reason: PeerError) -> None:
+        """Fail pending calls, cancel running handlers and notify the owner."""
         lost = PeerDisconnectedError(f"the connection with peer {self.peer_id} was lost: {reason.what}")
-        for answer in self._waiting.values():
-            if not answer.done():
-                answer.set_exception(lost)
+        for response in self._pending.values():
+            if not response.done():
+                response.set_exception(lost)
         for sent in self._sending:
             if not sent.done():
                 sent.set_exception(lost)
@@ -165,7 +165,7 @@ class Connection:
             task.cancel()
         self._on_closed(self, reason)
 
-    # inside
+    # Internals
 
     def _outgoing(
         self,
@@ -182,12 +182,12 @@ class Connection:
         payload = memoryview(message.payload).cast("B")
         bound = self._options.limits.payload
         if len(payload) > bound:
-            raise FrameTooLargeError(f"a payload of {len(payload)} bytes", expected=f"at most {bound}")
+            raise FrameTooLargeError(f"payload too large: {len(payload)} bytes", expected=f"at most {bound}")
         head = Head(kind, protocol, reply_to, message.body, len(payload))
         return Outgoing(stream, encode_head(stream, head), payload, sent)
 
-    def _answer(self, event: Arrived, result: Message | RemoteError) -> None:
-        future = self._waiting.get(event.head.reply_to)
+    def _resolve(self, event: MessageReceived, result: Message | RemoteError) -> None:
+        future = self._pending.get(event.head.reply_to)
         if future is None or future.done():
             return
         if isinstance(result, Message):
@@ -199,43 +199,43 @@ class Connection:
         try:
             failure = _failure_decoder.decode(head.body)
         except msgspec.DecodeError as error:
-            raise MalformedFrameError("an error answer that cannot be read") from error
+            raise MalformedFrameError("malformed error response") from error
         return RemoteError(self.peer_id, head.protocol, failure.name[:64], failure.text[:MAX_ERROR_TEXT])
 
-    def _serve(self, event: Arrived) -> None:
+    def _serve(self, event: MessageReceived) -> None:
         if event.stream in self._handling:
-            raise UnexpectedFrameError(f"request {event.stream} is made twice")
+            raise UnexpectedFrameError(f"duplicate request on stream {event.stream}")
         if len(self._handling) >= self._options.max_handlers:
             if event.head.type == MessageType.ONE_WAY:
-                raise TooManyStreamsError("more one-way messages at once than can be handled")
-            self._refuse(event, PeerBusyError("too many requests at once", expected="fewer, or later"))
+                raise TooManyStreamsError("too many concurrent one-way messages")
+            self._respond_error(event, PeerBusyError("too many concurrent requests", remedy="retry later"))
             return
         task = self._spawn(self._handle(event))
         self._handling[event.stream] = task
         task.add_done_callback(lambda _: self._handling.pop(event.stream, None))
 
-    async def _handle(self, event: Arrived) -> None:
+    async def _handle(self, event: MessageReceived) -> None:
         protocol = event.head.protocol
         try:
             handler = self._handlers.get(protocol)
             if handler is None:
                 raise UnknownProtocolError(f"no handler for {protocol!r}")
-            answer = await handler(self.peer_id, Message(event.head.body, event.payload))
+            response = await handler(self.peer_id, Message(event.head.body, event.payload))
             if event.head.type == MessageType.REQUEST:
-                self._respond(event, MessageType.RESPONSE, answer or Message())
+                self._respond(event, MessageType.RESPONSE, response or Message())
         except PeerDisconnectedError:
-            log.debug("peer %s left before its %s request was answered", self.peer_id, protocol)
+            log.debug("peer %s disconnected during its %s request", self.peer_id, protocol)
         except HydraError as error:
-            self._refuse(event, error)
+            self._respond_error(event, error)
         except Exception as error:
-            # a handler's fault is told to the peer and logged; the node lives on
+            # A bug in a handler must not stop the node.
             log.exception("the handler of %s failed", protocol)
-            self._refuse(event, error)
+            self._respond_error(event, error)
 
-    def _respond(self, event: Arrived, kind: MessageType, message: Message) -> None:
+    def _respond(self, event: MessageReceived, kind: MessageType, message: Message) -> None:
         self.link.send(self._outgoing(next(self._streams), kind, event.head.protocol, message, reply_to=event.stream))
 
-    def _refuse(self, event: Arrived, error: Exception) -> None:
+    def _respond_error(self, event: MessageReceived, error: Exception) -> None:
         if event.head.type != MessageType.REQUEST or self.link.closing:
             return
         failure = Failure(type(error).__name__, str(error)[:MAX_ERROR_TEXT])

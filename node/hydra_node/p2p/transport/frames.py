@@ -1,8 +1,8 @@
-"""The wire format above TLS, without sockets.
+"""Sans-IO framing for the wire protocol above TLS.
 
 A frame is a 16-byte prefix (version, kind, zero, length, stream; big-endian) and `length` bytes. A message is a HEAD
-frame (msgpack) and, if it has a payload, DATA frames on the same stream, so that large payloads of several
-messages interleave. RESET abandons a message. Every length is checked against its bound before memory is given.
+frame (msgpack) followed by its payload, if any, in DATA frames on the same stream, so large payloads can interleave.
+RESET aborts a message. Every length is checked against its limit before memory is allocated.
 """
 
 import struct
@@ -32,8 +32,6 @@ Buffer = bytes | bytearray | memoryview
 
 
 class Kind(IntEnum):
-    """What a frame holds."""
-
     HEAD = 1
     DATA = 2
     RESET = 3
@@ -42,8 +40,6 @@ class Kind(IntEnum):
 
 
 class MessageType(IntEnum):
-    """What a message is for."""
-
     REQUEST = 0
     RESPONSE = 1
     FAILURE = 2
@@ -51,7 +47,7 @@ class MessageType(IntEnum):
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
-    """The header of a message. `reply_to` is the stream of the request it answers, or 0."""
+    """A message header. `reply_to` is the stream ID of the corresponding request, or 0."""
 
     type: MessageType
     protocol: Annotated[str, msgspec.Meta(max_length=128)]
@@ -62,9 +58,9 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """What peers exchange: a small encoded `body` (below 63 KiB) and raw `payload` bytes.
+    """A small encoded `body` (under 63 KiB) and a raw `payload`.
 
-    A received payload is a bytearray of its own: the receiver may keep and change it.
+    A received payload is a bytearray that the receiver owns and may modify.
     """
 
     body: bytes = b""
@@ -73,7 +69,7 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Bounds on what one connection may send us at once. Sizes in bytes."""
+    """Inbound limits of one connection. Sizes are in bytes."""
 
     header: int = MAX_HEADER
     payload: int = 64 * MiB
@@ -81,13 +77,13 @@ class Limits:
     open_bytes: int = 256 * MiB
 
 
-UNPROVEN = Limits(header=4096, payload=0, open_streams=0, open_bytes=0)
-"""What a client may send before it has proved who it is."""
+HANDSHAKE_LIMITS = Limits(header=4096, payload=0, open_streams=0, open_bytes=0)
+"""Limits that apply until the client has authenticated."""
 
 
 @dataclass(frozen=True, slots=True)
-class Arrived:
-    """A whole message came in."""
+class MessageReceived:
+    """A fully reassembled message."""
 
     stream: int
     head: Head
@@ -96,37 +92,35 @@ class Arrived:
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """A frame without a message: RESET, PING or PONG."""
+    """A RESET, PING or PONG frame."""
 
     kind: Kind
     stream: int
 
 
-Event = Arrived | Control
+Event = MessageReceived | Control
 
 _head_decoder = msgspec.msgpack.Decoder(Head)
 _encode = msgspec.msgpack.Encoder().encode
 
 
 def encode_head(stream: int, head: Head) -> bytes:
-    """A HEAD frame; raises FrameTooLargeError if the body does not fit."""
+    """Encode a HEAD frame. Raises FrameTooLargeError if the body does not fit."""
     content = _encode(head)
     if len(content) > MAX_HEADER:
         raise FrameTooLargeError(
-            f"a message header of {len(content)} bytes",
+            f"message header too large: {len(content)} bytes",
             expected=f"at most {MAX_HEADER}",
-            remedy="put the bulk into the payload",
+            remedy="move large data to the payload",
         )
     return PREFIX.pack(VERSION, Kind.HEAD, 0, len(content), stream) + content
 
 
 def data_prefix(stream: int, length: int) -> bytes:
-    """The prefix of a DATA frame of `length` bytes."""
     return PREFIX.pack(VERSION, Kind.DATA, 0, length, stream)
 
 
 def encode_control(kind: Kind, stream: int = 0) -> bytes:
-    """A frame without content."""
     return PREFIX.pack(VERSION, kind, 0, 0, stream)
 
 
@@ -138,10 +132,10 @@ class _Assembly:
 
 
 class FrameReader:
-    """Turns received bytes into messages.
+    """Incremental parser that reassembles messages from received bytes.
 
-    Ask `buffer()` where the next bytes belong, write them there, and call `received(count)`. A payload's bytes are
-    written straight into the message's own buffer. After an error the reader must not be used again.
+    Write incoming bytes to `buffer()`, then call `received(count)`. Payload bytes go directly into the message's own
+    buffer. The reader must not be reused after an error.
     """
 
     _SMALL_READ = 4096
@@ -157,19 +151,19 @@ class FrameReader:
         self._open_bytes = 0
 
     def buffer(self) -> memoryview:
-        """Where the next received bytes go; never empty."""
+        """Return a non-empty buffer for the next read."""
         if self._direct is not None:
             return self._direct
         if self._start:
             kept = self._end - self._start
             self._scratch[:kept] = self._scratch[self._start : self._end]
             self._start, self._end = 0, kept
-        # small reads while idle, so that of a large payload only the first bytes are copied twice
+        # Keep idle reads small, so that only the start of a large payload is copied twice.
         until = max(self._SMALL_READ, self._end + self._wanted())
         return memoryview(self._scratch)[self._end : min(until, len(self._scratch))]
 
     def received(self, count: int) -> list[Event]:
-        """Account for `count` bytes written at the start of `buffer()`; raises a FrameError."""
+        """Consume `count` bytes written to `buffer()` and return the completed events. Raises FrameError."""
         if self._direct is None:
             self._end += count
             return list(self._parse())
@@ -183,7 +177,7 @@ class FrameReader:
         return list(self._complete(self._direct_stream, assembly))
 
     def _wanted(self) -> int:
-        """How many more bytes the frame begun in the scratch needs before it can be parsed."""
+        """Return how many more bytes are needed to parse the partial frame in the scratch buffer."""
         have = self._end - self._start
         if have < PREFIX.size:
             return PREFIX.size - have
@@ -206,30 +200,30 @@ class FrameReader:
 
     def _check_prefix(self, version: int, kind: int, zero: int, length: int) -> None:
         if version != VERSION:
-            raise UnsupportedVersionError(f"a frame of version {version}", expected=f"version {VERSION}")
+            raise UnsupportedVersionError(f"unsupported frame version {version}", expected=f"version {VERSION}")
         if zero or kind not in Kind.__members__.values():
-            raise MalformedFrameError(f"a frame of unknown kind {kind}")
+            raise MalformedFrameError(f"unknown frame kind {kind}")
         bound = {Kind.HEAD: self.limits.header, Kind.DATA: MAX_DATA}.get(Kind(kind), 0)
         if length > bound:
-            raise FrameTooLargeError(f"a {Kind(kind).name} frame of {length} bytes", expected=f"at most {bound}")
+            raise FrameTooLargeError(f"{Kind(kind).name} frame too large: {length} bytes", expected=f"at most {bound}")
 
     def _begin(self, stream: int, length: int) -> Iterator[Event]:
         start = self._start + PREFIX.size
         try:
             head = _head_decoder.decode(memoryview(self._scratch)[start : start + length])
         except (msgspec.DecodeError, RecursionError) as error:
-            raise MalformedFrameError(f"a message header that cannot be read: {error}") from error
+            raise MalformedFrameError(f"malformed message header: {error}") from error
         self._start = start + length
         size = head.payload_size
         if size > self.limits.payload:
-            raise FrameTooLargeError(f"a payload of {size} bytes", expected=f"at most {self.limits.payload}")
+            raise FrameTooLargeError(f"payload too large: {size} bytes", expected=f"at most {self.limits.payload}")
         if stream in self._open:
-            raise UnexpectedFrameError(f"stream {stream} is begun twice")
+            raise UnexpectedFrameError(f"stream {stream} is already open")
         if not size:
-            yield Arrived(stream, head, bytearray())
+            yield MessageReceived(stream, head, bytearray())
             return
         if len(self._open) >= self.limits.open_streams or self._open_bytes + size > self.limits.open_bytes:
-            raise TooManyStreamsError("more unfinished messages at once than allowed")
+            raise TooManyStreamsError("too many open streams or buffered bytes")
         self._open[stream] = _Assembly(head, bytearray(size))
         self._open_bytes += size
 
@@ -238,7 +232,7 @@ class FrameReader:
         if assembly is None:
             raise UnexpectedFrameError(f"data for stream {stream}, which is not open")
         if not 0 < length <= len(assembly.payload) - assembly.filled:
-            raise UnexpectedFrameError(f"{length} bytes of data where the payload has no room for them")
+            raise UnexpectedFrameError(f"DATA frame of {length} bytes does not fit the remaining payload")
         self._start += PREFIX.size
         here = min(length, self._end - self._start)
         assembly.payload[assembly.filled : assembly.filled + here] = memoryview(self._scratch)[
@@ -256,7 +250,7 @@ class FrameReader:
     def _complete(self, stream: int, assembly: _Assembly) -> Iterator[Event]:
         if assembly.filled == len(assembly.payload):
             self._close(stream)
-            yield Arrived(stream, assembly.head, assembly.payload)
+            yield MessageReceived(stream, assembly.head, assembly.payload)
 
     def _control(self, kind: Kind, stream: int) -> Control:
         if kind == Kind.RESET:

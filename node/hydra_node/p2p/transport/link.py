@@ -1,4 +1,4 @@
-"""One TLS connection as a stream of whole messages: reading frames, taking turns in writing them, staying alive."""
+"""A TLS connection as a message stream: frame parsing, interleaved writes and keepalive pings."""
 
 import asyncio
 import logging
@@ -6,92 +6,89 @@ import ssl
 from collections.abc import Callable
 from typing import Protocol, cast
 
-from hydra_node.p2p.dualstack import plain
+from hydra_node.p2p.dualstack import unmap_ipv4
 from hydra_node.p2p.errors import FrameError, PeerDisconnectedError, PeerError
 from hydra_node.p2p.transport.frames import (
-    Arrived,
     Event,
     FrameReader,
     Head,
     Kind,
     Limits,
+    MessageReceived,
     MessageType,
     encode_control,
     encode_head,
 )
-from hydra_node.p2p.transport.send_queue import Outbox, Outgoing
+from hydra_node.p2p.transport.send_queue import Outgoing, SendQueue
 
 log = logging.getLogger(__name__)
 
 WRITE_BUFFER = 1024 * 1024
-WRITE = 256 * 1024
-"""Bytes written at a time."""
-TURN = 2 * 1024 * 1024
-"""Bytes written before the event loop gets to do something else."""
+WRITE_SIZE = 256 * 1024
+"""Bytes per write call."""
+WRITE_BUDGET = 2 * 1024 * 1024
+"""Bytes written before yielding to the event loop."""
 
 
-class Listener(Protocol):
-    """What sits on a link: first a side of the handshake, then a Connection. Raising a PeerError closes the link."""
+class LinkHandler(Protocol):
+    """Receiver of link events: first a handshake, then a Connection. Raising PeerError closes the link."""
 
-    def ready(self, link: "Link") -> None:
-        """TLS is up."""
+    def on_ready(self, link: "Link") -> None:
+        """Handle completion of the TLS handshake."""
 
-    def arrived(self, link: "Link", event: Arrived) -> None:
-        """A whole message came in."""
+    def on_message(self, link: "Link", event: MessageReceived) -> None:
+        """Handle a complete message."""
 
-    def reset(self, stream: int) -> None:
-        """The other side abandons what it began on `stream`."""
+    def on_reset(self, stream: int) -> None:
+        """Handle a remote reset of `stream`."""
 
-    def closed(self, reason: PeerError) -> None:
-        """The link is gone. Called once."""
+    def on_closed(self, reason: PeerError) -> None:
+        """Handle loss of the link. Called once."""
 
 
 class Link(asyncio.BufferedProtocol):
-    """An asyncio protocol; `listener` may be replaced at any time by the next stage."""
+    """An asyncio protocol for framed messages. `handler` may be replaced at any time."""
 
-    def __init__(self, listener: Listener, limits: Limits) -> None:
-        self.listener = listener
+    def __init__(self, handler: LinkHandler, limits: Limits) -> None:
+        self.handler = handler
         self._reader = FrameReader(limits)
-        self._outbox = Outbox()
+        self._send_queue = SendQueue()
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._writable = True
         self._pump_due = False
         self._reason: PeerError | None = None
-        self.heard = self._loop.time()
-        self.gone: asyncio.Future[None] = self._loop.create_future()
+        self.last_received = self._loop.time()
+        self.closed: asyncio.Future[None] = self._loop.create_future()
 
-    # what the owner asks for
+    # Public interface
 
     @property
     def closing(self) -> bool:
-        """Whether nothing more can be sent."""
         return self._transport is None or self._transport.is_closing()
 
     @property
     def connected(self) -> bool:
-        """Whether the connection was made and is not yet gone."""
-        return self._transport is not None and not self.gone.done()
+        return self._transport is not None and not self.closed.done()
 
-    def allow(self, limits: Limits) -> None:
-        """Change what the other side may send."""
+    def set_limits(self, limits: Limits) -> None:
         self._reader.limits = limits
 
     def remote_host(self) -> str | None:
-        """The IP address that the other side has for us; None if the connection goes through a relay."""
+        """Return the remote IP address, or None for a relayed connection."""
         assert self._transport is not None
         name = self._transport.get_extra_info("peername")
-        return plain(name[0]) if isinstance(name, tuple) else None
+        return unmap_ipv4(name[0]) if isinstance(name, tuple) else None
 
     def certificate(self) -> bytes | None:
-        """The other side's certificate (DER), if it showed one."""
+        """Return the remote certificate (DER), if one was presented."""
         assert self._transport is not None
         tls = cast(ssl.SSLObject, self._transport.get_extra_info("ssl_object"))
         return tls.getpeercert(binary_form=True)
 
     def send(self, message: Outgoing) -> None:
-        """Queue a message; it takes turns with the others."""
-        self._outbox.add(message)
+        """Queue a message, to be interleaved with other pending messages."""
+        self._send_queue.add(message)
         self._pump()
 
     def send_body(self, protocol: str, body: bytes) -> None:
@@ -99,41 +96,41 @@ class Link(asyncio.BufferedProtocol):
         head = Head(MessageType.ONE_WAY, protocol, 0, body, 0)
         self.send(Outgoing(0, encode_head(0, head), memoryview(b""), lambda: None))
 
-    def abandon(self, message: Outgoing) -> None:
-        """Stop sending a message and tell the other side to forget it."""
-        self._outbox.remove(message)
-        if message.begun:
+    def abort_message(self, message: Outgoing) -> None:
+        """Stop sending a message and reset its stream."""
+        self._send_queue.remove(message)
+        if message.started:
             self._write_control(Kind.RESET, message.stream)
 
     def ping(self) -> None:
-        """Ask for a sign of life; `heard` tells when one came."""
+        """Send a keepalive ping. The reply updates `last_received`."""
         self._write_control(Kind.PING)
 
     def close(self) -> None:
-        """Close after what is already buffered has left."""
-        # Closed twice, a TLS transport of Python 3.11.2 cannot be aborted any more.
+        """Close the link after flushing buffered data."""
+        # In Python 3.11.2, a TLS transport that was closed twice can no longer be aborted.
         if self._transport is not None and not self._transport.is_closing():
             self._transport.close()
 
     def fail(self, reason: PeerError) -> None:
-        """Close at once and say why."""
+        """Abort the link immediately with the given reason."""
         self._reason = self._reason or reason
         if self._transport is not None:
             self._transport.abort()
 
-    # what asyncio calls
+    # asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # an SSL transport is no subclass of asyncio.Transport in every Python, but has its methods
+        # SSL transports implement asyncio.Transport but do not subclass it in every Python version.
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=WRITE_BUFFER)
-        self._guarded(lambda: self.listener.ready(self))
+        self._guarded(lambda: self.handler.on_ready(self))
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._reader.buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
-        self.heard = self._loop.time()
+        self.last_received = self._loop.time()
         self._guarded(lambda: self._received(nbytes))
 
     def eof_received(self) -> None:
@@ -149,18 +146,18 @@ class Link(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         reason = self._reason or PeerDisconnectedError(f"the connection closed{f': {exc}' if exc else ''}")
         self._writable = False
-        if not self.gone.done():
-            self.gone.set_result(None)
-        self.listener.closed(reason)
+        if not self.closed.done():
+            self.closed.set_result(None)
+        self.handler.on_closed(reason)
 
-    # inside
+    # Internals
 
     def _guarded(self, step: Callable[[], None]) -> None:
         try:
             step()
         except PeerError as error:
             if isinstance(error, FrameError):
-                log.warning("a connection is closed because the other side broke a rule: %s", error)
+                log.warning("closing connection after a protocol violation: %s", error)
             self.fail(error)
 
     def _received(self, count: int) -> None:
@@ -170,12 +167,12 @@ class Link(asyncio.BufferedProtocol):
             self._dispatch(event)
 
     def _dispatch(self, event: Event) -> None:
-        if isinstance(event, Arrived):
-            self.listener.arrived(self, event)
+        if isinstance(event, MessageReceived):
+            self.handler.on_message(self, event)
         elif event.kind == Kind.PING:
             self._write_control(Kind.PONG)
         elif event.kind == Kind.RESET:
-            self.listener.reset(event.stream)
+            self.handler.on_reset(event.stream)
 
     def _write_control(self, kind: Kind, stream: int = 0) -> None:
         if not self.closing:
@@ -183,20 +180,20 @@ class Link(asyncio.BufferedProtocol):
             self._transport.write(encode_control(kind, stream))
 
     def _pump(self) -> None:
-        """Write until the transport has enough or the turn is over; go on in the loop's next round."""
+        """Write until the transport pauses or the budget is spent, then continue in the next loop iteration."""
         written = 0
-        while self._writable and self._outbox and not self.closing and written < TURN:
+        while self._writable and self._send_queue and not self.closing and written < WRITE_BUDGET:
             assert self._transport is not None
             batch: list[bytes | memoryview] = []
             size = 0
-            while self._outbox and size < WRITE:
-                buffers = self._outbox.take()
+            while self._send_queue and size < WRITE_SIZE:
+                buffers = self._send_queue.take()
                 batch += buffers
                 size += sum(map(len, buffers))
-            # together they are one call of the system, where one each would be many
+            # Batching saves system calls.
             self._transport.writelines(batch)
             written += size
-        if written >= TURN and not self._pump_due:
+        if written >= WRITE_BUDGET and not self._pump_due:
             self._pump_due = True
             self._loop.call_soon(self._pump_again)
 

@@ -1,8 +1,7 @@
-"""Connections with peers: listening, dialling, one connection a pair, noticing who is gone.
+"""Connection manager: listening, dialing and keepalive, with one connection per pair of peers.
 
-When two peers dial each other at the same moment, the connection dialled by the smaller peer id stays. Each side can
-tell from what it knows: the smaller one refuses the other's dial while its own is under way or up; the larger one
-takes the smaller one's and finds its own refused.
+On a simultaneous dial, the connection dialed by the smaller peer ID wins. Each side decides locally: the smaller peer
+rejects the inbound connection while its own dial is pending or established, and the larger peer accepts.
 """
 
 import asyncio
@@ -28,11 +27,16 @@ from hydra_node.p2p.errors import (
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.connection import Connection, ConnectionOptions, Handler
-from hydra_node.p2p.transport.frames import UNPROVEN
-from hydra_node.p2p.transport.handshake import BOOT_SIZE, Accepting, Dialling, DuplicateError
+from hydra_node.p2p.transport.frames import HANDSHAKE_LIMITS
+from hydra_node.p2p.transport.handshake import (
+    INCARNATION_SIZE,
+    ClientHandshake,
+    DuplicateConnectionError,
+    ServerHandshake,
+)
 from hydra_node.p2p.transport.link import Link
-from hydra_node.p2p.transport.listener import Door
-from hydra_node.p2p.transport.rate_limit import crowded_network, network_of
+from hydra_node.p2p.transport.listener import Listener
+from hydra_node.p2p.transport.rate_limit import subnet_of, subnet_to_evict
 from hydra_node.p2p.transport.tls import client_context, fingerprint, make_certificate, server_context
 from hydra_node.p2p.transport.tunnel import Tunnels
 
@@ -43,37 +47,37 @@ SHUTDOWN_SECONDS = 1.0
 
 @dataclass(frozen=True, slots=True)
 class TransportOptions:
-    """Deadlines in seconds. A peer that is silent for `silence` is dropped; it is asked every `keepalive`.
+    """Connection limits and timeouts, in seconds.
 
-    `connect` is for the answer of a machine, after which the peer's next address is tried; `handshake` is for the rest.
-    `admit`, if given, decides at the handshake whether a peer may connect to us.
+    An idle peer is pinged every `keepalive` and dropped after `idle_timeout`. `connect` limits the TCP connect to each
+    address, and `handshake` the whole dial. `admit`, if set, gates inbound connections by peer ID.
     """
 
     connect: float = 3.0
     handshake: float = 10.0
     keepalive: float = 2.5
-    silence: float = 10.0
-    max_unproven: int = 128
+    idle_timeout: float = 10.0
+    max_pending: int = 128
     max_peers: int = 1024
     connection: ConnectionOptions = field(default_factory=ConnectionOptions)
     admit: Callable[[PeerId], bool] | None = None
 
 
 async def connected_socket(host: str, port: int) -> socket.socket:
-    """A TCP connection to an IP literal; raises OSError."""
+    """Open a TCP connection to an IP literal. Raises OSError."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    plain = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-    plain.setblocking(False)
+    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    sock.setblocking(False)
     try:
-        await asyncio.get_running_loop().sock_connect(plain, (host, port))
+        await asyncio.get_running_loop().sock_connect(sock, (host, port))
     except BaseException:
-        plain.close()
+        sock.close()
         raise
-    return plain
+    return sock
 
 
 class Transport:
-    """All connections of one node. Handlers are looked up in `handlers` when a request comes."""
+    """All connections of one node. `handlers` is consulted on every request, so it may change later."""
 
     def __init__(
         self,
@@ -81,66 +85,62 @@ class Transport:
         handlers: Mapping[str, Handler],
         tasks: TaskOwner,
         options: TransportOptions,
-        on_met: Callable[[PeerId, list[PeerAddress]], None] = lambda peer, addresses: None,
+        on_addresses: Callable[[PeerId, list[PeerAddress]], None] = lambda peer, addresses: None,
     ) -> None:
         self._identity = identity
         self._handlers = handlers
         self._tasks = tasks
         self._options = options
-        self._on_met = on_met
+        self._on_addresses = on_addresses
         certificate = make_certificate(identity)
         self._fingerprint = fingerprint(certificate)
         self._client_tls = client_context()
-        self._boot = secrets.token_bytes(BOOT_SIZE)
-        self._door = Door(
+        self._incarnation = secrets.token_bytes(INCARNATION_SIZE)
+        self._listener = Listener(
             server_context(identity, certificate),
-            self._greet,
+            self._make_link,
             tasks,
-            room=options.max_unproven,
+            capacity=options.max_pending,
             timeout=options.handshake,
             shutdown=SHUTDOWN_SECONDS,
         )
         self._links: weakref.WeakSet[Link] = weakref.WeakSet()
         self._connections: dict[PeerId, Connection] = {}
         self._committed: set[PeerId] = set()
-        self._arrivals: dict[PeerId, set[asyncio.Future[None]]] = {}
+        self._connect_waiters: dict[PeerId, set[asyncio.Future[None]]] = {}
         self._locks: weakref.WeakValueDictionary[PeerId, asyncio.Lock] = weakref.WeakValueDictionary()
         self._backoff = Backoff()
         self._disconnect_callbacks: list[Callable[[PeerId], None]] = []
         self.addresses: list[PeerAddress] = []
-        self.tunnels = Tunnels(self.connection, tasks, self._door.take)
-
-    # use
+        self.tunnels = Tunnels(self.connection, tasks, self._listener.upgrade)
 
     def listen(self, host: str, port: int) -> int:
-        """Accept connections; returns the port (chosen by the system if 0). Raises PortUnavailableError."""
-        return self._door.open(host, port)
+        """Start listening and return the port (chosen by the OS if 0). Raises PortUnavailableError."""
+        return self._listener.open(host, port)
 
     def connection(self, peer_id: PeerId) -> Connection | None:
-        """The connection with a peer, if there is one now."""
+        """Return the open connection to a peer, if any."""
         connection = self._connections.get(peer_id)
         return None if connection is None or connection.link.closing else connection
 
     @property
     def peers(self) -> tuple[PeerId, ...]:
-        """The peers connected now."""
         return tuple(self._connections)
 
     def on_disconnect(self, callback: Callable[[PeerId], None]) -> Callable[[], None]:
-        """Have `callback` called at once when a peer's connection closes; the result undoes it."""
+        """Register a callback for closed connections and return a function that unregisters it."""
         self._disconnect_callbacks.append(callback)
 
-        def undo() -> None:
+        def unregister() -> None:
             with contextlib.suppress(ValueError):
                 self._disconnect_callbacks.remove(callback)
 
-        return undo
+        return unregister
 
     async def connect(self, peer_id: PeerId, addresses: Iterable[PeerAddress]) -> Connection:
-        """The connection with a peer: the one there is, or a new one to the first address that answers.
+        """Return the existing connection to a peer, or dial its addresses in order. Raises PeerUnreachableError.
 
-        After failures the next attempt waits (exponential backoff), unless the peer comes by itself meanwhile.
-        Raises PeerUnreachableError.
+        After a failure the next dial waits with exponential backoff. An inbound connection ends the wait early.
         """
         lock = self._locks.setdefault(peer_id, asyncio.Lock())
         asked_at = asyncio.get_running_loop().time()
@@ -149,101 +149,104 @@ class Transport:
                 return found
             if error := self._backoff.error_since(peer_id, asked_at):
                 raise error
-            await self.arrival(peer_id, self._backoff.delay(peer_id, asyncio.get_running_loop().time()))
+            await self.wait_connected(peer_id, self._backoff.delay(peer_id, asyncio.get_running_loop().time()))
             return self.connection(peer_id) or await self._dial_any(peer_id, addresses)
 
-    async def arrival(self, peer_id: PeerId, timeout: float) -> None:
+    async def wait_connected(self, peer_id: PeerId, timeout: float) -> None:
         """Wait until the peer is connected, at most `timeout` seconds."""
         if timeout <= 0 or self.connection(peer_id) is not None:
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        waiting = self._arrivals.setdefault(peer_id, set())
+        waiting = self._connect_waiters.setdefault(peer_id, set())
         waiting.add(future)
         try:
             await asyncio.wait([future], timeout=timeout)
         finally:
             waiting.discard(future)
-            if not waiting and self._arrivals.get(peer_id) is waiting:
-                del self._arrivals[peer_id]
+            if not waiting and self._connect_waiters.get(peer_id) is waiting:
+                del self._connect_waiters[peer_id]
 
     async def keep_alive(self) -> None:
-        """Ask silent peers for a sign of life and drop those that give none. Runs until cancelled."""
+        """Ping idle peers and drop unresponsive ones until canceled."""
         loop = asyncio.get_running_loop()
         while True:
             due = loop.time() + self._options.keepalive
             await asyncio.sleep(self._options.keepalive)
             if loop.time() - due > self._options.keepalive:
-                # this process itself was stopped or starved: what the others sent meanwhile is still unread
+                # This process was suspended or starved, so data from live peers may still be unread.
                 continue
             for connection in list(self._connections.values()):
                 self._check_alive(connection.link, loop.time())
 
     def stop_listening(self) -> None:
-        """Accept nobody any more."""
-        self._door.close()
+        self._listener.close()
 
     async def close(self) -> None:
-        """Close all connections, politely first. Nobody is told of these disconnections."""
+        """Close all connections gracefully, then abort the rest. Disconnect callbacks are not called."""
         self.stop_listening()
         self._disconnect_callbacks.clear()
         links = [link for link in self._links if link.connected]
         for link in links:
             link.close()
         if links:
-            _, stuck = await asyncio.wait([link.gone for link in links], timeout=SHUTDOWN_SECONDS)
+            _, stuck = await asyncio.wait([link.closed for link in links], timeout=SHUTDOWN_SECONDS)
             for link in links:
                 link.fail(PeerDisconnectedError("this node is stopping"))
             if stuck:
                 await asyncio.wait(stuck, timeout=SHUTDOWN_SECONDS)
 
-    # accepting
+    # Inbound connections
 
-    def _greet(self, done: Callable[[], None]) -> Link:
-        role = Accepting(
-            self._fingerprint, boot=self._boot, accept=self._accept, done=done, timeout=self._options.handshake
+    def _make_link(self, done: Callable[[], None]) -> Link:
+        handshake = ServerHandshake(
+            self._fingerprint,
+            incarnation=self._incarnation,
+            accept=self._accept,
+            done=done,
+            timeout=self._options.handshake,
         )
-        link = Link(role, UNPROVEN)
+        link = Link(handshake, HANDSHAKE_LIMITS)
         self._links.add(link)
         return link
 
-    def _accept(self, link: Link, peer_id: PeerId, boot: bytes, addresses: list[PeerAddress]) -> None:
-        """Take the link as the connection with this peer, or raise why not."""
-        self._judge(peer_id, boot)
+    def _accept(self, link: Link, peer_id: PeerId, incarnation: bytes, addresses: list[PeerAddress]) -> None:
+        """Register an authenticated inbound link, or raise to reject it."""
+        self._check_inbound(peer_id, incarnation)
         if peer_id not in self._connections and len(self._connections) >= self._options.max_peers:
-            self._make_room(link)
-        self._establish(link, peer_id, boot, dialled=False)
-        self._on_met(peer_id, addresses)
+            self._evict_for(link)
+        self._establish(link, peer_id, incarnation, outbound=False)
+        self._on_addresses(peer_id, addresses)
 
-    def _judge(self, peer_id: PeerId, boot: bytes) -> None:
+    def _check_inbound(self, peer_id: PeerId, incarnation: bytes) -> None:
         if peer_id == self._identity.peer_id:
-            raise HandshakeFailedError("a node does not connect to itself")
+            raise HandshakeFailedError("a node cannot connect to itself")
         if self._options.admit is not None and not self._options.admit(peer_id):
             raise NotAdmittedError("this peer is not admitted here")
         current = self._connections.get(peer_id)
         if self._identity.peer_id > peer_id:
             return
-        if current is not None and current.dialled and current.boot == boot and not current.link.closing:
+        if current is not None and current.outbound and current.incarnation == incarnation and not current.link.closing:
             current.link.ping()
-            raise DuplicateError("the connection from here is up")
+            raise DuplicateConnectionError("an outbound connection is already established")
         if current is None and peer_id in self._committed:
-            raise DuplicateError("a connection from here is under way")
+            raise DuplicateConnectionError("an outbound dial is in progress")
 
-    def _make_room(self, newcomer: Link) -> None:
-        """End a connection from the network that has most, or raise NotAdmittedError: identities cost nothing."""
-        incoming = [each for each in self._connections.values() if not (each.dialled or each.link.closing)]
-        came = {each: network_of(each.link.remote_host() or "") for each in incoming}
-        crowded = crowded_network(Counter(came.values()), network_of(newcomer.remote_host() or ""))
-        if not crowded:
-            raise NotAdmittedError("this node has all the connections it can serve")
-        oldest = next(connection for connection, network in came.items() if network == crowded)
-        oldest.link.fail(PeerDisconnectedError("peers of other networks need the place"))
+    def _evict_for(self, newcomer: Link) -> None:
+        """Evict from the subnet with most connections (peer IDs are free to create), or raise NotAdmittedError."""
+        incoming = [each for each in self._connections.values() if not (each.outbound or each.link.closing)]
+        subnets = {each: subnet_of(each.link.remote_host() or "") for each in incoming}
+        victim = subnet_to_evict(Counter(subnets.values()), subnet_of(newcomer.remote_host() or ""))
+        if not victim:
+            raise NotAdmittedError("connection limit reached")
+        oldest = next(connection for connection, subnet in subnets.items() if subnet == victim)
+        oldest.link.fail(PeerDisconnectedError("evicted in favor of a peer from another subnet"))
 
-    def _establish(self, link: Link, peer_id: PeerId, boot: bytes, *, dialled: bool) -> None:
+    def _establish(self, link: Link, peer_id: PeerId, incarnation: bytes, *, outbound: bool) -> None:
         connection = Connection(
             link,
             peer_id=peer_id,
-            boot=boot,
-            dialled=dialled,
+            incarnation=incarnation,
+            outbound=outbound,
             handlers=self._handlers,
             spawn=self._tasks.start,
             on_closed=self._closed,
@@ -251,13 +254,13 @@ class Transport:
         )
         old = self._connections.pop(peer_id, None)
         if old is not None:
-            old.link.fail(PeerDisconnectedError("the peer connected anew"))
-            self._tell_disconnected(peer_id)
-        link.allow(self._options.connection.limits)
-        link.listener = connection
+            old.link.fail(PeerDisconnectedError("the peer reconnected"))
+            self._notify_disconnected(peer_id)
+        link.set_limits(self._options.connection.limits)
+        link.handler = connection
         self._connections[peer_id] = connection
-        self._backoff.succeeded(peer_id)
-        for future in self._arrivals.pop(peer_id, ()):
+        self._backoff.reset(peer_id)
+        for future in self._connect_waiters.pop(peer_id, ()):
             if not future.done():
                 future.set_result(None)
 
@@ -265,18 +268,18 @@ class Transport:
         if self._connections.get(connection.peer_id) is connection:
             del self._connections[connection.peer_id]
             log.debug("connection with %s closed: %s", connection.peer_id, reason)
-            self._tell_disconnected(connection.peer_id)
+            self._notify_disconnected(connection.peer_id)
 
-    def _tell_disconnected(self, peer_id: PeerId) -> None:
+    def _notify_disconnected(self, peer_id: PeerId) -> None:
         self.tunnels.disconnected(peer_id)
         for callback in list(self._disconnect_callbacks):
             try:
                 callback(peer_id)
             except Exception:
-                # one listener's fault must not keep the others from hearing
+                # A failing callback must not prevent the others from running.
                 log.exception("a disconnect callback failed")
 
-    # dialling
+    # Outbound connections
 
     async def _dial_any(self, peer_id: PeerId, addresses: Iterable[PeerAddress]) -> Connection:
         failures: list[str] = []
@@ -288,69 +291,69 @@ class Transport:
                 why = reason(failure) if isinstance(failure, OSError) else failure
                 failures.append(f"{way}{address.host}:{address.port}: {why}")
             if found := self.connection(peer_id):
-                # what worked is tried first the next time
-                self._on_met(peer_id, [address])
+                # Try this address first next time.
+                self._on_addresses(peer_id, [address])
                 return found
         error = PeerUnreachableError(
             f"peer {peer_id} cannot be reached ({'; '.join(failures) or 'no address is known'})",
-            remedy="check that it runs and that its address is right",
+            remedy="check that it is running and that its address is correct",
         )
-        self._backoff.failed(peer_id, asyncio.get_running_loop().time(), error)
+        self._backoff.record_failure(peer_id, asyncio.get_running_loop().time(), error)
         raise error
 
     async def _dial(self, address: PeerAddress) -> None:
-        """Make a connection to one address; raises HandshakeFailedError or OSError. Afterwards it is registered."""
+        """Dial one address and register the connection. Raises HandshakeFailedError or OSError."""
         peer_id = address.peer_id
-        role = Dialling(
+        handshake = ClientHandshake(
             self._identity,
             expected=peer_id,
-            boot=self._boot,
+            incarnation=self._incarnation,
             addresses=self.addresses,
             commit=lambda: self._commit(peer_id),
-            establish=lambda link, boot: self._establish(link, peer_id, boot, dialled=True),
+            establish=lambda link, incarnation: self._establish(link, peer_id, incarnation, outbound=True),
         )
-        link = Link(role, self._options.connection.limits)
+        link = Link(handshake, self._options.connection.limits)
         self._links.add(link)
         try:
             async with asyncio.timeout(self._options.handshake):
                 await self._open(link, address)
-                await role.result
-        except DuplicateError:
-            # the peer's own connection is on its way here
-            await self.arrival(peer_id, self._options.handshake)
+                await handshake.result
+        except DuplicateConnectionError:
+            # Simultaneous dial: wait for the peer's inbound connection.
+            await self.wait_connected(peer_id, self._options.handshake)
         except TimeoutError as error:
-            raise HandshakeFailedError("no answer", expected=f"within {self._options.handshake:g} s") from error
+            raise HandshakeFailedError("no response", expected=f"within {self._options.handshake:g} s") from error
         finally:
             self._committed.discard(peer_id)
-            if role.result.cancelled() or not role.result.done():
-                role.result.cancel()
-                link.fail(HandshakeFailedError("the attempt was given up"))
+            if handshake.result.cancelled() or not handshake.result.done():
+                handshake.result.cancel()
+                link.fail(HandshakeFailedError("dial aborted"))
 
     async def _open(self, link: Link, address: PeerAddress) -> None:
-        """Begin TLS with whoever is at the address."""
+        """Connect, directly or through a relay, and start TLS."""
         if address.relay is None:
             async with asyncio.timeout(self._options.connect):
-                plain = await connected_socket(address.host, address.port)
+                sock = await connected_socket(address.host, address.port)
         else:
             await self.connect(address.relay, [PeerAddress(address.host, address.port, address.relay)])
-            plain = await self.tunnels.open(address.relay, address.peer_id)
+            sock = await self.tunnels.open(address.relay, address.peer_id)
         await asyncio.get_running_loop().create_connection(
             lambda: link,
-            sock=plain,
+            sock=sock,
             ssl=self._client_tls,
             server_hostname=address.host,
             ssl_shutdown_timeout=SHUTDOWN_SECONDS,
         )
 
     def _commit(self, peer_id: PeerId) -> None:
-        """Called before the proof is sent: from here on the tie is broken by peer id."""
+        """Mark a dial as pending just before its proof is sent. From then on, ties are broken by peer ID."""
         if self.connection(peer_id) is not None:
-            raise DuplicateError("the peer's own connection came first")
+            raise DuplicateConnectionError("an inbound connection was established first")
         self._committed.add(peer_id)
 
     def _check_alive(self, link: Link, now: float) -> None:
-        silent = now - link.heard
-        if silent > self._options.silence:
-            link.fail(PeerDisconnectedError(f"the peer was silent for {silent:.1f} s"))
-        elif silent > self._options.keepalive:
+        idle = now - link.last_received
+        if idle > self._options.idle_timeout:
+            link.fail(PeerDisconnectedError(f"no data from the peer for {idle:.1f} s"))
+        elif idle > self._options.keepalive:
             link.ping()

@@ -1,4 +1,4 @@
-"""Which addresses are known of which peer, and the file that keeps them over a restart."""
+"""Known peer addresses and their persistence across restarts."""
 
 import json
 import logging
@@ -15,33 +15,32 @@ from hydra_node.p2p.identity import PeerId
 
 log = logging.getLogger(__name__)
 
-BOOK_FILE = "peers.json"
+PEERSTORE_FILE = "peers.json"
 MAX_PEERS = 4096
 MAX_ADDRESSES = 8
 
 
 class PeerStore:
-    """The newest addresses first, bounded in peers and addresses; the peers longest unheard of leave first."""
+    """A bounded address book that evicts the least recently updated peers first."""
 
     def __init__(self) -> None:
         self._peers: OrderedDict[PeerId, tuple[PeerAddress, ...]] = OrderedDict()
 
     def add(self, addresses: Iterable[PeerAddress]) -> None:
-        """Remember addresses."""
         for address in addresses:
             old = self._peers.pop(address.peer_id, ())
             self._peers[address.peer_id] = (address, *(a for a in old if a != address))[:MAX_ADDRESSES]
         while len(self._peers) > MAX_PEERS:
             self._peers.popitem(last=False)
 
-    def tell(self, own: Sequence[PeerAddress]) -> None:
-        """Remember a peer's newest word of itself, the best address first: it has left its older ports there."""
+    def update(self, own: Sequence[PeerAddress]) -> None:
+        """Store a peer's self-reported addresses (best first), replacing those that differ only in port."""
         for address in reversed(own):
-            self.forget([old for old in self.get(address.peer_id) if old.place == address.place])
+            self.remove([old for old in self.get(address.peer_id) if old.route == address.route])
             self.add([address])
 
-    def forget(self, addresses: Iterable[PeerAddress]) -> None:
-        """Remember addresses no longer, and a peer only while it has others."""
+    def remove(self, addresses: Iterable[PeerAddress]) -> None:
+        """Remove addresses, and any peer that has none left."""
         for address in addresses:
             left = tuple(other for other in self.get(address.peer_id) if other != address)
             if left:
@@ -50,26 +49,26 @@ class PeerStore:
                 self._peers.pop(address.peer_id, None)
 
     def get(self, peer_id: PeerId) -> tuple[PeerAddress, ...]:
-        """What is known of a peer, newest first."""
+        """Return a peer's addresses, newest first."""
         return self._peers.get(peer_id, ())
 
     def peers(self) -> list[PeerId]:
-        """All peers, the one last heard of first."""
+        """Return all peers, most recently updated first."""
         return list(reversed(self._peers))
 
-    def texts(self) -> list[str]:
-        """All addresses, in an order from which `add` builds the same book."""
+    def multiaddrs(self) -> list[str]:
+        """Return all multiaddrs, ordered so that `add` rebuilds the same store."""
         return [str(address) for addresses in self._peers.values() for address in reversed(addresses)]
 
 
 def read_addresses(path: Path) -> list[PeerAddress]:
-    """The addresses that a file keeps, as `texts` gave them; none if it is missing or damaged."""
+    """Load saved addresses. A missing or corrupt file yields an empty list."""
     stored = read_json(path)
-    return read_texts(stored if isinstance(stored, list) else [])
+    return parse_addresses(stored if isinstance(stored, list) else [])
 
 
-def read_texts(values: Iterable[object]) -> list[PeerAddress]:
-    """The addresses among stored values; what is none is left out."""
+def parse_addresses(values: Iterable[object]) -> list[PeerAddress]:
+    """Parse multiaddrs, skipping invalid values."""
     found: list[PeerAddress] = []
     for value in values:
         if isinstance(value, str):
@@ -81,7 +80,7 @@ def read_texts(values: Iterable[object]) -> list[PeerAddress]:
 
 
 def read_udp_addresses(values: Iterable[object]) -> list[tuple[str, int]]:
-    """The (IP literal, port) pairs among stored values; what is none is left out."""
+    """Parse (IP literal, port) pairs, skipping invalid values."""
     found: list[tuple[str, int]] = []
     for value in values:
         match value:
@@ -92,30 +91,27 @@ def read_udp_addresses(values: Iterable[object]) -> list[tuple[str, int]]:
 
 
 def write_json(path: Path, value: object) -> None:
-    """Replace a JSON file whole: after a crash either the old or the new content is there.
-
-    One process at a time writes it. What a killed one left unfinished goes with the next write.
-    """
-    draft = path.with_name(f".{path.name}.new")
-    with draft.open("w", encoding="utf-8") as file:
+    """Replace a JSON file atomically. Assumes one writer, and overwrites a temporary file left by a crash."""
+    temp_path = path.with_name(f".{path.name}.new")
+    with temp_path.open("w", encoding="utf-8") as file:
         json.dump(value, file)
         file.flush()
         os.fsync(file.fileno())
-    draft.replace(path)
+    temp_path.replace(path)
 
 
-def keep_json(path: Path, value: object) -> bool:
-    """`write_json` for what only makes the next start quicker; a full disk is no error, but told, and False."""
+def try_write_json(path: Path, value: object) -> bool:
+    """Write a cache file. On failure, such as a full disk, log a warning and return False."""
     try:
         write_json(path, value)
     except OSError as error:
-        log.warning("%s cannot be kept for the next start: %s", path, error)
+        log.warning("cannot save %s: %s", path, error)
         return False
     return True
 
 
 def read_json(path: Path) -> object:
-    """The content of a JSON file, or None if it is missing or damaged: it only speeds up finding peers."""
+    """Read a cache file, returning None if it is missing or corrupt."""
     try:
         return json.loads(path.read_text(encoding="utf-8"))
     except (OSError, ValueError):

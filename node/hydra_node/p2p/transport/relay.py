@@ -1,11 +1,10 @@
-"""A peer in the middle: passes bytes on between two peers that are both connected to it.
+"""Circuit relay: forwards bytes between two peers that are both connected to this one.
 
-    A -> relay   relay/1     Onward(to B, circuit, number) + bytes
-    relay -> B   relayed/1   Onward(from A, circuit, number) + bytes
+    A -> relay   relay/1     RelayHeader(to B, circuit, number) + bytes
+    relay -> B   relayed/1   RelayHeader(from A, circuit, number) + bytes
 
-What it passes on is the two ends' own TLS connection (see `tunnel`), so it sees ciphertext only. It keeps nothing of a
-circuit: each piece is answered when the other end has taken it, which is all the flow control there is. Peers take
-turns within one limit for all of them.
+The endpoints run their own TLS session (see `tunnel`), so the relay sees only ciphertext. It keeps no circuit state:
+the only flow control is that each chunk is acknowledged end to end. Peers share one rate limit, round-robin.
 """
 
 from collections.abc import Callable
@@ -17,67 +16,62 @@ from hydra_node.p2p.errors import MalformedFrameError, NotRelayedError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.connection import Connection
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.p2p.transport.upload_scheduler import Uploads
+from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 
-ONWARD = "relay/1"
-ARRIVING = "relayed/1"
-MAX_PIECE = 256 * 1024
-PIECE_SECONDS = 30.0
-"""How long a piece may take to the other end and back."""
+HOP_PROTOCOL = "relay/1"
+STOP_PROTOCOL = "relayed/1"
+MAX_CHUNK = 256 * 1024
+CHUNK_TIMEOUT = 30.0
+"""Round-trip timeout of one chunk, in seconds."""
 
 
-class Onward(msgspec.Struct, frozen=True, array_like=True):
-    """Which peer a piece goes to (to the relay) or comes from (from the relay), and its place in the circuit."""
+class RelayHeader(msgspec.Struct, frozen=True, array_like=True):
+    """A chunk's destination (toward the relay) or source (from the relay), circuit ID and sequence number."""
 
     peer: Annotated[str, msgspec.Meta(max_length=64)]
     circuit: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
     number: Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 
 
-_decoder = msgspec.msgpack.Decoder(Onward)
+_decoder = msgspec.msgpack.Decoder(RelayHeader)
 
 
-def encode(onward: Onward) -> bytes:
-    """The header of a piece as it travels."""
-    return msgspec.msgpack.encode(onward)
+def encode(routing: RelayHeader) -> bytes:
+    return msgspec.msgpack.encode(routing)
 
 
-def decode(message: Message) -> Onward:
-    """The header of a piece; raises MalformedFrameError, also for a piece that is too large."""
-    if len(message.payload) > MAX_PIECE:
-        raise MalformedFrameError(f"a relayed piece of {len(message.payload)} bytes", expected=f"at most {MAX_PIECE}")
+def decode(message: Message) -> RelayHeader:
+    """Decode a chunk's header. Raises MalformedFrameError, also if the chunk is oversized."""
+    if len(message.payload) > MAX_CHUNK:
+        raise MalformedFrameError(
+            f"relay chunk too large: {len(message.payload)} bytes", expected=f"at most {MAX_CHUNK}"
+        )
     try:
         return _decoder.decode(message.body)
     except msgspec.DecodeError as error:
-        raise MalformedFrameError(f"a relayed piece that cannot be read: {error}") from error
+        raise MalformedFrameError(f"malformed relay header: {error}") from error
 
 
 class Relay:
-    """Serves `relay/1`. `rate` is in bytes a second for all circuits together; 0 passes nothing on."""
+    """Server for `relay/1`. `rate` is the total limit in bytes per second; 0 disables relaying."""
 
     def __init__(self, connection: Callable[[PeerId], Connection | None], rate: float) -> None:
         self._connection = connection
         self._rate = rate
-        self._turns = Uploads(rate or None)
+        self._scheduler = UploadScheduler(rate or None)
 
     @property
-    def willing(self) -> bool:
-        """Whether it passes anything on."""
+    def enabled(self) -> bool:
         return self._rate > 0
 
-    @property
-    def passed_on(self) -> int:
-        """How many bytes it has passed on."""
-        return self._turns.sent
-
     async def serve(self, sender: PeerId, message: Message) -> Message:
-        """Pass one piece on and answer what the other end answers. Raises NotRelayedError, PeerBusyError, MalformedFrameError."""
-        onward = decode(message)
-        if not self.willing:
-            raise NotRelayedError("this peer passes nothing on", remedy="choose another relay")
-        await self._turns.turn(sender, len(message.payload))
-        connection = self._connection(PeerId(onward.peer))
-        if connection is None or onward.peer == sender:
-            raise NotRelayedError(f"peer {onward.peer} is not connected to this relay")
-        header = encode(Onward(sender, onward.circuit, onward.number))
-        return await connection.request(ARRIVING, Message(header, message.payload), PIECE_SECONDS)
+        """Forward a chunk and return the response. Raises NotRelayedError, PeerBusyError or MalformedFrameError."""
+        routing = decode(message)
+        if not self.enabled:
+            raise NotRelayedError("relaying is disabled on this peer", remedy="choose another relay")
+        await self._scheduler.acquire(sender, len(message.payload))
+        connection = self._connection(PeerId(routing.peer))
+        if connection is None or routing.peer == sender:
+            raise NotRelayedError(f"peer {routing.peer} is not connected to this relay")
+        header = encode(RelayHeader(sender, routing.circuit, routing.number))
+        return await connection.request(STOP_PROTOCOL, Message(header, message.payload), CHUNK_TIMEOUT)

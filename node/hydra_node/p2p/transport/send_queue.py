@@ -1,4 +1,4 @@
-"""What waits to be sent on one connection, and in which order: no message waits behind the whole of a large one."""
+"""Per-connection send queue that interleaves messages to avoid head-of-line blocking."""
 
 from collections import deque
 from collections.abc import Callable
@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from hydra_node.p2p.transport.frames import CHUNK, data_prefix
 
 MAX_LARGE = 3
-"""How many large payloads take turns at once; more would only make all of them late, and cost the receiver memory."""
+"""Large payloads interleaved at once. More would delay all of them and use more of the receiver's memory."""
 
 
 @dataclass(slots=True, eq=False)
 class Outgoing:
-    """A message on its way out: its encoded HEAD frame and its payload. `sent` is called when all of it has left."""
+    """An outbound message: its encoded HEAD frame and payload. `sent` is called when its last chunk is dequeued."""
 
     stream: int
     head: bytes
@@ -22,64 +22,62 @@ class Outgoing:
 
     @property
     def large(self) -> bool:
-        """Whether it needs more than one turn."""
         return len(self.payload) > CHUNK
 
     @property
-    def begun(self) -> bool:
-        """Whether its HEAD frame has left."""
+    def started(self) -> bool:
+        """Whether the HEAD frame has been sent."""
         return self.position >= 0
 
 
-class Outbox:
-    """Round robin over the messages, one chunk a turn; at most MAX_LARGE large ones take part."""
+class SendQueue:
+    """Round-robin queue that yields one chunk at a time, with at most MAX_LARGE large messages active."""
 
     def __init__(self) -> None:
-        self._turns: deque[Outgoing] = deque()
+        self._active: deque[Outgoing] = deque()
         self._waiting: deque[Outgoing] = deque()
         self._large = 0
 
     def __bool__(self) -> bool:
-        return bool(self._turns)
+        return bool(self._active)
 
     def add(self, message: Outgoing) -> None:
-        """Queue a message."""
         if message.large and self._large >= MAX_LARGE:
             self._waiting.append(message)
             return
         self._large += message.large
-        self._turns.append(message)
+        self._active.append(message)
 
     def take(self) -> tuple[bytes | memoryview, ...]:
-        """The next buffers to write, in order; empty when nothing waits."""
-        if not self._turns:
+        """Return the next buffers to write, or an empty tuple if nothing is queued."""
+        if not self._active:
             return ()
-        message = self._turns.popleft()
+        message = self._active.popleft()
         start = max(message.position, 0)
-        piece = message.payload[start : start + CHUNK]
-        buffers = self._frame(message, piece)
-        message.position = start + len(piece)
+        chunk = message.payload[start : start + CHUNK]
+        buffers = self._frame(message, chunk)
+        message.position = start + len(chunk)
         if message.position < len(message.payload):
-            self._turns.append(message)
+            self._active.append(message)
         else:
             self._finished(message)
             message.sent()
         return buffers
 
     def remove(self, message: Outgoing) -> None:
-        """Forget what is left of a message, if any of it is."""
-        if message in self._turns:
-            self._turns.remove(message)
+        """Drop the unsent remainder of a message, if any."""
+        if message in self._active:
+            self._active.remove(message)
             self._finished(message)
         elif message in self._waiting:
             self._waiting.remove(message)
 
-    def _frame(self, message: Outgoing, piece: memoryview) -> tuple[bytes | memoryview, ...]:
-        prefix = data_prefix(message.stream, len(piece)) if len(piece) else b""
-        if not message.begun:
+    def _frame(self, message: Outgoing, chunk: memoryview) -> tuple[bytes | memoryview, ...]:
+        prefix = data_prefix(message.stream, len(chunk)) if len(chunk) else b""
+        if not message.started:
             prefix = message.head + prefix
-        # one write, hence one TLS record, for what is small anyway
-        return (b"".join((prefix, piece)),) if len(piece) <= 4096 else (prefix, piece)
+        # Coalesce small frames into one write, and hence one TLS record.
+        return (b"".join((prefix, chunk)),) if len(chunk) <= 4096 else (prefix, chunk)
 
     def _finished(self, message: Outgoing) -> None:
         if message.large:

@@ -1,7 +1,6 @@
-"""TLS 1.3 with the peer's own key as the certificate's key.
+"""TLS 1.3 with self-signed certificates for the peer's identity key.
 
-No authority is asked: whom a certificate belongs to is read from its public key, and TLS itself proves that the
-other side holds the private half.
+There is no certificate authority: the public key determines the peer ID, and TLS proves possession of the private key.
 """
 
 import hashlib
@@ -19,13 +18,13 @@ from cryptography.x509.oid import NameOID
 from hydra_node.p2p.errors import WrongPeerError
 from hydra_node.p2p.identity import Identity, PeerId, peer_id_of
 
-# Certificates are compared by key, never by date; a clock that is wrong must not split the network.
+# Certificates are checked by key, never by date, so that clock skew cannot partition the network.
 _NOT_BEFORE = datetime(2000, 1, 1, tzinfo=UTC)
 _LIFETIME = timedelta(days=365 * 1000)
 
 
 def make_certificate(identity: Identity) -> bytes:
-    """A self-signed certificate (DER) whose key is the identity's."""
+    """Return a self-signed certificate (DER) for the identity key."""
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, identity.peer_id)])
     builder = (
         x509.CertificateBuilder()
@@ -40,32 +39,32 @@ def make_certificate(identity: Identity) -> bytes:
 
 
 def fingerprint(certificate: bytes) -> bytes:
-    """SHA-256 of a certificate (DER): what a client signs to say which server it means."""
+    """Return the SHA-256 of a certificate (DER), which a client signs to bind its proof to the server."""
     return hashlib.sha256(certificate).digest()
 
 
 def peer_of_certificate(certificate: bytes | None) -> PeerId:
-    """The peer whose key a certificate (DER) holds; raises WrongPeerError if it holds no Ed25519 key."""
+    """Return the peer ID of a certificate (DER). Raises WrongPeerError unless it has an Ed25519 key."""
     if certificate is None:
-        raise WrongPeerError("the server showed no certificate")
+        raise WrongPeerError("the server presented no certificate")
     try:
         key = x509.load_der_x509_certificate(certificate).public_key()
     except ValueError as error:
         raise WrongPeerError("the server's certificate is unreadable") from error
     if not isinstance(key, Ed25519PublicKey):
-        raise WrongPeerError("the server's certificate has another kind of key", expected="an Ed25519 key")
+        raise WrongPeerError("the server's certificate has the wrong key type", expected="an Ed25519 key")
     return peer_id_of(key.public_bytes_raw())
 
 
 def server_context(identity: Identity, certificate: bytes) -> ssl.SSLContext:
-    """A TLS 1.3 server that shows `certificate`. Clients prove themselves in the handshake above TLS."""
+    """Create a TLS 1.3 server context. Clients authenticate in the handshake above TLS."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # no tickets: each connection proves the key afresh
+    # Disable session resumption, so that every connection proves possession of the key.
     context.num_tickets = 0
     password = secrets.token_bytes(32).hex().encode()
     key = identity.private_key().private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(password))
-    # ssl reads keys from files only: the file holds the key under a password that never leaves this function
+    # ssl loads keys only from files, so the temporary file is encrypted with a one-time password.
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "certificate.pem"
         path.touch(mode=0o600)
@@ -75,10 +74,10 @@ def server_context(identity: Identity, certificate: bytes) -> ssl.SSLContext:
 
 
 def client_context() -> ssl.SSLContext:
-    """A TLS 1.3 client that leaves the judgement of the server's key to `peer_of_certificate`."""
+    """Create a TLS 1.3 client context. The caller must check the server with `peer_of_certificate`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # there is no authority to ask: the dialler compares the key with the peer id it wants (transport.py)
+    # There is no CA: the dialer compares the key with the expected peer ID (handshake.py).
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context

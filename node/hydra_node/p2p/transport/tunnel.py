@@ -1,8 +1,8 @@
-"""The ends of a connection that goes through a relay.
+"""Endpoints of relayed connections.
 
-Each end has a pair of connected sockets of its own. On one of them runs the same TLS and the same handshake as on any
-TCP connection, the dialler as the client and the dialled as the server; the bytes on the other travel through the relay
-in numbered pieces. So neither TLS nor what lies above it knows of the relay, and the relay knows none of the keys.
+Each endpoint has a local socket pair. One socket runs the usual TLS session and handshake, with the dialer as client;
+bytes on the other pass through the relay in numbered chunks. The relay is thus transparent to TLS and the layers above
+it, and never learns a key.
 """
 
 import asyncio
@@ -19,22 +19,22 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.connection import Connection
 from hydra_node.p2p.transport.frames import Buffer, Message
-from hydra_node.p2p.transport.relay import ONWARD, PIECE_SECONDS, Onward, decode, encode
+from hydra_node.p2p.transport.relay import CHUNK_TIMEOUT, HOP_PROTOCOL, RelayHeader, decode, encode
 
 log = logging.getLogger(__name__)
 
-PIECE = 64 * 1024
+CHUNK = 64 * 1024
 WINDOW = 8
-"""How many pieces may be under way in one direction."""
+"""Maximum chunks in flight per direction."""
 MAX_TUNNELS = 256
 
 Send = Callable[["Circuit", int, Buffer], Awaitable[None]]
 Circuit = tuple[PeerId, str, bytes]
-"""The relay, the peer at the other end, and the circuit's name."""
+"""(relay, remote peer, circuit ID)."""
 
 
-class _End:
-    """One end: puts arriving pieces in their order onto its socket, and sends what comes from there."""
+class _Endpoint:
+    """A circuit endpoint that writes inbound chunks to its socket in order and forwards outbound bytes."""
 
     def __init__(self, send: Send, circuit: Circuit, far: socket.socket) -> None:
         self._forward = send
@@ -42,28 +42,28 @@ class _End:
         self._far = far
         self._writer: asyncio.Future[asyncio.StreamWriter] = asyncio.get_running_loop().create_future()
         self._writing = asyncio.Lock()
-        self._early: dict[int, Buffer] = {}
+        self._reorder_buffer: dict[int, Buffer] = {}
         self._next = 1
 
     async def run(self) -> None:
-        """Send until either side ends."""
+        """Forward outbound bytes until either side closes."""
         reader, writer = await asyncio.open_connection(sock=self._far)
         self._writer.set_result(writer)
         try:
             await self._send_all(reader)
         except* PeerError as errors:
-            log.debug("the connection with %s through %s ends: %s", *self._circuit[1::-1], errors.exceptions[0])
+            log.debug("connection to %s via relay %s closed: %s", *self._circuit[1::-1], errors.exceptions[0])
         finally:
             writer.close()
 
-    async def arrived(self, number: int, piece: Buffer) -> None:
-        """Take a piece; returns when there is room for another. An empty one is the end."""
-        if not self._next <= number < self._next + 2 * WINDOW or number in self._early:
-            raise UnexpectedFrameError(f"piece {number} of a relayed connection", expected=f"piece {self._next}")
-        self._early[number] = piece
+    async def on_message(self, number: int, chunk: Buffer) -> None:
+        """Accept a chunk and wait for the socket to drain. An empty chunk signals EOF."""
+        if not self._next <= number < self._next + 2 * WINDOW or number in self._reorder_buffer:
+            raise UnexpectedFrameError(f"unexpected relay chunk {number}", expected=f"chunk {self._next}")
+        self._reorder_buffer[number] = chunk
         writer = await asyncio.shield(self._writer)
         async with self._writing:
-            while (data := self._early.pop(self._next, None)) is not None:
+            while (data := self._reorder_buffer.pop(self._next, None)) is not None:
                 self._next += 1
                 if data:
                     writer.write(data)
@@ -73,28 +73,27 @@ class _End:
                 await writer.drain()
 
     async def _send_all(self, reader: asyncio.StreamReader) -> None:
-        room = asyncio.Semaphore(WINDOW)
+        window = asyncio.Semaphore(WINDOW)
         async with asyncio.TaskGroup() as sending:
             for number in itertools.count(1):
-                await room.acquire()
+                await window.acquire()
                 try:
-                    piece = await reader.read(PIECE)
+                    chunk = await reader.read(CHUNK)
                 except ConnectionError:
-                    piece = b""
-                sending.create_task(self._send(number, piece, room))
-                if not piece:
+                    chunk = b""
+                sending.create_task(self._send(number, chunk, window))
+                if not chunk:
                     return
 
-    async def _send(self, number: int, piece: bytes, room: asyncio.Semaphore) -> None:
-        await self._forward(self._circuit, number, piece)
-        room.release()
+    async def _send(self, number: int, chunk: bytes, window: asyncio.Semaphore) -> None:
+        await self._forward(self._circuit, number, chunk)
+        window.release()
 
 
 class Tunnels:
-    """All relayed connections that end here.
+    """All relayed connections that terminate at this node.
 
-    `connection` is the one with a relay, if there is one now; `accept` takes the socket of a connection that another
-    peer began.
+    `connection` returns the open connection to a relay, if any. `accept` receives the socket of each inbound circuit.
     """
 
     def __init__(
@@ -106,11 +105,11 @@ class Tunnels:
         self._connection = connection
         self._tasks = tasks
         self._accept = accept
-        self._ends: dict[Circuit, _End] = {}
+        self._endpoints: dict[Circuit, _Endpoint] = {}
         self._running: dict[Circuit, asyncio.Task[None]] = {}
 
     async def open(self, relay: PeerId, peer: PeerId) -> socket.socket:
-        """A socket whose other end is at `peer`. Raises PeerError when the relay or the peer refuses."""
+        """Return a socket connected to `peer` via `relay`. Raises PeerError if either refuses."""
         circuit = (relay, str(peer), secrets.token_bytes(16))
         near = self._begin(circuit)
         try:
@@ -120,45 +119,45 @@ class Tunnels:
             raise
         return near
 
-    async def arrived(self, relay: PeerId, message: Message) -> None:
-        """Serves `relayed/1`: piece 0 begins a circuit, the others belong to one."""
-        onward = decode(message)
-        circuit = (relay, onward.peer, onward.circuit)
-        end = self._ends.get(circuit)
-        if onward.number == 0:
+    async def on_message(self, relay: PeerId, message: Message) -> None:
+        """Handle `relayed/1`. Chunk 0 opens a circuit, and later chunks carry its data."""
+        routing = decode(message)
+        circuit = (relay, routing.peer, routing.circuit)
+        end = self._endpoints.get(circuit)
+        if routing.number == 0:
             if end is not None:
-                raise MalformedFrameError("a relayed connection that was begun already")
-            # its TLS needs the pieces that come after this one is answered
+                raise MalformedFrameError("relay circuit is already open")
+            # Accept in the background: TLS needs chunks that are sent only after this one is acknowledged.
             self._tasks.start(self._accept(self._begin(circuit)))
         elif end is None:
-            raise NotRelayedError("this relayed connection has ended")
+            raise NotRelayedError("relay circuit is closed")
         else:
-            await end.arrived(onward.number, message.payload)
+            await end.on_message(routing.number, message.payload)
 
     def disconnected(self, relay: PeerId) -> None:
-        """End what went through a relay that is gone."""
+        """Close all circuits through a disconnected relay."""
         for circuit, task in list(self._running.items()):
             if circuit[0] == relay:
                 task.cancel()
 
-    async def _send(self, circuit: Circuit, number: int, piece: Buffer) -> None:
+    async def _send(self, circuit: Circuit, number: int, chunk: Buffer) -> None:
         relay, peer, name = circuit
         connection = self._connection(relay)
         if connection is None:
-            raise NotRelayedError(f"the connection with the relay {relay} is lost")
-        await connection.request(ONWARD, Message(encode(Onward(peer, name, number)), piece), PIECE_SECONDS)
+            raise NotRelayedError(f"lost the connection to relay {relay}")
+        await connection.request(HOP_PROTOCOL, Message(encode(RelayHeader(peer, name, number)), chunk), CHUNK_TIMEOUT)
 
     def _begin(self, circuit: Circuit) -> socket.socket:
-        """Start an end; the socket for its TLS side."""
-        if len(self._ends) >= MAX_TUNNELS:
+        """Start an endpoint and return the socket for its TLS side."""
+        if len(self._endpoints) >= MAX_TUNNELS:
             raise PeerBusyError("too many relayed connections at once", expected=f"at most {MAX_TUNNELS}")
         near, far = socket.socketpair()
         for each in (near, far):
             each.setblocking(False)
-        end = self._ends[circuit] = _End(self._send, circuit, far)
+        end = self._endpoints[circuit] = _Endpoint(self._send, circuit, far)
         task = self._running[circuit] = self._tasks.start(end.run())
         task.add_done_callback(lambda _: self._ended(circuit))
         return near
 
     def _ended(self, circuit: Circuit) -> None:
-        del self._ends[circuit], self._running[circuit]
+        del self._endpoints[circuit], self._running[circuit]

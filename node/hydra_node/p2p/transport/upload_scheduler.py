@@ -1,6 +1,4 @@
-"""Who is sent blocks next, and when: peers take turns, within a limit for all of them together."""
-
-from __future__ import annotations
+"""Fair scheduling of uploads among peers under a shared rate limit."""
 
 import asyncio
 from collections import OrderedDict, deque
@@ -9,48 +7,45 @@ from dataclasses import dataclass, field
 from hydra_node.p2p.errors import PeerBusyError
 from hydra_node.p2p.identity import PeerId
 
-LONGEST_WAIT = 8.0
-"""Seconds a request may have to wait for its turn; who asks for more at once is told to come back later."""
+MAX_QUEUE_DELAY = 8.0
+"""Maximum queueing delay in seconds. Requests beyond it are rejected as busy."""
 BURST_SECONDS = 0.05
-"""How much may leave at once after a pause, in seconds of the limit's rate."""
+"""Burst allowed after an idle period, in seconds at the configured rate."""
 
 
 @dataclass(slots=True)
-class _Waiting:
-    """One peer's requests, oldest first, as (bytes, ticket), and the bytes of all of them."""
+class _Backlog:
+    """One peer's queued (size, ticket) requests, oldest first, and their total size in bytes."""
 
     requests: deque[tuple[int, object]] = field(default_factory=deque)
     size: int = 0
 
 
 class FairQueue:
-    """Round robin: each peer's oldest request in turn, as soon as the limit allows its bytes.
-
-    `rate` is in bytes a second, None for no limit. Pure: `now` (seconds) comes from the caller.
-    """
+    """Sans-IO round-robin queue over peers. `rate` is in bytes per second (None: unlimited), `now` in seconds."""
 
     def __init__(self, rate: float | None) -> None:
         self._rate = rate
         self._free_at = float("-inf")
-        self._waiting: OrderedDict[PeerId, _Waiting] = OrderedDict()
+        self._waiting: OrderedDict[PeerId, _Backlog] = OrderedDict()
 
     def __len__(self) -> int:
         return sum(len(waiting.requests) for waiting in self._waiting.values())
 
     def add(self, peer: PeerId, size: int, ticket: object) -> None:
-        """A request of `size` bytes. Raises PeerBusyError when the peer's own requests already fill LONGEST_WAIT."""
+        """Queue a request for `size` bytes. Raises PeerBusyError if the peer's backlog exceeds MAX_QUEUE_DELAY."""
         waiting = self._waiting.get(peer)
         before = waiting.size if waiting else 0
         turns = len(self._waiting) + (waiting is None)
-        if self._rate is not None and before * turns / self._rate > LONGEST_WAIT:
-            raise PeerBusyError("too many blocks asked for at once", expected="fewer, or later")
+        if self._rate is not None and before * turns / self._rate > MAX_QUEUE_DELAY:
+            raise PeerBusyError("too many queued block requests", remedy="retry later")
         if waiting is None:
-            waiting = self._waiting[peer] = _Waiting()
+            waiting = self._waiting[peer] = _Backlog()
         waiting.requests.append((size, ticket))
         waiting.size += size
 
     def remove(self, peer: PeerId, ticket: object) -> None:
-        """A request that nobody waits for any more, if it still waits."""
+        """Remove a request if it is still queued."""
         waiting = self._waiting.get(peer)
         if waiting is None:
             return
@@ -60,11 +55,11 @@ class FairQueue:
             del self._waiting[peer]
 
     def delay(self, now: float) -> float:
-        """Seconds until the next request may be served."""
+        """Return the seconds until the next request may be served."""
         return max(0.0, self._free_at - now)
 
     def next(self, now: float) -> object | None:
-        """The ticket whose turn it is, or None while nothing waits or the limit is used up."""
+        """Pop the next ticket, or return None if the queue is empty or rate-limited."""
         if not self._waiting or self.delay(now) > 0:
             return None
         peer, waiting = self._waiting.popitem(last=False)
@@ -77,16 +72,16 @@ class FairQueue:
         return ticket
 
 
-class Uploads:
-    """The queue on a running loop. `sent` counts the bytes that had their turn."""
+class UploadScheduler:
+    """An asyncio driver for FairQueue. `sent` counts the bytes granted."""
 
     def __init__(self, rate: float | None = None) -> None:
         self.sent = 0
         self._queue = FairQueue(rate)
         self._timer: asyncio.TimerHandle | None = None
 
-    async def turn(self, peer: PeerId, size: int) -> None:
-        """Return when `peer` may be sent `size` bytes. Raises PeerBusyError."""
+    async def acquire(self, peer: PeerId, size: int) -> None:
+        """Wait until `size` bytes may be sent to `peer`. Raises PeerBusyError."""
         ticket: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._queue.add(peer, size, ticket)
         try:
@@ -103,8 +98,8 @@ class Uploads:
             if not ticket.done():
                 ticket.set_result(None)
         if self._queue and self._timer is None:
-            self._timer = loop.call_later(self._queue.delay(loop.time()), self._again)
+            self._timer = loop.call_later(self._queue.delay(loop.time()), self._on_timer)
 
-    def _again(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self._serve()

@@ -5,7 +5,7 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.p2p.dht.lookup_state import Contact, Walk
+from hydra_node.p2p.dht.lookup_state import Contact, LookupState
 
 ME = bytes(20)
 
@@ -16,42 +16,42 @@ def network(count: int, rng: random.Random) -> list[Contact]:
 
 @given(seed=st.integers(0, 2**32), count=st.integers(1, 60), dead_share=st.floats(0, 0.5))
 @settings(max_examples=50)
-def test_the_nearest_living_nodes_are_found(seed: int, count: int, dead_share: float) -> None:
-    """Each node names the 16 nodes nearest to the target; the start is one living node."""
+def test_closest_live_nodes_are_found(seed: int, count: int, dead_share: float) -> None:
+    """Each node returns the 16 nodes closest to the target. The lookup starts from one live node."""
     rng = random.Random(seed)
     nodes = network(count, rng)
     target = rng.randbytes(20)
     dead = {node for node in nodes[1:] if rng.random() < dead_share}
-    walk = Walk(target, ME, nodes[:1], width=8, alpha=3)
+    state = LookupState(target, ME, nodes[:1], width=8, alpha=3)
     underway: list[Contact] = []
-    while (asked := walk.next()) or underway:
+    while (asked := state.next()) or underway:
         underway += asked
         assert len(underway) <= 3
         node = underway.pop(rng.randrange(len(underway)))
         if node in dead:
-            walk.failed(node)
+            state.on_failure(node)
         else:
-            walk.answered(node, sorted(nodes, key=lambda n: n.distance(target))[:16])
-    assert walk.settled
+            state.on_response(node, sorted(nodes, key=lambda n: n.distance(target))[:16])
+    assert state.settled
     living = [n for n in sorted(nodes, key=lambda n: n.distance(target)) if n not in dead]
     reachable = [n for n in living if n in sorted(nodes, key=lambda n: n.distance(target))[:16] or n == nodes[0]]
-    assert walk.nearest() == reachable[:8]
+    assert state.nearest() == reachable[:8]
 
 
-def test_nobody_is_asked_twice_and_never_oneself() -> None:
+def test_lookup_skips_self_and_queried_nodes() -> None:
     a = Contact(b"a" * 20, "127.0.0.1", 1)
-    walk = Walk(bytes(20), ME, [a, a, Contact(ME, "127.0.0.1", 2)], width=8, alpha=3)
-    assert walk.next() == [a]
-    walk.answered(a, [a, Contact(ME, "127.0.0.1", 2)])
-    assert walk.next() == []
-    assert walk.settled
+    state = LookupState(bytes(20), ME, [a, a, Contact(ME, "127.0.0.1", 2)], width=8, alpha=3)
+    assert state.next() == [a]
+    state.on_response(a, [a, Contact(ME, "127.0.0.1", 2)])
+    assert state.next() == []
+    assert state.settled
 
 
-def test_a_node_that_does_not_answer_holds_up_one_place_only() -> None:
+def test_unresponsive_node_blocks_only_one_slot() -> None:
     nodes = network(10, random.Random(1))
-    walk = Walk(bytes(20), ME, nodes, width=8, alpha=2)
-    silent, other = walk.next()
+    state = LookupState(bytes(20), ME, nodes, width=8, alpha=2)
+    silent, other = state.next()
     for _ in range(3):
-        walk.answered(other, [])
-        (other,) = walk.next()
+        state.on_response(other, [])
+        (other,) = state.next()
         assert other != silent

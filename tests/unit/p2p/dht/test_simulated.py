@@ -1,6 +1,6 @@
-"""Lookups among many simulated nodes that lose datagrams, die and come; halves of a split network that meet again.
+"""Simulated DHT lookups under packet loss, churn and network partitions.
 
-`make simulate-dht` plays an hour with a thousand nodes.
+`make simulate-dht` simulates an hour with a thousand nodes.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import pytest
 
-from benchmarks.virtual_dht import Node, World
+from benchmarks.support.virtual_dht import Node, World
 from hydra_node.p2p.dht.lookup_state import Contact
 from hydra_node.p2p.dht.records import location_of
 
@@ -22,7 +22,7 @@ TOGETHER = 20
 
 
 async def grow(world: World, size: int) -> None:
-    """Nodes that each start from two of the first four."""
+    """Start nodes that each bootstrap from two of the first four."""
     entries = [(await world.start()).address]
     for _ in range(size - 1):
         node = await world.start(world.draw.sample(entries, min(2, len(entries))))
@@ -31,8 +31,8 @@ async def grow(world: World, size: int) -> None:
         await asyncio.sleep(0.1)
 
 
-async def share_found(world: World, names: list[str], count: int) -> float:
-    """The share of random names that random nodes find."""
+async def success_rate(world: World, names: list[str], count: int) -> float:
+    """Return the fraction of random lookups that succeed."""
 
     async def one() -> bool:
         return await world.found(world.draw.choice(world.nodes), world.draw.choice(names))
@@ -44,29 +44,29 @@ async def share_found(world: World, names: list[str], count: int) -> float:
 
 
 async def lose_a_fifth(world: World) -> None:
-    """The entries die too: nobody needs them any more."""
+    """Kill a fifth of the nodes, including the bootstrap nodes, which are no longer needed."""
     for node in world.draw.sample(world.nodes, len(world.nodes) // 5):
         await world.kill(node)
 
 
-def test_everything_is_found_though_datagrams_are_lost_and_a_fifth_is_dead() -> None:
+def test_lookups_survive_packet_loss_and_dead_nodes() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 30)
         await asyncio.sleep(60)
         names = [node.name for node in world.nodes]
         await lose_a_fifth(world)
-        assert await share_found(world, names, 100) == 1.0
+        assert await success_rate(world, names, 100) == 1.0
 
     World(seed=1).run(scenario)
 
 
-def test_a_publisher_that_knows_its_neighbours_asks_each_of_them_once() -> None:
+def test_publish_queries_each_known_neighbor_once() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 12)
         await asyncio.sleep(60)
         before = world.network.carried
         assert await world.nodes[5].dht.publish("k", b"v", 600) == 8
-        assert world.network.carried - before < 3 * 8, "eight questions, eight answers, and what others do meanwhile"
+        assert world.network.carried - before < 3 * 8, "8 requests, 8 responses and background traffic"
 
     World(seed=4, loss=0).run(scenario)
 
@@ -87,7 +87,7 @@ def test_clocks_may_differ_by_ten_minutes(caplog: pytest.LogCaptureFixture) -> N
     World(seed=5, loss=0).run(scenario)
 
 
-def test_a_node_is_heard_after_its_clock_was_set_back(tmp_path: Path) -> None:
+def test_publish_survives_clock_rollback(tmp_path: Path) -> None:
     async def scenario(world: World) -> None:
         others = [await world.start()]
         others += [await world.start([others[0].address]) for _ in range(3)]
@@ -102,14 +102,14 @@ def test_a_node_is_heard_after_its_clock_was_set_back(tmp_path: Path) -> None:
     World(seed=6, loss=0).run(scenario)
 
 
-def test_a_few_that_name_nodes_which_do_not_exist_hold_nobody_up() -> None:
+def test_fake_contacts_do_not_stall_lookups() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 40)
         await asyncio.sleep(60)
         liars, honest = world.nodes[5:9], [*world.nodes[:5], *world.nodes[9:]]
 
         def invented(target: bytes) -> list[Contact]:
-            """Nodes nearer to the target than anybody."""
+            """Return fake contacts closer to the target than any real node."""
             nearest = int.from_bytes(target)
             return [
                 Contact(
@@ -122,8 +122,8 @@ def test_a_few_that_name_nodes_which_do_not_exist_hold_nobody_up() -> None:
 
         loop, seconds = asyncio.get_running_loop(), []
         with contextlib.ExitStack() as stack:
-            for liar in liars:
-                stack.enter_context(patch.object(liar.dht._protocol, "_near", invented))
+            for attacker in liars:
+                stack.enter_context(patch.object(attacker.dht._protocol, "_near", invented))
             for _ in range(40):
                 began = loop.time()
                 assert await world.found(world.draw.choice(honest), world.draw.choice(honest).name)
@@ -133,7 +133,7 @@ def test_a_few_that_name_nodes_which_do_not_exist_hold_nobody_up() -> None:
     World(seed=3).run(scenario)
 
 
-def test_nodes_that_left_long_ago_keep_nobody_busy() -> None:
+def test_departed_nodes_cause_no_lasting_traffic() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 40)
         for _ in range(20):
@@ -142,13 +142,13 @@ def test_nodes_that_left_long_ago_keep_nobody_busy() -> None:
             await asyncio.sleep(60)
         before = world.network.carried
         await asyncio.sleep(300)
-        assert (world.network.carried - before) / len(world.nodes) / 5 < 60, "datagrams a node and minute"
+        assert (world.network.carried - before) / len(world.nodes) / 5 < 60, "datagrams per node per minute"
 
     World(seed=6).run(scenario)
 
 
 class Victim(asyncio.DatagramProtocol):
-    """Somebody else's machine: counts the bytes that come."""
+    """A third-party host that records the sizes of received datagrams."""
 
     def __init__(self) -> None:
         self.sizes: list[int] = []
@@ -157,22 +157,22 @@ class Victim(asyncio.DatagramProtocol):
         self.sizes.append(len(data))
 
 
-def test_nobody_can_have_records_sent_to_an_address_that_it_names() -> None:
+def test_fake_contact_cannot_redirect_records_to_a_victim() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 12)
         await asyncio.sleep(60)
         publisher, *liars = world.nodes
         world.network.protocols["203.0.113.1", 9] = victim = Victim()
         nearest = Contact(location_of("k"), "203.0.113.1", 9)
-        for liar in liars:
-            liar.dht._protocol._near = lambda target: [nearest]  # type: ignore[method-assign]
+        for attacker in liars:
+            attacker.dht._protocol._near = lambda target: [nearest]  # type: ignore[method-assign]
         assert await publisher.dht.publish("k", bytes(4000), 600) >= 7
-        assert 0 < max(victim.sizes) < 100, "asked a short question at most"
+        assert 0 < max(victim.sizes) < 100, "the victim receives only small requests"
 
     World(seed=5, loss=0).run(scenario)
 
 
-def test_halves_of_a_split_network_grow_together_from_one_node_that_knows_both() -> None:
+def test_partition_heals_through_one_bridge_node() -> None:
     async def scenario(world: World) -> None:
         halves: list[list[Node]] = []
         for _ in range(2):
@@ -192,15 +192,15 @@ def test_halves_of_a_split_network_grow_together_from_one_node_that_knows_both()
 
 @pytest.mark.skipif(not NODES, reason="make simulate-dht")
 @pytest.mark.timeout(7200)
-def test_a_large_network_through_an_hour_of_coming_and_going() -> None:
-    """Half of the nodes are replaced in an hour, without a word to the others."""
+def test_large_network_survives_an_hour_of_churn() -> None:
+    """Half of the nodes are replaced within an hour, without notice."""
 
     async def scenario(world: World) -> None:
         await grow(world, NODES)
         await asyncio.sleep(60)
         names = [node.name for node in world.nodes]
         await lose_a_fifth(world)
-        found = await share_found(world, names, 1000)
+        found = await success_rate(world, names, 1000)
         hops = statistics.median(world.hops)
         print(f"\n{NODES} nodes, a fifth dead: {found:.2%} found, median {hops:g} hops", flush=True)
         assert found >= 0.995
@@ -213,7 +213,7 @@ def test_a_large_network_through_an_hour_of_coming_and_going() -> None:
             await asyncio.sleep(60)
             if minute % 10 == 9:
                 living = [node.name for node in world.nodes]
-                found = await share_found(world, living, 1000)
+                found = await success_rate(world, living, 1000)
                 print(f"after {minute + 1} minutes: {found:.2%} found", flush=True)
                 assert found >= 0.995
 

@@ -1,4 +1,4 @@
-"""What is here below a root, by number, and who lied: small things that go over the wire or onto the disk."""
+"""Block inventories, bitmaps and the ban list."""
 
 import io
 import os
@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from hydra_node.p2p.errors import MalformedFrameError
 from hydra_node.p2p.exchange import inventory
-from hydra_node.p2p.exchange.banlist import BAN_SECONDS, MAX_LIARS, BanList
+from hydra_node.p2p.exchange.banlist import BAN_SECONDS, MAX_BANS, BanList
 from hydra_node.p2p.exchange.inventory import Inventory, from_bitmap, to_bitmap
 from hydra_node.p2p.identity import Identity
 from hydra_node.storage.blockstore.store import BlockStore
@@ -20,19 +20,19 @@ from hydra_node.storage.ipld.cid import Cid, Codec
 
 
 @given(st.integers(1, 200).flatmap(lambda n: st.tuples(st.just(n), st.sets(st.integers(0, n - 1)))))
-def test_a_bitmap_gives_back_the_numbers(case: tuple[int, set[int]]) -> None:
+def test_bitmap_round_trip(case: tuple[int, set[int]]) -> None:
     count, numbers = case
     assert from_bitmap(to_bitmap(numbers, count), count) == sorted(numbers)
 
 
-def test_a_bitmap_of_another_length_is_malformed_and_spare_bits_mean_nothing() -> None:
+def test_bitmap_rejects_wrong_length_and_ignores_padding() -> None:
     for size in (0, 1, 3):
         with pytest.raises(MalformedFrameError, match="bitmap"):
             from_bitmap(bytes(size), 9)
     assert from_bitmap(b"\xff\xff", 9) == list(range(9))
 
 
-def test_leaves_have_the_same_numbers_at_every_peer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leaf_indices_match_across_peers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inventory, "SEGMENT", 3)
     data = os.urandom(unixfs.CHUNK_BYTES * 6) + b"tail"
     full, empty = BlockStore(tmp_path / "full"), BlockStore(tmp_path / "empty")
@@ -48,29 +48,29 @@ def test_leaves_have_the_same_numbers_at_every_peer(tmp_path: Path, monkeypatch:
     assert Inventory(empty).held(segments[0]) == set()
 
 
-def test_a_liar_is_remembered_over_a_restart(tmp_path: Path) -> None:
+def test_ban_survives_restart(tmp_path: Path) -> None:
     peers = [Identity.generate().peer_id for _ in range(3)]
-    liars = BanList(tmp_path / "liars.json")
+    banlist = BanList(tmp_path / "liars.json")
     for peer in peers[:2]:
-        liars.add(peer)
+        banlist.add(peer)
     again = BanList(tmp_path / "liars.json")
     assert again.peers == set(peers[:2])
     assert peers[2] not in again
 
 
-def test_a_liar_is_asked_again_after_a_month(tmp_path: Path) -> None:
+def test_ban_expires_after_a_month(tmp_path: Path) -> None:
     now = 1e9
-    liars, peer = BanList(tmp_path / "liars.json", lambda: now), Identity.generate().peer_id
-    liars.add(peer)
+    banlist, peer = BanList(tmp_path / "liars.json", lambda: now), Identity.generate().peer_id
+    banlist.add(peer)
     now += BAN_SECONDS - 1
-    assert peer in liars and peer in BanList(tmp_path / "liars.json", lambda: now)
+    assert peer in banlist and peer in BanList(tmp_path / "liars.json", lambda: now)
     now += 1
-    assert peer not in liars and not BanList(tmp_path / "liars.json", lambda: now).peers
-    liars.add(peer)
-    assert peer in liars
+    assert peer not in banlist and not BanList(tmp_path / "liars.json", lambda: now).peers
+    banlist.add(peer)
+    assert peer in banlist
 
 
-def test_a_damaged_list_of_liars_is_as_good_as_none(tmp_path: Path) -> None:
+def test_corrupt_banlist_is_ignored(tmp_path: Path) -> None:
     good = Identity.generate().peer_id
     for text in ("", "{", "7", "null", '["nobody", 3]', f'{{"nobody": 9e9, "{good}": "soon"}}'):
         (tmp_path / "liars.json").write_text(text)
@@ -79,10 +79,10 @@ def test_a_damaged_list_of_liars_is_as_good_as_none(tmp_path: Path) -> None:
     assert BanList(tmp_path / "liars.json").peers == {good}
 
 
-def test_the_oldest_liars_leave_first() -> None:
-    liars = BanList()
-    for number in range(MAX_LIARS + 1):
-        liars.add(f"peer{number}")  # type: ignore[arg-type]
-    assert "peer0" not in liars
-    assert "peer1" in liars
-    assert len(liars.peers) == MAX_LIARS
+def test_oldest_bans_are_evicted_first() -> None:
+    banlist = BanList()
+    for number in range(MAX_BANS + 1):
+        banlist.add(f"peer{number}")  # type: ignore[arg-type]
+    assert "peer0" not in banlist
+    assert "peer1" in banlist
+    assert len(banlist.peers) == MAX_BANS

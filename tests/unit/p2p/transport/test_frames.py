@@ -1,4 +1,4 @@
-"""The wire format: what arrives is what was sent, and no bytes whatever crash the reader or make it hoard."""
+"""Framing: round trips, interleaving, and bounded memory on arbitrary input."""
 
 import contextlib
 from collections.abc import Iterable
@@ -18,34 +18,34 @@ from hydra_node.p2p.errors import (
 )
 from hydra_node.p2p.transport.frames import (
     CHUNK,
+    HANDSHAKE_LIMITS,
     MAX_DATA,
     PREFIX,
-    UNPROVEN,
     VERSION,
-    Arrived,
     Control,
     Event,
     FrameReader,
     Head,
     Kind,
     Limits,
+    MessageReceived,
     MessageType,
     data_prefix,
     encode_control,
     encode_head,
 )
-from hydra_node.p2p.transport.send_queue import MAX_LARGE, Outbox, Outgoing
+from hydra_node.p2p.transport.send_queue import MAX_LARGE, Outgoing, SendQueue
 
 SMALL = Limits(header=1024, payload=4096, open_streams=4, open_bytes=8192)
 
 
 def feed(reader: FrameReader, data: bytes, step: int = 1 << 30) -> list[Event]:
-    """Give bytes to a reader as a socket would, at most `step` at once."""
+    """Feed bytes to a reader, at most `step` per read."""
     events: list[Event] = []
     view = memoryview(data)
     while view:
         room = reader.buffer()
-        assert len(room), "a reader always has room"
+        assert len(room), "the read buffer is never empty"
         count = min(len(room), len(view), step)
         room[:count] = view[:count]
         events += reader.received(count)
@@ -58,8 +58,8 @@ def head(size: int = 0, *, body: bytes = b"", protocol: str = "p/1") -> Head:
 
 
 def wire(messages: Iterable[tuple[int, bytes, bytes]]) -> bytes:
-    """The bytes of whole messages (stream, body, payload), as an Outbox interleaves them."""
-    outbox = Outbox()
+    """Encode (stream, body, payload) messages as a SendQueue interleaves them."""
+    outbox = SendQueue()
     for stream, body, payload in messages:
         outbox.add(
             Outgoing(stream, encode_head(stream, head(len(payload), body=body)), memoryview(payload), lambda: None)
@@ -75,29 +75,31 @@ def wire(messages: Iterable[tuple[int, bytes, bytes]]) -> bytes:
     bodies=st.lists(st.tuples(st.binary(max_size=400), st.binary(max_size=4096)), max_size=6),
     step=st.integers(1, 5000),
 )
-def test_messages_arrive_as_sent_however_the_bytes_are_cut(bodies: list[tuple[bytes, bytes]], step: int) -> None:
+def test_round_trip_with_any_fragmentation(bodies: list[tuple[bytes, bytes]], step: int) -> None:
     messages = [(stream, body, payload) for stream, (body, payload) in enumerate(bodies)]
     events = feed(FrameReader(SMALL), wire(messages), step)
-    got = [(e.stream, e.head.body, bytes(e.payload)) for e in events if isinstance(e, Arrived)]
+    got = [(e.stream, e.head.body, bytes(e.payload)) for e in events if isinstance(e, MessageReceived)]
     assert got == messages
 
 
-def test_large_payloads_take_turns_and_a_small_message_passes_them() -> None:
+def test_large_payloads_interleave_and_small_messages_overtake() -> None:
     large = [(stream, b"", bytes([stream]) * (5 * CHUNK + 7)) for stream in (1, 2)]
     events = feed(FrameReader(Limits()), wire([*large, (3, b"small", b"")]), 70_000)
-    assert [e.stream for e in events if isinstance(e, Arrived)] == [3, 1, 2]
-    assert all(bytes(e.payload) == p for e in events if isinstance(e, Arrived) for s, _, p in large if s == e.stream)
+    assert [e.stream for e in events if isinstance(e, MessageReceived)] == [3, 1, 2]
+    assert all(
+        bytes(e.payload) == p for e in events if isinstance(e, MessageReceived) for s, _, p in large if s == e.stream
+    )
 
 
-def test_no_more_large_payloads_are_begun_at_once_than_a_receiver_allows() -> None:
+def test_concurrent_large_payloads_stay_within_receiver_limit() -> None:
     payload = bytes(2 * CHUNK)
     limits = Limits(payload=2 * CHUNK, open_streams=MAX_LARGE, open_bytes=MAX_LARGE * 2 * CHUNK)
     events = feed(FrameReader(limits), wire([(stream, b"", payload) for stream in range(8)]))
-    assert sorted(e.stream for e in events if isinstance(e, Arrived)) == list(range(8))
+    assert sorted(e.stream for e in events if isinstance(e, MessageReceived)) == list(range(8))
 
 
-def test_an_abandoned_message_leaves_its_turn_to_the_next() -> None:
-    outbox = Outbox()
+def test_removing_a_message_activates_the_next() -> None:
+    outbox = SendQueue()
     sent: list[int] = []
     items = [
         Outgoing(s, encode_head(s, head(3 * CHUNK)), memoryview(bytes(3 * CHUNK)), partial(sent.append, s))
@@ -115,7 +117,7 @@ def test_an_abandoned_message_leaves_its_turn_to_the_next() -> None:
 
 @given(st.binary(max_size=3000), st.integers(1, 3000))
 @settings(max_examples=300)
-def test_random_bytes_are_a_named_error_or_harmless(data: bytes, step: int) -> None:
+def test_random_bytes_parse_or_raise_frame_error(data: bytes, step: int) -> None:
     reader = FrameReader(SMALL)
     try:
         feed(reader, data, step)
@@ -133,7 +135,7 @@ def test_random_bytes_are_a_named_error_or_harmless(data: bytes, step: int) -> N
     rest=st.binary(max_size=200),
 )
 @settings(max_examples=300)
-def test_any_prefix_is_bounded_before_memory_is_given(
+def test_lengths_are_checked_before_allocation(
     kind: int, version: int, zero: int, length: int, stream: int, rest: bytes
 ) -> None:
     reader = FrameReader(SMALL)
@@ -146,10 +148,10 @@ def test_any_prefix_is_bounded_before_memory_is_given(
 
 
 @given(st.data())
-def test_a_truncated_conversation_yields_a_prefix_of_its_messages(data: st.DataObject) -> None:
+def test_truncated_stream_yields_a_prefix_of_its_messages(data: st.DataObject) -> None:
     whole = wire([(1, b"a", bytes(1000)), (2, b"b", b""), (3, b"c", bytes(4000))])
     cut = data.draw(st.integers(0, len(whole)))
-    streams = [e.stream for e in feed(FrameReader(SMALL), whole[:cut]) if isinstance(e, Arrived)]
+    streams = [e.stream for e in feed(FrameReader(SMALL), whole[:cut]) if isinstance(e, MessageReceived)]
     assert streams == [1, 2, 3][: len(streams)]
 
 
@@ -182,17 +184,17 @@ def test_a_flipped_byte_never_crashes(data: st.DataObject) -> None:
         (b"".join(encode_head(s, head(1)) for s in range(5)), TooManyStreamsError),
     ],
 )
-def test_each_broken_rule_has_its_name(data: bytes, error: type[FrameError]) -> None:
+def test_each_violation_raises_its_specific_error(data: bytes, error: type[FrameError]) -> None:
     with pytest.raises(error):
         feed(FrameReader(SMALL), data)
 
 
-def test_a_client_that_proved_nothing_may_send_no_payload() -> None:
+def test_unauthenticated_client_cannot_send_payload() -> None:
     with pytest.raises(FrameTooLargeError):
-        feed(FrameReader(UNPROVEN), encode_head(0, head(1)))
+        feed(FrameReader(HANDSHAKE_LIMITS), encode_head(0, head(1)))
 
 
-def test_reset_frees_what_was_begun() -> None:
+def test_reset_frees_partial_message() -> None:
     reader = FrameReader(SMALL)
     for _ in range(20):
         events = feed(
@@ -201,6 +203,6 @@ def test_reset_frees_what_was_begun() -> None:
         assert events == [Control(Kind.RESET, 1)]
 
 
-def test_a_body_beyond_the_header_bound_is_refused_before_sending() -> None:
+def test_oversized_body_is_rejected_before_sending() -> None:
     with pytest.raises(FrameTooLargeError, match="payload"):
         encode_head(1, head(body=bytes(64 * 1024)))

@@ -1,4 +1,4 @@
-"""Peers take turns at being sent blocks, within the limit on all of them together."""
+"""Round-robin upload scheduling under a shared rate limit."""
 
 import asyncio
 
@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 
 from hydra_node.p2p.errors import PeerBusyError
 from hydra_node.p2p.identity import PeerId
-from hydra_node.p2p.transport.upload_scheduler import BURST_SECONDS, LONGEST_WAIT, FairQueue, Uploads
+from hydra_node.p2p.transport.upload_scheduler import BURST_SECONDS, MAX_QUEUE_DELAY, FairQueue, UploadScheduler
 
 A, B, C = (PeerId(name) for name in "abc")
 
 
-def test_peers_take_turns_however_much_one_asks_for() -> None:
+def test_round_robin_ignores_backlog_size() -> None:
     queue = FairQueue(None)
     for number in range(5):
         queue.add(A, 1000, f"a{number}")
@@ -22,7 +22,7 @@ def test_peers_take_turns_however_much_one_asks_for() -> None:
     assert [queue.next(0.0) for _ in range(8)] == ["a0", "b0", "c0", "a1", "a2", "a3", "a4", None]
 
 
-def test_the_limit_holds_for_all_peers_together() -> None:
+def test_rate_limit_is_shared_by_all_peers() -> None:
     queue = FairQueue(1000.0)
     for number in range(4):
         queue.add((A, B)[number % 2], 500, number)
@@ -39,17 +39,17 @@ def test_the_limit_holds_for_all_peers_together() -> None:
     assert served[3] == pytest.approx(1.5 - BURST_SECONDS)
 
 
-def test_who_asks_for_more_than_its_share_of_the_longest_wait_is_refused_and_others_are_not() -> None:
+def test_only_the_peer_with_excess_backlog_is_rejected() -> None:
     queue = FairQueue(1000.0)
     with pytest.raises(PeerBusyError):
         for number in range(1000):
             queue.add(A, 500, number)
-    assert len(queue) == pytest.approx(LONGEST_WAIT * 1000 / 500, abs=1)
+    assert len(queue) == pytest.approx(MAX_QUEUE_DELAY * 1000 / 500, abs=1)
     queue.add(B, 500, "newcomer")
     assert "newcomer" in [queue.next(100.0 + turn) for turn in range(2)]
 
 
-def test_one_request_is_always_taken_however_slow_the_limit() -> None:
+def test_first_request_is_accepted_at_any_rate() -> None:
     queue = FairQueue(1.0)
     queue.add(A, 10**6, "large")
     assert queue.next(0.0) == "large"
@@ -81,11 +81,11 @@ def test_every_request_is_served_once_unless_it_was_removed(
     assert sorted(map(str, served)) == sorted(map(str, wanted))
 
 
-async def test_a_cancelled_request_gives_its_turn_to_the_next() -> None:
-    uploads = Uploads(10_000.0)
-    await uploads.turn(A, 1000)
-    gone = asyncio.create_task(uploads.turn(A, 10_000))
-    next_one = asyncio.create_task(uploads.turn(B, 100))
+async def test_canceled_request_yields_to_the_next() -> None:
+    uploads = UploadScheduler(10_000.0)
+    await uploads.acquire(A, 1000)
+    gone = asyncio.create_task(uploads.acquire(A, 10_000))
+    next_one = asyncio.create_task(uploads.acquire(B, 100))
     await asyncio.sleep(0)
     gone.cancel()
     async with asyncio.timeout(10):
