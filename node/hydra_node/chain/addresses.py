@@ -1,4 +1,4 @@
-"""Addresses of accounts as people type them."""
+"""Parsing of user-supplied account addresses."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from hydra_node.errors import HydraError
 
 
 class InvalidAccountError(HydraError):
-    """A text that looks like an address and is none."""
+    """The address is malformed or has a wrong checksum."""
 
 
 def parse_address(text: str) -> str:
-    """The address with its checksum. Capitals and small letters must agree with it if there are both (EIP-55): they
-    show a mistake in typing. Raises `InvalidAccountError`."""
+    """Return the checksummed address. Mixed-case input must satisfy EIP-55. Raises `InvalidAccountError`."""
     digits = text.removeprefix("0x")
     if not is_hex_address(text) or (digits not in (digits.lower(), digits.upper()) and not is_checksum_address(text)):
-        raise InvalidAccountError(f"{text[:80]!r} is no address", expected="0x and 40 digits as they were given to you")
+        raise InvalidAccountError(
+            f"{text[:80]!r} is not a valid address", expected="0x and 40 hex digits with a valid checksum"
+        )
     return to_checksum_address(text)

@@ -1,7 +1,4 @@
-"""Amounts of the token, between what people write and the integers that the chain counts.
-
-An amount is an `int` of wei everywhere in Hydra; 10^18 wei are 1 HYDRA. No floating point is involved.
-"""
+"""Exact parsing and formatting of amounts. An amount is always an `int` of wei; 1 HYDRA is 10^18 wei."""
 
 from __future__ import annotations
 
@@ -22,14 +19,14 @@ WEI_PER_GWEI = 10**9
 
 
 class InvalidGasPriceError(HydraError):
-    """A text that is no price of gas."""
+    """The string is not a valid gas price."""
 
     def __init__(self, text: str) -> None:
-        super().__init__(f"{text[:80]!r} is not a price of gas", expected='a number such as "30 gwei", or "250 wei"')
+        super().__init__(f"{text[:80]!r} is not a valid gas price", expected='a number such as "30 gwei", or "250 wei"')
 
 
 class InvalidAmountError(HydraError):
-    """A text that is no amount of HYDRA."""
+    """The string is not a valid HYDRA amount."""
 
     def __init__(self, text: str) -> None:
         super().__init__(
@@ -39,10 +36,16 @@ class InvalidAmountError(HydraError):
 
 
 def parse_hydra(text: str) -> int:
-    """The wei meant by "1.5 HYDRA", "1.5" or "250 wei".
+    """Parse a token amount.
 
-    Raises `InvalidAmountError` for anything else: signs, exponents, separators, more than 18 decimals, more than
-    a uint256 holds.
+    Args:
+        text: An amount such as "1.5 HYDRA", "1.5" or "250 wei", without sign, exponent or separators.
+
+    Returns:
+        The amount in wei.
+
+    Raises:
+        InvalidAmountError: The text is malformed, has more than 18 decimals or overflows a uint256.
     """
     text = text.strip()
     if wei := _WEI.fullmatch(text):
@@ -57,7 +60,7 @@ def parse_hydra(text: str) -> int:
 
 
 def parse_gas_price(text: str) -> int:
-    """The wei per unit of gas meant by "30 gwei", "1.5 gwei" or "250 wei". Raises `InvalidGasPriceError`."""
+    """Parse "30 gwei", "1.5 gwei" or "250 wei" to wei per gas. Raises `InvalidGasPriceError`."""
     text = text.strip()
     if wei := _WEI.fullmatch(text):
         return int(wei[1])
@@ -67,18 +70,18 @@ def parse_gas_price(text: str) -> int:
 
 
 def format_gas_price(wei: int) -> str:
-    """ "1.5 gwei" for 1.5 x 10^9 wei per unit of gas; exact."""
+    """Format wei per gas exactly, as in "1.5 gwei"."""
     whole, fraction = divmod(wei, WEI_PER_GWEI)
     return f"{whole}{f'.{fraction:09d}'.rstrip('0').rstrip('.')} gwei"
 
 
 def format_hydra(wei: int) -> str:
-    """ "1.5 HYDRA" for 1.5 x 10^18 wei: exact, without trailing zeros; a negative difference keeps its sign."""
+    """Format a signed token amount exactly and without trailing zeros, as in "1.5 HYDRA"."""
     return f"{_decimal(wei)} HYDRA"
 
 
 def format_coin(wei: int) -> str:
-    """ "0.98 ETH" for an amount of the chain's own coin, which pays for gas; exact."""
+    """Format an amount of the native coin exactly, as in "0.98 ETH"."""
     return f"{_decimal(wei)} ETH"
 
 
@@ -88,6 +91,6 @@ def _decimal(wei: int) -> str:
     return f"{'-' if wei < 0 else ''}{whole}{decimals}"
 
 
-def counted(count: int, noun: str) -> str:
-    """As people write it: "1 item", "2 items"."""
+def pluralize(count: int, noun: str) -> str:
+    """Format a count with its noun: "1 item", "2 items"."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

@@ -1,4 +1,4 @@
-"""What the SQLite files of this project share."""
+"""Shared SQLite helpers."""
 
 import sqlite3
 from collections.abc import Iterator
@@ -7,12 +7,12 @@ from contextlib import contextmanager
 
 @contextmanager
 def transaction(db: sqlite3.Connection) -> Iterator[sqlite3.Connection]:
-    """All that is done within it, or nothing. `db` begins none by itself: its `isolation_level` is None."""
+    """Run the block in one write transaction. `db` must have `isolation_level=None`."""
     db.execute("BEGIN IMMEDIATE")
     try:
         yield db
     except BaseException:
-        # A full disk has ended it already, and to say so again would hide that.
+        # SQLite has already rolled back on a full disk, and a second ROLLBACK would mask that error.
         if db.in_transaction:
             db.execute("ROLLBACK")
         raise

@@ -1,4 +1,4 @@
-"""Where the contracts of one chain live: a small JSON file that the deployment writes and everybody reads."""
+"""The deployment file: the contract addresses on one chain, as JSON."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ MAX_FILE = 64 * 1024
 
 
 class InvalidDeploymentError(HydraError):
-    """The deployment file is missing, damaged, or does not fit the chain."""
+    """The deployment file is missing, corrupt or does not match the chain."""
 
 
 def chain_name(rpc: Rpc) -> str:
-    """The name of a chain in files: its id and the beginning of its genesis hash, new for one started anew."""
+    """Return "<chain ID>-<genesis hash prefix>" for use in file names. It changes when a devnet is reset."""
     return f"{rpc.chain_id}-{rpc.w3.eth.get_block(0)['hash'][:4].hex()}"
 
 
@@ -39,7 +39,7 @@ Address = Annotated[str, AfterValidator(_checksummed)]
 
 
 class Deployment(BaseModel):
-    """The contracts of one chain. `block` is the first block of the deployment: no event is older."""
+    """The contract addresses on one chain. `block` is the first deployment block, where event scans start."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -56,22 +56,22 @@ class Deployment(BaseModel):
         except OSError as error:
             raise InvalidDeploymentError(
                 f"the deployment file {path} cannot be read ({error.strerror})",
-                remedy="get it from whoever runs the network, then: hydra-node config set deployment FILE",
+                remedy="get it from the network operator, then run: hydra-node config set deployment FILE",
             ) from None
         try:
             return cls.model_validate_json(raw)
         except ValidationError as error:
             first = error.errors()[0]
             place = ".".join(str(part) for part in first["loc"]) or "the file"
-            raise InvalidDeploymentError(f"the deployment file {path} is damaged ({place}: {first['msg']})") from None
+            raise InvalidDeploymentError(f"the deployment file {path} is corrupt ({place}: {first['msg']})") from None
 
     def save(self, path: Path) -> None:
-        """Write the file; a reader sees the old or the new content, whole."""
+        """Write the file atomically."""
         private_directory(path.parent)
         write_private(path, (self.model_dump_json(indent=2) + "\n").encode())
 
     def address(self, name: str) -> str:
-        """The address of a contract. Raises `InvalidDeploymentError` when it is not part of the deployment."""
+        """Return a contract's address. Raises `InvalidDeploymentError` if it is not in the deployment."""
         if name not in self.addresses:
             raise InvalidDeploymentError(
                 f"the deployment has no contract {name!r}", expected=", ".join(sorted(self.addresses))
@@ -80,15 +80,15 @@ class Deployment(BaseModel):
 
     @property
     def fingerprint(self) -> str:
-        """Eight hex digits that tell this deployment from others of the chain."""
+        """Eight hex digits that distinguish deployments on the same chain."""
         return hashlib.sha256(self.model_dump_json().encode()).hexdigest()[:8]
 
     def check(self, rpc: Rpc) -> None:
-        """That the endpoint serves this chain and every address holds code. Raises `WrongChainError`, `InvalidDeploymentError`."""
+        """Verify the chain ID and that every address has code. Raises `WrongChainError`, `InvalidDeploymentError`."""
         rpc.check_chain(self.chain_id)
         for name, address in self.addresses.items():
             if rpc.request("eth_getCode", address, "latest") in {None, "", "0x", "0x0"}:
                 raise InvalidDeploymentError(
                     f"there is no {name} at {address} on chain {self.chain_id}",
-                    remedy="was the chain started anew? Get its new deployment file, or deploy again if it is yours",
+                    remedy="if the chain was reset, get its new deployment file or deploy again",
                 )

@@ -7,21 +7,21 @@ from enum import IntEnum
 
 
 class Role(IntEnum):
-    """What a stake is for."""
+    """The role that a stake backs."""
 
     VALIDATOR = 0
     TRAINER = 1
 
 
 class Kind(IntEnum):
-    """What a job pays for."""
+    """The type of a job."""
 
     CAMPAIGN = 0
     TRAINING = 1
 
 
 class State(IntEnum):
-    """Where a job stands."""
+    """The lifecycle state of a job."""
 
     NONE = 0
     OPEN = 1
@@ -33,7 +33,7 @@ class State(IntEnum):
 
 
 class SubmissionState(IntEnum):
-    """Where a submission stands."""
+    """The lifecycle state of a submission."""
 
     NONE = 0
     COMMITTED = 1
@@ -43,7 +43,7 @@ class SubmissionState(IntEnum):
 
 
 class RoundState(IntEnum):
-    """Where a scoring round stands."""
+    """The lifecycle state of a scoring round."""
 
     NONE = 0
     COMMIT = 1
@@ -53,7 +53,7 @@ class RoundState(IntEnum):
 
 
 class DisputeState(IntEnum):
-    """Where a dispute stands."""
+    """The lifecycle state of a dispute."""
 
     NONE = 0
     DRAWING = 1

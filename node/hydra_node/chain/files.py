@@ -1,4 +1,4 @@
-"""Small private files that survive a crash: written beside, fsynced, renamed, readable by their owner alone."""
+"""Atomic, durable writes of small files that only their owner can read."""
 
 from __future__ import annotations
 
@@ -12,37 +12,36 @@ from hydra_node.errors import HydraError
 
 
 class FolderUnusableError(HydraError):
-    """A folder cannot be made where one was asked for."""
+    """A directory cannot be created."""
 
 
 def private_directory(path: Path) -> Path:
-    """Make `path` with mode 0700 if it is not there; an existing directory keeps its mode. Raises `FolderUnusableError`."""
+    """Create `path` with mode 0700; an existing directory keeps its mode. Raises `FolderUnusableError`."""
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise FolderUnusableError(
-            f"the folder {path} cannot be made ({error.strerror})", remedy="choose one that you may write to"
+            f"cannot create directory {path} ({error.strerror})", remedy="choose a writable location"
         ) from None
     return path
 
 
 def write_private(path: Path, data: bytes) -> None:
-    """Replace `path` by `data`: after a crash at any moment the old or the new content is there, whole, mode 0600."""
-    with _written_beside(path, data) as temporary:
+    """Atomically replace `path` with `data`, using mode 0600."""
+    with _temporary_file(path, data) as temporary:
         temporary.replace(path)
     sync_directory(path.parent)
 
 
 def create_private(path: Path, data: bytes) -> None:
-    """Like `write_private`, but never over a file that is there. Raises `FileExistsError`; of several processes that
-    create the same file at once, one succeeds."""
-    with _written_beside(path, data) as temporary:
+    """Like `write_private`, but raise `FileExistsError` if the file exists. One concurrent creator succeeds."""
+    with _temporary_file(path, data) as temporary:
         try:
             path.hardlink_to(temporary)
         except FileExistsError:
             raise
         except OSError:
-            # A file system without hard links: as good as it gets there.
+            # Best effort on file systems without hard links.
             if path.exists():
                 raise FileExistsError(path) from None
             temporary.replace(path)
@@ -50,7 +49,7 @@ def create_private(path: Path, data: bytes) -> None:
 
 
 @contextmanager
-def _written_beside(path: Path, data: bytes) -> Iterator[Path]:
+def _temporary_file(path: Path, data: bytes) -> Iterator[Path]:
     handle, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.", suffix=".new")
     temporary = Path(name)
     try:

@@ -269,7 +269,7 @@ def _ganache(spec: ChainSpec, port: str) -> Iterator[str]:
     yield from ("--chain.chainId", str(spec.chain_id), "--chain.networkId", str(spec.chain_id))
     yield from ("--chain.hardfork", "london", "--miner.blockTime", "0")
     yield from ("--miner.blockGasLimit", str(GAS_LIMIT), "--miner.callGasLimit", str(GAS_LIMIT))
-    yield from ("--wallet.keystore", spec.mnemonic, "--wallet.totalAccounts", str(DEV_ACCOUNTS))
+    yield from ("--wallet.mnemonic", spec.mnemonic, "--wallet.totalAccounts", str(DEV_ACCOUNTS))
     yield from ("--wallet.defaultBalance", str(DEV_ETHER), "--logging.quiet")
     if spec.data is not None:
         yield from ("--database.dbPath", str(spec.data))

@@ -1,4 +1,4 @@
-"""Killed at any moment, behind a network that fails in every way: each payment is made once."""
+"""Payments are made exactly once despite process crashes and network faults."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, LocalChain, launch
-from tests.support.chain.crashing_sender import MOMENTS, pay
+from tests.support.chain.crashing_sender import CRASH_POINTS, pay
 from tests.support.chain.fault_proxy import FaultProxy, Plan
+from tests.support.seeds import SEED
 
 SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES") or 2 * int(os.environ.get("HYDRA_TRIALS", "30")))
-SEED = int(os.environ.get("HYDRA_SEED", "1"))
 PAYMENTS = 3
 DEATHS = 3
 LIVES = 30
 SECONDS_A_LIFE = 60.0
 WEI_FOR_GAS = 10**16
 
-# Processes are forked from one that has everything imported: hundreds of them would else spend their time importing.
+# Fork from a preloaded process; otherwise imports would dominate the run time of hundreds of processes.
 FORKS = multiprocessing.get_context("forkserver")
 FORKS.set_forkserver_preload([pay.__module__])
 
@@ -49,7 +49,7 @@ def chain(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 @pytest.mark.timeout(1200)
 def test_every_payment_is_made_once(chain: LocalChain, tmp_path: Path) -> None:
-    """Random schedules of deaths and faults; a failing seed runs alone with HYDRA_SEED=seed HYDRA_SCHEDULES=1."""
+    """Run random crash and fault schedules. Reproduce one with HYDRA_SEED=seed HYDRA_SCHEDULES=1."""
     rpc = Rpc(chain.rpc_url)
     funder = Sender(rpc, Wallet.from_key(chain.deployer_key()), tmp_path / "funder")
     deaths: Counter[str] = Counter()
@@ -60,27 +60,27 @@ def test_every_payment_is_made_once(chain: LocalChain, tmp_path: Path) -> None:
             deaths += schedule(seed, rpc, funder, endpoints, tmp_path / str(seed))
         faults.update(proxy.seen)
         assert other.seen or SCHEDULES < 60
-    # The schedules count only if everything came up.
+    # The schedules must have covered every case.
     if SCHEDULES >= 60:
-        assert set(deaths) == {*MOMENTS, "before send", "after send"}
+        assert set(deaths) == {*CRASH_POINTS, "before send", "after send"}
         assert len(faults) == 8
 
 
 def schedule(seed: int, rpc: Rpc, funder: Sender, endpoints: list[FaultProxy], folder: Path) -> Counter[str]:
-    """One account's payments, through deaths and faults of every endpoint. Returns the moments of the deaths."""
+    """Run one account's payments under crashes and endpoint faults, and return the crash points."""
     chance = random.Random(seed)
     key = secrets.token_bytes(32)
     wallet = Wallet.from_key(key)
     funder.send(ContractCall("gas", wallet.address, b"", value=WEI_FOR_GAS, gas=21_000))
     receivers = [Wallet.create().address for _ in range(PAYMENTS)]
-    moments = [chance.choice([*MOMENTS, "before send", "after send"]) for _ in range(chance.randint(1, DEATHS))]
+    moments = [chance.choice([*CRASH_POINTS, "before send", "after send"]) for _ in range(chance.randint(1, DEATHS))]
     died: Counter[str] = Counter()
     rate = chance.choice([0.0, 0.1, 0.3])
     for number, endpoint in enumerate(endpoints):
         endpoint.plan = Plan(seed + number, rate)
     for _ in range(LIVES):
         moment = moments.pop() if moments else ""
-        status = live(endpoints, key, folder, receivers, moment)
+        status = run_process(endpoints, key, folder, receivers, moment)
         if status == -signal.SIGKILL:
             died[moment] += 1
         elif status == 3:
@@ -95,8 +95,8 @@ def schedule(seed: int, rpc: Rpc, funder: Sender, endpoints: list[FaultProxy], f
     return died
 
 
-def live(endpoints: list[FaultProxy], key: bytes, folder: Path, receivers: list[str], moment: str) -> int | None:
-    """One process from its start to its end; its exit status."""
+def run_process(endpoints: list[FaultProxy], key: bytes, folder: Path, receivers: list[str], moment: str) -> int | None:
+    """Run one sender process and return its exit status."""
     urls = ",".join(endpoint.url for endpoint in endpoints)
     process = FORKS.Process(target=pay, args=(urls, key, str(folder), receivers, moment))
 
@@ -115,7 +115,7 @@ def live(endpoints: list[FaultProxy], key: bytes, folder: Path, receivers: list[
 
 
 def check(seed: int, rpc: Rpc, wallet: Wallet, folder: Path, receivers: list[str]) -> None:
-    """On chain and in the outbox: each payment once, none left open, no gap."""
+    """Assert that each payment happened once, none is pending and nonces have no gap."""
     balances = [int(rpc.request("eth_getBalance", receiver, "latest"), 16) for receiver in receivers]
     assert balances == [1] * PAYMENTS, f"seed {seed}"
     used = int(rpc.request("eth_getTransactionCount", wallet.address, "pending"), 16)

@@ -1,4 +1,4 @@
-"""A chain that replaces its newest three blocks, dropping what was in them: each payment is made once all the same."""
+"""Payments are made exactly once despite three-block reorgs that drop transactions."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, LocalChain, launch
 from tests.support.chain.fault_proxy import FaultProxy, Plan
+from tests.support.seeds import SEED
 
 SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "60")) // 6
-SEED = int(os.environ.get("HYDRA_SEED", "1"))
 DEPTH = 3
 WEI_FOR_GAS = 10**16
 ROUNDS_TO_FINAL = 20
@@ -36,8 +36,8 @@ def chain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalChain]:
         yield started
 
 
-def test_what_a_reorganisation_dropped_is_sent_again(chain: LocalChain, tmp_path: Path) -> None:
-    """Random payments and reorganisations; a failing seed runs alone with HYDRA_SEED=seed HYDRA_SCHEDULES=6."""
+def test_transactions_dropped_by_a_reorg_are_rebroadcast(chain: LocalChain, tmp_path: Path) -> None:
+    """Run random payments and reorgs. Reproduce a schedule with HYDRA_SEED=seed HYDRA_SCHEDULES=6."""
     rpc = Rpc(chain.rpc_url)
     funder = Sender(rpc, Wallet.from_key(chain.deployer_key()), tmp_path / "funder")
     dropped = 0
@@ -49,11 +49,11 @@ def test_what_a_reorganisation_dropped_is_sent_again(chain: LocalChain, tmp_path
 
 
 def schedule(seed: int, rpc: Rpc, funder: Sender, proxy: FaultProxy, folder: Path) -> int:
-    """One account's payments with a reorganisation after each by chance. Returns how many payments were dropped."""
+    """Run one account's payments with random reorgs, and return the number of dropped payments."""
     chance = random.Random(seed)
     wallet = Wallet.from_key(secrets.token_bytes(32))
     funder.send(ContractCall("gas", wallet.address, b"", value=WEI_FOR_GAS, gas=21_000))
-    rpc.request("anvil_mine", hex(DEPTH))  # below this nothing is taken back
+    rpc.request("anvil_mine", hex(DEPTH))  # keep the setup out of reach of reorgs
     proxy.plan = Plan(seed, chance.choice([0.0, 0.1]))
     sender = Sender(Rpc(proxy.url), wallet, folder, finality=DEPTH, bump_seconds=0.5, bump_blocks=0)
     receivers = [Wallet.create().address for _ in range(5)]
@@ -67,7 +67,7 @@ def schedule(seed: int, rpc: Rpc, funder: Sender, proxy: FaultProxy, folder: Pat
         if chance.random() < 0.3:
             sender = Sender(Rpc(proxy.url), wallet, folder, finality=DEPTH, bump_seconds=0.5, bump_blocks=0)
     for _ in range(ROUNDS_TO_FINAL):
-        if not sender.settle():
+        if not sender.recover():
             break
         rpc.request("anvil_mine", "0x1")
     balances = [int(rpc.request("eth_getBalance", receiver, "latest"), 16) for receiver in receivers]

@@ -1,10 +1,9 @@
-"""The typed classes against the real contracts, on every local chain."""
+"""The typed bindings against the real contracts, on every local chain."""
 
 from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 from eth_utils.address import to_checksum_address
@@ -20,15 +19,13 @@ from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wai
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.chain.tx.transactions import InsufficientFundsError
 from hydra_node.chain.wallet.keystore import Wallet
-
-if TYPE_CHECKING:
-    from tests.integration.chain.conftest import Network
+from tests.support.chain.network import Network
 
 HYDRA = 10**18
 TERMS = CampaignTerms(60, 60, 60, 60, HYDRA, 1000, HYDRA, HYDRA, HYDRA, 3 * HYDRA)
 
 
-def test_tokens_move_and_the_receipt_tells(network: Network) -> None:
+def test_transfer_moves_tokens_and_returns_a_receipt(network: Network) -> None:
     client = network.client(tokens=5 * HYDRA)
     other = Wallet.create().address
     receipt = client.token.transfer(other, 2 * HYDRA)
@@ -44,8 +41,8 @@ def test_tokens_move_and_the_receipt_tells(network: Network) -> None:
     )
 
 
-def test_the_receipt_of_a_creation_names_the_contract_as_people_write_it(network: Network) -> None:
-    """Ganache answers in lower case, and an address without its checksum is refused elsewhere."""
+def test_creation_receipt_has_a_checksummed_address(network: Network) -> None:
+    """Ganache returns lowercase addresses, which other APIs reject."""
     client = network.client()
     assert client.sender is not None
     created = deploy(client.sender, "HydraToken", client.address, HYDRA).contract
@@ -54,14 +51,14 @@ def test_the_receipt_of_a_creation_names_the_contract_as_people_write_it(network
     assert int(network.rpc.request("eth_getCode", created, "latest"), 16)
 
 
-def test_a_view_can_ask_an_older_state(network: Network) -> None:
+def test_view_reads_historical_state(network: Network) -> None:
     client = network.client(tokens=HYDRA)
     receipt = client.token.transfer(Wallet.create().address, HYDRA)
     assert client.token.balance_of(client.address) == 0
     assert client.token.balance_of(client.address, at=receipt.block - 1) == HYDRA
 
 
-def test_a_job_from_its_opening_to_a_campaign(network: Network) -> None:
+def test_open_job_and_campaign(network: Network) -> None:
     sponsor = network.client(tokens=100 * HYDRA)
     sponsor.token.approve(sponsor.escrow.address, 100 * HYDRA)
     spec_hash = bytes(range(32))
@@ -81,7 +78,7 @@ def test_a_job_from_its_opening_to_a_campaign(network: Network) -> None:
     assert sponsor.submissions.submissions_of(job_id) == []
 
 
-def test_a_refusal_is_decoded_before_anything_is_sent(network: Network) -> None:
+def test_revert_is_decoded_before_sending(network: Network) -> None:
     client = network.client()
     with pytest.raises(RevertedError) as caught:
         client.token.transfer(network.treasury.address, HYDRA)
@@ -89,11 +86,11 @@ def test_a_refusal_is_decoded_before_anything_is_sent(network: Network) -> None:
     assert error.error_name == "ERC20InsufficientBalance"
     assert error.error_args == {"sender": client.address, "balance": 0, "needed": HYDRA}
     assert error.transaction == ""
-    assert str(error) == f"HydraToken.transfer was refused: {client.address} has 0 HYDRA and 1 HYDRA are needed"
+    assert str(error) == f"HydraToken.transfer reverted: {client.address} has 0 HYDRA and 1 HYDRA are needed"
     assert int(network.rpc.request("eth_getTransactionCount", client.address, "latest"), 16) == 0
 
 
-def test_an_error_of_a_contract_further_down_is_decoded(network: Network) -> None:
+def test_nested_revert_is_decoded(network: Network) -> None:
     client = network.client(tokens=HYDRA)
     with pytest.raises(RevertedError) as caught:
         client.stakes.stake(Role.TRAINER, HYDRA)
@@ -101,7 +98,7 @@ def test_an_error_of_a_contract_further_down_is_decoded(network: Network) -> Non
     assert caught.value.error_args["spender"] == client.stakes.address
 
 
-def test_a_refused_view_is_decoded_too(network: Network) -> None:
+def test_view_revert_is_decoded(network: Network) -> None:
     with pytest.raises(RevertedError) as caught:
         network.client(gas=0).escrow.available(10**9)
     assert caught.value.error_name == "UnknownJob"
@@ -120,7 +117,7 @@ def test_staking_by_role(network: Network) -> None:
     assert client.stakes.thawing_of(Role.TRAINER, client.address) == (50 * HYDRA, asked.args["readyAt"])
 
 
-def test_an_account_without_coins_is_told_so(network: Network) -> None:
+def test_account_without_gas_raises_insufficient_funds(network: Network) -> None:
     with pytest.raises(InsufficientFundsError, match="gas"):
         network.client(gas=0).token.approve(network.treasury.address, 1)
 
@@ -150,18 +147,18 @@ def test_connect_checks_the_chain_and_the_contracts(network: Network, tmp_path: 
         connect(network.url, tmp_path / "gone.json")
 
 
-def test_an_address_without_contract_is_named(network: Network) -> None:
+def test_address_without_code_raises(network: Network) -> None:
     nobody = Wallet.create().address
     deployment = network.deployment.model_copy(update={"addresses": {"HydraToken": nobody}})
     with pytest.raises(NotAContractError, match="no HydraToken at"):
         ChainClient(network.rpc, deployment).token.total_supply()
 
 
-def test_chain_time_is_that_of_the_newest_block(network: Network) -> None:
+def test_chain_time_is_the_latest_block_timestamp(network: Network) -> None:
     receipt = network.client(tokens=1).token.transfer(network.treasury.address, 1)
     assert chain_time(network.rpc) == receipt.timestamp
     assert asyncio.run(wait_until(network.rpc, receipt.timestamp, timeout=1)) == receipt.timestamp
-    with pytest.raises(ChainTimeNotReachedError, match="check that the chain makes blocks"):
+    with pytest.raises(ChainTimeNotReachedError, match="check that the chain is producing blocks"):
         asyncio.run(wait_until(network.rpc, receipt.timestamp + 10_000, timeout=0.3))
 
 

@@ -1,4 +1,4 @@
-"""The store of events on real chains: shared by processes, killed, and taken through a reorganisation."""
+"""The event store on real chains, with several processes, crashes and reorgs."""
 
 from __future__ import annotations
 
@@ -6,14 +6,11 @@ import multiprocessing
 import os
 import signal
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.wallet.keystore import Wallet
-
-if TYPE_CHECKING:
-    from tests.integration.chain.conftest import Network
+from tests.support.chain.network import Network
 
 READER = multiprocessing.get_context("spawn")
 
@@ -23,7 +20,7 @@ def transfers_to(client: ChainClient, receiver: str) -> list[bytes]:
     return [event.tx_hash for event in client.history.find("Transfer", "HydraToken", to=receiver)]
 
 
-def test_each_event_is_there_once(network: Network) -> None:
+def test_each_event_is_stored_once(network: Network) -> None:
     client = network.client(tokens=10)
     receiver = Wallet.create().address
     assert transfers_to(client, receiver) == []
@@ -35,7 +32,7 @@ def test_each_event_is_there_once(network: Network) -> None:
     assert client.history.all() == client.events.poll(0)
 
 
-def test_a_reorganisation_takes_its_events_back(anvil_network: Network) -> None:
+def test_reorg_removes_events(anvil_network: Network) -> None:
     client = anvil_network.client(tokens=10)
     receiver = Wallet.create().address
     kept = client.token.transfer(receiver, 1)
@@ -52,8 +49,8 @@ def test_a_reorganisation_takes_its_events_back(anvil_network: Network) -> None:
     assert client.history.all() == client.events.poll(0)
 
 
-def test_a_reorganisation_of_three_blocks_is_followed(anvil_network: Network) -> None:
-    """As a public network has them: the same height, other blocks."""
+def test_three_block_reorg_is_followed(anvil_network: Network) -> None:
+    """As on a public network, the height stays the same but the blocks differ."""
     client = anvil_network.client(tokens=10)
     receiver = Wallet.create().address
     for _ in range(3):
@@ -69,7 +66,7 @@ def test_a_reorganisation_of_three_blocks_is_followed(anvil_network: Network) ->
     assert store.all() == client.events.poll(0)
 
 
-def test_events_have_enough_blocks_above_them_to_be_final(anvil_network: Network) -> None:
+def test_final_events_require_confirmations(anvil_network: Network) -> None:
     client = anvil_network.client(tokens=10)
     receiver = Wallet.create().address
     store = EventStore(client.events, finality=2)
@@ -81,13 +78,13 @@ def test_events_have_enough_blocks_above_them_to_be_final(anvil_network: Network
     assert [event.tx_hash for event in store.find("Transfer", to=receiver, final=True)] == [sent.tx_hash]
 
 
-def read_for_ever(url: str, deployment: Path, folder: Path) -> None:
+def refresh_forever(url: str, deployment: Path, folder: Path) -> None:
     client = connect(url, deployment, state_dir=folder)
     while True:
         client.history.refresh()
 
 
-def test_a_process_killed_while_it_reads_leaves_a_store_to_go_on_with(network: Network, tmp_path: Path) -> None:
+def test_store_resumes_after_a_crash_during_sync(network: Network, tmp_path: Path) -> None:
     client = network.client(tokens=100)
     receiver = Wallet.create().address
     deployment = tmp_path / "deployment.json"
@@ -95,7 +92,7 @@ def test_a_process_killed_while_it_reads_leaves_a_store_to_go_on_with(network: N
     heir = connect(network.url, deployment, state_dir=tmp_path / "state")
     sent = []
     for _ in range(3):
-        reader = READER.Process(target=read_for_ever, args=(network.url, deployment, tmp_path / "state"))
+        reader = READER.Process(target=refresh_forever, args=(network.url, deployment, tmp_path / "state"))
         reader.start()
         try:
             sent += [client.token.transfer(receiver, 1).tx_hash for _ in range(5)]

@@ -1,8 +1,6 @@
-"""Events: decoded, and complete over chunks."""
+"""Event decoding and pagination."""
 
 from __future__ import annotations
-
-from typing import TYPE_CHECKING
 
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.actions import commit_submission, open_job, stake, top_up
@@ -10,14 +8,12 @@ from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.keystore import Wallet
-
-if TYPE_CHECKING:
-    from tests.integration.chain.conftest import Network
+from tests.support.chain.network import Network
 
 HYDRA = 10**18
 
 
-def test_events_of_all_contracts_come_in_the_order_of_the_chain(network: Network) -> None:
+def test_events_of_all_contracts_are_in_chain_order(network: Network) -> None:
     client = network.client(tokens=100 * HYDRA)
     start = client.events.head() + 1
     stake(client, Role.VALIDATOR, 30 * HYDRA)
@@ -53,7 +49,7 @@ def test_events_of_all_contracts_come_in_the_order_of_the_chain(network: Network
     assert order == sorted(order)
 
 
-def test_chunks_lose_and_repeat_nothing(network: Network) -> None:
+def test_pagination_has_no_gaps_or_duplicates(network: Network) -> None:
     client = network.client(tokens=10)
     start = client.events.head() + 1
     receiver = Wallet.create().address
@@ -66,7 +62,7 @@ def test_chunks_lose_and_repeat_nothing(network: Network) -> None:
     assert client.events.poll(client.events.head() + 5) == []
 
 
-def test_a_string_that_is_not_utf8_blinds_nobody(network: Network) -> None:
+def test_invalid_utf8_does_not_break_log_reading(network: Network) -> None:
     """A sponsor may put any bytes into a CID; the log must stay readable for the others."""
     client = network.client(tokens=10 * HYDRA)
     client.token.approve(client.escrow.address, 10 * HYDRA)

@@ -1,4 +1,4 @@
-"""Several endpoints for one chain: real sockets, some of them to a real chain, and what is wrong with the others."""
+"""Failover between healthy and faulty endpoints, over real sockets."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from hydra_node.devnet.chains import LocalChain
 
 @dataclass
 class Node:
-    """An endpoint that answers by itself, in front of no chain. Its fields may be changed at any time."""
+    """A fake endpoint whose fields may be changed at any time."""
 
     chain_id: int = 1337
     genesis: str | None = "0xaa"
@@ -45,7 +45,7 @@ class Node:
 
 @contextmanager
 def serving(*nodes: Node) -> Iterator[str]:
-    """The addresses of the nodes, as one text."""
+    """Serve the nodes and yield their comma-separated URLs."""
     servers = [ThreadingHTTPServer(("127.0.0.1", 0), _handler(node)) for node in nodes]
     for node, server in zip(nodes, servers, strict=True):
         server.daemon_threads = True
@@ -82,14 +82,14 @@ def _handler(node: Node) -> type[BaseHTTPRequestHandler]:
 
 
 @pytest.fixture
-def short_rests(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An endpoint is asked again a fiftieth of a second after it failed."""
-    monkeypatch.setattr(endpoints, "FIRST_REST", 0.02)
-    monkeypatch.setattr(endpoints, "LONGEST_REST", 0.02)
+def short_cooldown(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the endpoint cooldown to 20 ms."""
+    monkeypatch.setattr(endpoints, "INITIAL_COOLDOWN", 0.02)
+    monkeypatch.setattr(endpoints, "MAX_COOLDOWN", 0.02)
 
 
 @pytest.mark.parametrize("fault", ["down", "busy", "hanging", "not a chain"])
-def test_the_second_endpoint_answers_when_the_first_does_not(fault: str, unused_port: int) -> None:
+def test_fails_over_to_the_second_endpoint(fault: str, unused_port: int) -> None:
     first, second = Node(name="first"), Node(name="second")
     with serving(first, second):
         if fault == "down":
@@ -108,24 +108,24 @@ def test_the_first_is_used_while_it_works() -> None:
     assert not second.asked
 
 
-def test_one_endpoint_is_asked_nothing_but_the_question() -> None:
+def test_single_endpoint_has_no_health_check() -> None:
     only = Node(name="only")
     with serving(only) as url:
         assert Rpc(url).request("web3_clientVersion") == "only"
     assert only.asked == ["web3_clientVersion"]
 
 
-def test_no_proxy_stands_before_a_chain_on_this_machine(monkeypatch: pytest.MonkeyPatch, unused_port: int) -> None:
+def test_loopback_bypasses_the_http_proxy(monkeypatch: pytest.MonkeyPatch, unused_port: int) -> None:
     for name in ("HTTP_PROXY", "http_proxy", "ALL_PROXY"):
         monkeypatch.setenv(name, f"http://127.0.0.1:{unused_port}")
     monkeypatch.delenv("no_proxy", raising=False)
     monkeypatch.delenv("NO_PROXY", raising=False)
     with serving(Node(name="near")) as url:
-        assert Rpc(url, patience=1).request("web3_clientVersion") == "near"
+        assert Rpc(url, retry_timeout=1).request("web3_clientVersion") == "near"
 
 
-@pytest.mark.usefixtures("short_rests")
-def test_an_endpoint_that_comes_back_is_used_again() -> None:
+@pytest.mark.usefixtures("short_cooldown")
+def test_recovered_endpoint_is_used_again() -> None:
     first, second = Node(name="first", status=503), Node(name="second")
     with serving(first, second) as urls:
         rpc = Rpc(urls)
@@ -137,23 +137,19 @@ def test_an_endpoint_that_comes_back_is_used_again() -> None:
     raise AssertionError("the first endpoint was never used again")
 
 
-@pytest.mark.usefixtures("short_rests")
-def test_a_slow_endpoint_gets_the_time_to_show_what_it_serves(
-    unused_port: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.usefixtures("short_cooldown")
+def test_health_check_timeout_grows_for_a_slow_endpoint(unused_port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(provider, "INITIAL_TIMEOUT", 0.05)
     with serving(Node(name="slow", seconds=0.2)) as url:
         assert Rpc(f"http://127.0.0.1:{unused_port},{url}").request("web3_clientVersion") == "slow"
 
 
 @pytest.mark.parametrize("strange", [Node(chain_id=5, name="strange"), Node(genesis="0xbb", name="strange")])
-@pytest.mark.usefixtures("short_rests")
-def test_an_endpoint_of_another_chain_is_told_of_and_asked_nothing_else(
-    strange: Node, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.usefixtures("short_cooldown")
+def test_wrong_chain_endpoint_is_logged_and_banned(strange: Node, caplog: pytest.LogCaptureFixture) -> None:
     first = Node(name="first")
     with serving(first, strange) as urls, caplog.at_level(logging.WARNING):
-        rpc = Rpc(urls, patience=0.5)
+        rpc = Rpc(urls, retry_timeout=0.5)
         assert rpc.chain_id == 1337
         first.status = 503
         for method in ("web3_clientVersion", SEND):
@@ -166,7 +162,7 @@ def test_an_endpoint_of_another_chain_is_told_of_and_asked_nothing_else(
     assert "secret" not in caplog.text
 
 
-def test_endpoints_of_another_chain_only_are_refused() -> None:
+def test_all_endpoints_on_the_wrong_chain_raises() -> None:
     with (
         serving(Node(chain_id=5), Node(chain_id=6)) as urls,
         pytest.raises(WrongChainError, match="serves chain 5, not 7"),
@@ -174,22 +170,22 @@ def test_endpoints_of_another_chain_only_are_refused() -> None:
         _ = Rpc(urls, chain_id=7).chain_id
 
 
-def test_an_endpoint_of_another_chain_does_no_harm_in_the_first_place() -> None:
+def test_wrong_chain_primary_is_skipped() -> None:
     with serving(Node(chain_id=5), Node(chain_id=7)) as urls:
         assert Rpc(urls, chain_id=7).chain_id == 7
 
 
-def test_no_endpoint_at_all_among_several_is_named_at_once() -> None:
+def test_all_endpoints_invalid_fails_immediately() -> None:
     first, second = Node(status=404), Node(genesis=None)
     with serving(first, second) as urls, pytest.raises(UnknownEndpointError):
         Rpc(urls).request("web3_clientVersion")
     assert len(first.asked) == 1
 
 
-def test_one_that_is_far_behind_waits_until_it_has_caught_up() -> None:
+def test_lagging_endpoint_is_skipped_until_synced() -> None:
     first, second = Node(name="first", head=200), Node(name="second", head=100)
     with serving(first, second) as urls:
-        rpc = Rpc(urls, patience=0.5)
+        rpc = Rpc(urls, retry_timeout=0.5)
         assert int(rpc.request("eth_blockNumber"), 16) == 200
         first.status = 503
         with pytest.raises(RpcUnavailableError, match="too many blocks behind"):
@@ -198,10 +194,10 @@ def test_one_that_is_far_behind_waits_until_it_has_caught_up() -> None:
         assert rpc.request("web3_clientVersion") == "second"
 
 
-def test_all_that_are_down_are_named_without_their_keys() -> None:
+def test_outage_error_lists_redacted_endpoints() -> None:
     nodes = Node(status=503), Node(status=500)
     with serving(*nodes) as urls, pytest.raises(RpcUnavailableError) as caught:
-        Rpc(urls, patience=0.3).request("web3_clientVersion")
+        Rpc(urls, retry_timeout=0.3).request("web3_clientVersion")
     text = str(caught.value)
     assert "HTTP status 503" in text
     assert "HTTP status 500" in text
@@ -209,7 +205,7 @@ def test_all_that_are_down_are_named_without_their_keys() -> None:
     assert "secret" not in text
 
 
-def test_what_may_have_arrived_is_not_sent_to_the_next() -> None:
+def test_possibly_delivered_send_does_not_fail_over() -> None:
     first, second = Node(name="first"), Node(name="second")
     with serving(first, second) as urls:
         rpc = Rpc(urls, timeout=0.3)
@@ -220,7 +216,7 @@ def test_what_may_have_arrived_is_not_sent_to_the_next() -> None:
     assert SEND not in second.asked
 
 
-def test_what_has_not_arrived_is_sent_to_the_next() -> None:
+def test_undelivered_send_fails_over() -> None:
     first, second = Node(name="first"), Node(name="second")
     with serving(first, second) as urls:
         rpc = Rpc(urls)
@@ -229,7 +225,7 @@ def test_what_has_not_arrived_is_sent_to_the_next() -> None:
         assert rpc.request(SEND, "0x00") == "second"
 
 
-def test_an_error_of_the_chain_is_its_answer(chain: LocalChain, unused_port: int) -> None:
+def test_error_response_is_propagated(chain: LocalChain, unused_port: int) -> None:
     rpc = Rpc(f"http://127.0.0.1:{unused_port}, {chain.rpc_url}")
     assert rpc.chain_id == chain.chain_id
     with pytest.raises(RpcError):
@@ -239,8 +235,8 @@ def test_an_error_of_the_chain_is_its_answer(chain: LocalChain, unused_port: int
 @pytest.mark.parametrize(
     "urls", ["", ",", "http://127.0.0.1:1,ftp://127.0.0.1", "http://127.0.0.1:99999", "http://[::1", "http://"]
 )
-def test_what_is_no_address_among_several_is_refused(urls: str) -> None:
-    with pytest.raises(UnknownEndpointError, match="no address of a chain"):
+def test_invalid_url_in_a_list_is_rejected(urls: str) -> None:
+    with pytest.raises(UnknownEndpointError, match="invalid RPC URL"):
         Rpc(urls)
 
 
@@ -259,20 +255,20 @@ def test_what_is_no_address_among_several_is_refused(urls: str) -> None:
         "ws://127.0.0.1/#secret",
     ],
 )
-def test_an_address_that_is_refused_does_not_show_its_key(url: str) -> None:
+def test_invalid_url_is_redacted(url: str) -> None:
     with pytest.raises(UnknownEndpointError) as caught:
         Rpc(url)
     assert "secret" not in str(caught.value)
     assert "secret" not in repr(caught.value)
 
 
-def test_addresses_that_are_one_count_once(unused_port: int) -> None:
+def test_duplicate_urls_are_merged(unused_port: int) -> None:
     url = f"http://127.0.0.1:{unused_port}"
     assert repr(Rpc(f"{url},{url}")) == repr(Rpc(url))
 
 
-def test_a_blackhole_is_left_alone_and_does_not_cost_each_request(chain: LocalChain) -> None:
-    """The first address takes connections and never answers: it is tried once, then left alone for its rest."""
+def test_blackhole_does_not_delay_every_request(chain: LocalChain) -> None:
+    """The first endpoint accepts connections but never responds, so it is skipped during its cooldown."""
     with socket.create_server(("127.0.0.1", 0)) as hole:
         rpc = Rpc(f"http://127.0.0.1:{hole.getsockname()[1]},{chain.rpc_url}", timeout=0.3)
         hole.settimeout(0.0)

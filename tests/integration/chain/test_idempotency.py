@@ -1,10 +1,10 @@
-"""Somebody repeats what broke off before its end was known: it is done once, and nothing is sent unasked."""
+"""Retrying an interrupted send executes it once, and nothing is sent implicitly."""
 
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -22,18 +22,14 @@ from hydra_node.chain.tx.transactions import (
 )
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainSpec, launch
-from tests.integration.chain.test_outbox import balance, gift
-from tests.integration.chain.test_sender import mining_stopped
+from tests.support.chain.network import Network, balance, gift, mining_stopped
 from tests.support.chain.rpc import InterceptedRpc
-
-if TYPE_CHECKING:
-    from tests.integration.chain.conftest import Network
 
 HYDRA = 10**18
 
 
-class Gone(InterceptedRpc):
-    """A chain that cannot be reached from the first transaction on, which it may have taken (`takes`)."""
+class OutageAfterSend(InterceptedRpc):
+    """A connection that fails from the first send onward. `takes` is whether that send is delivered."""
 
     takes = True
     gone = False
@@ -48,12 +44,12 @@ class Gone(InterceptedRpc):
         return super().request(method, *params)
 
 
-class GoneBefore(Gone):
+class OutageBeforeSend(OutageAfterSend):
     takes = False
 
 
-class StartedAnew(InterceptedRpc):
-    """An address at which another chain answers from some moment on."""
+class ResetChain(InterceptedRpc):
+    """A connection that can be switched to a different chain."""
 
     anew: Rpc | None = None
 
@@ -61,23 +57,21 @@ class StartedAnew(InterceptedRpc):
         return self.anew.request(method, *params) if self.anew else super().request(method, *params)
 
 
-@pytest.mark.parametrize("chain_", [Gone, GoneBefore])
-def test_what_broke_off_is_done_once_when_it_is_repeated(
-    anvil_network: Network, tmp_path: Path, chain_: type[Rpc]
-) -> None:
+@pytest.mark.parametrize("chain_", [OutageAfterSend, OutageBeforeSend])
+def test_retry_after_an_outage_executes_once(anvil_network: Network, tmp_path: Path, chain_: type[Rpc]) -> None:
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
-    with pytest.raises(TransactionStatusUnknownError, match=r"may be mined or not.*same command goes on"):
+    with pytest.raises(TransactionStatusUnknownError, match=r"may or may not be mined.*rerun the command"):
         Sender(chain_(network.url), wallet, tmp_path).send(gift(receiver))
     again = Sender(network.rpc, wallet, tmp_path)
     receipt = again.send(gift(receiver))
     assert balance(network, receiver) == 7
-    assert again.outbox.untold() == []
+    assert again.outbox.unacknowledged() == []
     assert again.send(gift(receiver)).tx_hash != receipt.tx_hash, "now it is a wish of its own"
     assert balance(network, receiver) == 14
 
 
-def test_what_took_too_long_is_not_paid_twice_either(anvil_network: Network, tmp_path: Path) -> None:
+def test_retry_after_a_timeout_executes_once(anvil_network: Network, tmp_path: Path) -> None:
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path)
@@ -89,27 +83,27 @@ def test_what_took_too_long_is_not_paid_twice_either(anvil_network: Network, tmp
     assert balance(network, receiver) == 7
 
 
-def test_to_look_sends_nothing(anvil_network: Network, tmp_path: Path) -> None:
-    """Who wants to cancel must not find that asking has sent it."""
+def test_refresh_sends_nothing(anvil_network: Network, tmp_path: Path) -> None:
+    """Checking the status must not broadcast a transaction that the user wants to cancel."""
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     with pytest.raises(TransactionStatusUnknownError):
-        Sender(GoneBefore(network.url), wallet, tmp_path).send(gift(receiver))
+        Sender(OutageBeforeSend(network.url), wallet, tmp_path).send(gift(receiver))
     sender = Sender(network.rpc, wallet, tmp_path)
-    sender.look()
-    (entry,) = sender.outbox.untold()
+    sender.refresh()
+    (entry,) = sender.outbox.unacknowledged()
     assert (entry.state, balance(network, receiver)) == (TxState.SENT, 0)
     with mining_stopped(network):
         sender.cancel(entry.number)
         network.rpc.request("anvil_mine", "0x1")
-    sender.look()
+    sender.refresh()
     assert sender.outbox.entry(entry.number).state is TxState.REPLACED
     assert balance(network, receiver) == 0
     sender.send(gift(receiver))
-    assert balance(network, receiver) == 7, "what was cancelled may be asked for again"
+    assert balance(network, receiver) == 7, "a canceled call can be sent again"
 
 
-def test_a_bump_hurries_the_cancellation_not_what_was_cancelled(anvil_network: Network, tmp_path: Path) -> None:
+def test_bump_after_cancel_bumps_the_cancellation(anvil_network: Network, tmp_path: Path) -> None:
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path)
@@ -118,12 +112,12 @@ def test_a_bump_hurries_the_cancellation_not_what_was_cancelled(anvil_network: N
         sender.cancel(sent.number)
         sender.bump(sent.number)
         network.rpc.request("anvil_mine", "0x1")
-    with pytest.raises(TransactionReplacedError, match="was cancelled"):
+    with pytest.raises(TransactionReplacedError, match="was canceled"):
         sender.wait(sent)
     assert balance(network, receiver) == 0
 
 
-def test_a_reorganisation_under_a_living_process_loses_nothing(anvil_network: Network, tmp_path: Path) -> None:
+def test_running_sender_recovers_from_a_reorg(anvil_network: Network, tmp_path: Path) -> None:
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path, finality=50)
@@ -135,39 +129,39 @@ def test_a_reorganisation_under_a_living_process_loses_nothing(anvil_network: Ne
     assert balance(network, receiver) == 7
 
 
-def test_a_chain_that_was_started_anew_gets_nothing_of_the_old_one(anvil_network: Network, tmp_path: Path) -> None:
-    """Both have the same id, so the new one would take it."""
+def test_transactions_are_not_replayed_on_a_reset_chain(anvil_network: Network, tmp_path: Path) -> None:
+    """The chain IDs are equal, so the new chain would accept the transaction."""
     network = anvil_network
-    rpc = StartedAnew(network.url)
+    rpc = ResetChain(network.url)
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0)
     with mining_stopped(network):
         sent = sender.submit(sender.simulate(gift(receiver)))
         with launch(ChainSpec("embedded"), tmp_path / "log") as other:
             rpc.anew = Rpc(other.rpc_url)
-            with pytest.raises(WrongChainError, match="started anew"):
+            with pytest.raises(WrongChainError, match="was reset"):
                 sender.wait(sent, timeout=20)
             assert int(rpc.request("eth_getTransactionCount", wallet.address, "pending"), 16) == 0
 
 
-def test_stakes_at_once_do_not_use_up_each_others_allowance(anvil_network: Network) -> None:
+def test_concurrent_stakes_do_not_race_on_the_allowance(anvil_network: Network) -> None:
     client = anvil_network.client(tokens=400 * HYDRA)
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda part: actions.stake(client, Role.TRAINER, part * HYDRA), (101, 102, 90, 107)))
     assert client.stakes.stake_of(Role.TRAINER, client.address) == 400 * HYDRA
 
 
-def test_a_full_disk_is_not_taken_for_damage(anvil_network: Network, tmp_path: Path) -> None:
-    """Whoever moved the file away then would lose what is to be sent again."""
+def test_full_disk_is_not_reported_as_corruption(anvil_network: Network, tmp_path: Path) -> None:
+    """Following the remedy for corruption would lose pending transactions."""
     sender = Sender(anvil_network.rpc, anvil_network.account().wallet, tmp_path)
     (size,) = sender.outbox._db.execute("PRAGMA page_count").fetchone()
     sender.outbox._db.execute(f"PRAGMA max_page_count = {size}")
-    with pytest.raises(OutboxUnusableError, match=r"full.*leave the file where it is.*free some space"):
+    with pytest.raises(OutboxUnusableError, match=r"full.*keep the file.*free some space"):
         for _ in range(100):
             sender.outbox.prepare(gift(sender.address))
 
 
-def test_damage_behind_the_first_page_is_named_too(anvil_network: Network, tmp_path: Path) -> None:
+def test_corruption_after_the_first_page_is_reported(anvil_network: Network, tmp_path: Path) -> None:
     sender = Sender(anvil_network.rpc, anvil_network.account().wallet, tmp_path)
     for _ in range(50):
         sender.outbox.prepare(gift(sender.address))
@@ -180,7 +174,7 @@ def test_damage_behind_the_first_page_is_named_too(anvil_network: Network, tmp_p
         Outbox(file).entries()
 
 
-def test_who_only_reads_leaves_no_trace(anvil_network: Network, tmp_path: Path) -> None:
+def test_reading_creates_no_owner_lock(anvil_network: Network, tmp_path: Path) -> None:
     sender = Sender(anvil_network.rpc, anvil_network.account().wallet, tmp_path)
-    sender.look()
+    sender.refresh()
     assert not (tmp_path / "outbox" / "owners").exists()

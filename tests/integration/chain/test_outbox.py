@@ -1,4 +1,4 @@
-"""What an account has sent, across restarts, reorganisations, bumps and cancellations."""
+"""The outbox across restarts, reorgs, fee bumps and cancellations."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import os
 import subprocess
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -18,31 +17,19 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import (
-    ContractCall,
     FeeTooLowError,
     NotPendingError,
     TransactionReplacedError,
     TransactionTimeoutError,
 )
 from hydra_node.chain.wallet.keystore import Wallet
-from tests.integration.chain.test_sender import mining_stopped
-
-if TYPE_CHECKING:
-    from tests.integration.chain.conftest import Network
+from tests.support.chain.network import Network, balance, gift, mining_stopped
 
 GWEI = 10**9
 HYDRA = 10**18
 
 
-def gift(receiver: str, value: int = 7) -> ContractCall:
-    return ContractCall("gift", receiver, b"", value=value, gas=21_000)
-
-
-def balance(network: Network, account: str) -> int:
-    return int(network.rpc.request("eth_getBalance", account, "latest"), 16)
-
-
-def test_a_key_is_done_once_however_often_it_is_asked_for(network: Network, tmp_path: Path) -> None:
+def test_idempotency_key_sends_once(network: Network, tmp_path: Path) -> None:
     wallet, receiver = network.account().wallet, Wallet.create().address
     first = Sender(network.rpc, wallet, tmp_path).send(gift(receiver), key="pay")
     again = Sender(network.rpc, wallet, tmp_path).send(gift(receiver), key="pay")
@@ -50,7 +37,7 @@ def test_a_key_is_done_once_however_often_it_is_asked_for(network: Network, tmp_
     assert balance(network, receiver) == 7
 
 
-def test_a_key_means_something_else_in_another_contract(network: Network) -> None:
+def test_idempotency_key_is_scoped_to_the_contract(network: Network) -> None:
     client = network.client(tokens=5)
     receiver = Wallet.create().address
     first = client.token.transfer(receiver, 1, key="once")
@@ -61,7 +48,7 @@ def test_a_key_means_something_else_in_another_contract(network: Network) -> Non
     assert client.token.balance_of(receiver) == 1
 
 
-def test_a_commitment_asked_for_twice_leaves_one_bond(network: Network) -> None:
+def test_repeated_commitment_posts_one_bond(network: Network) -> None:
     sponsor, contributor = network.client(tokens=20 * HYDRA), network.client(tokens=20 * HYDRA)
     exit_time = chain_time(network.rpc) + 100_000
     campaign = open_job(
@@ -73,7 +60,7 @@ def test_a_commitment_asked_for_twice_leaves_one_bond(network: Network) -> None:
     assert contributor.token.balance_of(contributor.address) == 19 * HYDRA
 
 
-def test_what_was_refused_may_be_asked_for_again(network: Network, tmp_path: Path) -> None:
+def test_reverted_call_can_be_retried(network: Network, tmp_path: Path) -> None:
     account = network.account(tokens=5)
     sender = Sender(network.rpc, account.wallet, tmp_path)
     token = network.treasury.token
@@ -86,8 +73,8 @@ def test_what_was_refused_may_be_asked_for_again(network: Network, tmp_path: Pat
     assert [entry.state for entry in sender.outbox.entries()] == [TxState.FAILED, TxState.FINAL]
 
 
-def test_what_a_dead_process_never_sent_is_given_up_by_name(network: Network, tmp_path: Path) -> None:
-    """One that was asked for with a key waits to be asked for again; one without is nobody's any more."""
+def test_unsent_entry_of_a_dead_process_fails_with_a_reason(network: Network, tmp_path: Path) -> None:
+    """An entry with a key is kept for a retry; one without a key is orphaned."""
     wallet = network.account().wallet
     script = (
         "import os, sys; from pathlib import Path; from hydra_node.chain.tx.outbox import Outbox;"
@@ -99,14 +86,14 @@ def test_what_a_dead_process_never_sent_is_given_up_by_name(network: Network, tm
     (file,) = (tmp_path / "outbox").glob("*.sqlite")
     done = subprocess.run([sys.executable, "-c", script, str(file), wallet.address], env=dict(os.environ), check=False)
     assert done.returncode == -9
-    assert sender.settle() == []
+    assert sender.recover() == []
     nameless, named = sender.outbox.entries()
     assert (nameless.state, named.state) == (TxState.FAILED, TxState.PREPARED)
-    assert "ended before it was sent" in (nameless.reason or "")
+    assert "exited before it was sent" in (nameless.reason or "")
 
 
-def test_a_reorganisation_does_not_lose_a_transaction(anvil_network: Network, tmp_path: Path) -> None:
-    """Three blocks are replaced by others without it: it is sent again, the same bytes, and becomes final later."""
+def test_reorg_does_not_lose_a_transaction(anvil_network: Network, tmp_path: Path) -> None:
+    """After a three-block reorg drops it, the same bytes are rebroadcast and finalized."""
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path, finality=4)
@@ -117,16 +104,16 @@ def test_a_reorganisation_does_not_lose_a_transaction(anvil_network: Network, tm
         network.rpc.request("anvil_rollback", 3)
         network.rpc.request("anvil_mine", "0x5")
         assert balance(network, receiver) == 0
-        (open_again,) = sender.settle()
+        (open_again,) = sender.recover()
         assert open_again.state is TxState.SENT
         network.rpc.request("anvil_mine", "0x1")
-    sender.settle()
+    sender.recover()
     (entry,) = sender.outbox.entries()
     assert entry.state is TxState.MINED
-    assert [offer.tx_hash for offer in entry.offers] == [receipt.tx_hash]
+    assert [attempt.tx_hash for attempt in entry.attempts] == [receipt.tx_hash]
     assert balance(network, receiver) == 7
     network.rpc.request("anvil_mine", "0x4")
-    assert sender.settle() == []
+    assert sender.recover() == []
     assert sender.outbox.entries()[0].state is TxState.FINAL
 
 
@@ -136,20 +123,20 @@ def test_a_stuck_transaction_is_bumped_up_to_the_limit(anvil_network: Network, t
     sender = Sender(network.rpc, wallet, tmp_path)
     with mining_stopped(network):
         sent = sender.submit(sender.simulate(gift(receiver)))
-        offered = sender.outbox.entry(sent.number).offers[-1].fees.limit
+        offered = sender.outbox.entry(sent.number).attempts[-1].fees.limit
         sender.max_fee = offered
         with pytest.raises(FeeTooLowError, match="gwei"):
             sender.bump(sent.number)
         sender.max_fee = 2 * offered
-        assert sender.bump(sent.number).offers[-1].fees.limit > offered
+        assert sender.bump(sent.number).attempts[-1].fees.limit > offered
         network.rpc.request("anvil_mine", "0x1")
-    assert sender.wait(sent).tx_hash == sender.outbox.entry(sent.number).offers[-1].tx_hash
+    assert sender.wait(sent).tx_hash == sender.outbox.entry(sent.number).attempts[-1].tx_hash
     with pytest.raises(NotPendingError, match="final"):
         sender.bump(sent.number)
 
 
-def test_the_limit_holds_while_it_waits(anvil_network: Network, tmp_path: Path) -> None:
-    """Stuck under its limit, it keeps its offer and is mined when blocks come again."""
+def test_fee_cap_holds_while_waiting(anvil_network: Network, tmp_path: Path) -> None:
+    """A transaction at the fee cap is not replaced, and is mined when mining resumes."""
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0, max_fee=3 * GWEI)
@@ -157,13 +144,13 @@ def test_the_limit_holds_while_it_waits(anvil_network: Network, tmp_path: Path) 
         sent = sender.submit(sender.simulate(gift(receiver)))
         with pytest.raises(TransactionTimeoutError):
             sender.wait(sent, timeout=0.5)
-        assert all(offer.fees.limit <= 3 * GWEI for offer in sender.outbox.entry(sent.number).offers)
+        assert all(attempt.fees.limit <= 3 * GWEI for attempt in sender.outbox.entry(sent.number).attempts)
         network.rpc.request("anvil_mine", "0x1")
     sender.wait(sent, timeout=10)
     assert balance(network, receiver) == 7
 
 
-def test_a_cancelled_transaction_does_nothing(anvil_network: Network, tmp_path: Path) -> None:
+def test_canceled_transaction_has_no_effect(anvil_network: Network, tmp_path: Path) -> None:
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path)
@@ -171,10 +158,10 @@ def test_a_cancelled_transaction_does_nothing(anvil_network: Network, tmp_path: 
         sent = sender.submit(sender.simulate(gift(receiver)))
         sender.cancel(sent.number)
         network.rpc.request("anvil_mine", "0x1")
-    with pytest.raises(TransactionReplacedError, match="cancelled"):
+    with pytest.raises(TransactionReplacedError, match="canceled"):
         sender.wait(sent, timeout=10)
     entry = sender.outbox.entry(sent.number)
-    assert (entry.state, entry.reason) == (TxState.REPLACED, "gift was cancelled")
+    assert (entry.state, entry.reason) == (TxState.REPLACED, "gift was canceled")
     assert balance(network, receiver) == 0
     sender.send(gift(receiver))
     assert balance(network, receiver) == 7

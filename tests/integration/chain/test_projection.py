@@ -1,18 +1,14 @@
-"""The books that the events add up to are the contracts' own."""
+"""The projection of the events matches the contracts' state."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.actions import commit_submission, open_job, stake, top_up
-from hydra_node.chain.contracts.projection import books
+from hydra_node.chain.contracts.projection import project_events
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.rpc.clock import chain_time
-from tests.support.chain.projection_check import assert_books_are_the_contracts
-
-if TYPE_CHECKING:
-    from tests.integration.chain.conftest import Network
+from tests.support.chain.network import Network
+from tests.support.chain.projection_check import assert_projection_matches_contracts
 
 HYDRA = 10**18
 
@@ -33,9 +29,9 @@ def test_money_stakes_and_submissions(network: Network) -> None:
     contributor.submissions.revoke(revoked)
 
     sponsor.history.refresh()
-    held = books(sponsor.history.all())
+    held = project_events(sponsor.history.all())
     assert {campaign, training} <= held.jobs.keys()
     assert {kept, revoked} <= held.submissions.keys()
     assert held.stake(Role.VALIDATOR, contributor.address).thawing == 20 * HYDRA
     assert held.stake(Role.TRAINER, sponsor.address).active == 0
-    assert_books_are_the_contracts(sponsor)
+    assert_projection_matches_contracts(sponsor)

@@ -1,4 +1,4 @@
-"""The connection against servers that are down, busy, slow or something else: real sockets, one answer at a time."""
+"""`Rpc` against real HTTP servers that are down, overloaded, slow or not JSON-RPC."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def answer(content: object, status: int = 200) -> Answer:
 
 @contextmanager
 def server(answers: list[Answer]) -> Iterator[tuple[str, list[str]]]:
-    """A server that gives these answers in turn, the last for ever; also the methods it was asked for."""
+    """Serve the responses in order, repeating the last. Yield the URL and the list of requested methods."""
     asked: list[str] = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -57,11 +57,11 @@ def server(answers: list[Answer]) -> Iterator[tuple[str, list[str]]]:
             thread.join()
 
 
-def test_a_chain_that_is_down_is_one_line_with_the_address(unused_port: int) -> None:
+def test_unreachable_endpoint_gives_a_one_line_error(unused_port: int) -> None:
     with pytest.raises(RpcUnavailableError) as caught:
-        Rpc(f"http://127.0.0.1:{unused_port}", patience=0.3).request("eth_blockNumber")
+        Rpc(f"http://127.0.0.1:{unused_port}", retry_timeout=0.3).request("eth_blockNumber")
     text = str(caught.value)
-    assert f"the chain at http://127.0.0.1:{unused_port} did not answer within 0.3 s" in text
+    assert f"the chain at http://127.0.0.1:{unused_port} did not respond within 0.3 s" in text
     assert "refused" in text
     assert "\n" not in text
     assert caught.value.__cause__ is None
@@ -78,16 +78,16 @@ def test_a_chain_that_is_down_is_one_line_with_the_address(unused_port: int) -> 
         answer({"jsonrpc": "2.0", "id": 0, "error": {"code": 429, "message": "too many requests"}}),
     ],
 )
-def test_a_busy_chain_is_asked_again(busy: Answer) -> None:
+def test_transient_failure_is_retried(busy: Answer) -> None:
     with server([busy, busy, answer(GOOD)]) as (url, asked):
         assert Rpc(url).chain_id == 1337
     assert asked == ["eth_chainId"] * 3
 
 
-def test_a_chain_that_starts_late_is_waited_for(unused_port: int) -> None:
+def test_retries_until_the_endpoint_starts(unused_port: int) -> None:
     results: list[int] = []
     asking = threading.Thread(
-        target=lambda: results.append(Rpc(f"http://127.0.0.1:{unused_port}", patience=30).chain_id)
+        target=lambda: results.append(Rpc(f"http://127.0.0.1:{unused_port}", retry_timeout=30).chain_id)
     )
     asking.start()
 
@@ -111,20 +111,20 @@ def test_a_chain_that_starts_late_is_waited_for(unused_port: int) -> None:
     assert results == [1337]
 
 
-def test_a_chain_that_never_has_time_is_given_up() -> None:
+def test_retries_stop_at_the_deadline() -> None:
     with (
         server([(503, b"")]) as (url, asked),
         pytest.raises(RpcUnavailableError, match=r"within 0\.5 s \(HTTP status 503\)"),
     ):
-        Rpc(url, patience=0.5).request("eth_blockNumber")
+        Rpc(url, retry_timeout=0.5).request("eth_blockNumber")
     assert len(asked) > 1
 
 
-def test_a_chain_that_hangs_is_given_up(unused_port: int) -> None:
+def test_hanging_endpoint_times_out(unused_port: int) -> None:
     import socket
 
     with socket.create_server(("127.0.0.1", unused_port)), pytest.raises(RpcUnavailableError, match="timeout"):
-        Rpc(f"http://127.0.0.1:{unused_port}", patience=0.5, timeout=0.2).request("eth_blockNumber")
+        Rpc(f"http://127.0.0.1:{unused_port}", retry_timeout=0.5, timeout=0.2).request("eth_blockNumber")
 
 
 @pytest.mark.parametrize(
@@ -137,14 +137,14 @@ def test_a_chain_that_hangs_is_given_up(unused_port: int) -> None:
         (200, b"\xff\xfe"),
     ],
 )
-def test_a_server_that_is_no_chain_is_named_at_once(other: Answer) -> None:
+def test_non_rpc_server_fails_immediately(other: Answer) -> None:
     with server([other]) as (url, asked), pytest.raises(UnknownEndpointError) as caught:
         Rpc(url).request("eth_blockNumber")
     assert len(asked) == 1
     assert "\n" not in str(caught.value)
 
 
-def test_an_access_key_in_the_address_is_never_shown() -> None:
+def test_api_key_is_redacted() -> None:
     with server([(404, b"")]) as (url, _), pytest.raises(UnknownEndpointError) as caught:
         Rpc(url).request("eth_blockNumber")
     assert "secret-access-key" not in str(caught.value)
@@ -152,24 +152,24 @@ def test_an_access_key_in_the_address_is_never_shown() -> None:
 
 
 @pytest.mark.parametrize("url", ["", "127.0.0.1:8545", "ws://127.0.0.1:8545", "file:///etc/passwd", "http://"])
-def test_an_address_that_cannot_be_one_is_refused(url: str) -> None:
-    with pytest.raises(UnknownEndpointError, match="no address of a chain"):
+def test_invalid_url_is_rejected(url: str) -> None:
+    with pytest.raises(UnknownEndpointError, match="invalid RPC URL"):
         Rpc(url)
 
 
-def test_a_name_that_nobody_has_is_not_waited_for() -> None:
-    with pytest.raises(UnknownEndpointError, match=r"no machine is known as 'chain\.invalid'"):
+def test_dns_failure_is_not_retried() -> None:
+    with pytest.raises(UnknownEndpointError, match=r"cannot resolve host 'chain\.invalid'"):
         Rpc("http://chain.invalid:8545").request("eth_blockNumber")
 
 
-def test_an_error_of_the_chain_is_passed_on_in_one_line() -> None:
+def test_error_response_raises_rpc_error() -> None:
     refusal = {"jsonrpc": "2.0", "id": 0, "error": {"code": -32601, "message": "no\nsuch method"}}
     with server([answer(refusal)]) as (url, asked), pytest.raises(RpcError, match="no such method") as caught:
         Rpc(url).request("eth_magic")
     assert (caught.value.code, caught.value.method, len(asked)) == (-32601, "eth_magic", 1)
 
 
-def test_another_chain_is_refused(chain: LocalChain) -> None:
+def test_wrong_chain_id_is_rejected(chain: LocalChain) -> None:
     assert Rpc(chain.rpc_url).chain_id > 0
     with pytest.raises(WrongChainError, match="expected chain 5"):
         _ = Rpc(chain.rpc_url, chain_id=5).chain_id

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -20,10 +20,8 @@ from hydra_node.chain.tx.outbox import OutboxCorruptError, TxState
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, TransactionReplacedError, TransactionTimeoutError
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
+from tests.support.chain.network import Network, mining_stopped
 from tests.support.chain.rpc import InterceptedRpc
-
-if TYPE_CHECKING:
-    from tests.integration.chain.conftest import Network
 
 PASSWORD = "only for tests"
 SECONDS = 600
@@ -70,17 +68,17 @@ def send_from_two_processes(network: Network, directory: Path, count: int, how: 
     assert int(network.rpc.request("eth_getTransactionCount", account.wallet.address, "latest"), 16) == 2 * count
 
 
-def test_two_processes_on_one_account_never_meet_on_a_nonce(network: Network, tmp_path: Path) -> None:
+def test_two_processes_never_share_a_nonce(network: Network, tmp_path: Path) -> None:
     send_from_two_processes(network, tmp_path, 50, "one by one")
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(SECONDS)
-def test_nor_when_each_sends_two_hundred(network: Network, tmp_path: Path) -> None:
+def test_two_processes_never_share_a_nonce_under_load(network: Network, tmp_path: Path) -> None:
     send_from_two_processes(network, tmp_path, 200, "one by one")
 
 
-def test_nor_when_many_transactions_wait_for_one_block(paced_network: Network, tmp_path: Path) -> None:
+def test_two_processes_never_share_a_nonce_with_interval_mining(paced_network: Network, tmp_path: Path) -> None:
     send_from_two_processes(paced_network, tmp_path, 25, "all at once")
 
 
@@ -93,7 +91,7 @@ def test_threads_share_a_sender(network: Network) -> None:
     assert client.token.balance_of(receiver) == 20
 
 
-def test_somebody_who_ignores_the_lock_costs_a_retry_not_the_transaction(network: Network, tmp_path: Path) -> None:
+def test_sender_bypassing_the_lock_causes_only_a_retry(network: Network, tmp_path: Path) -> None:
     wallet = network.account().wallet
     ours, theirs = (Sender(network.rpc, wallet, tmp_path / name) for name in ("ours", "theirs"))
     call = ContractCall("gift", network.treasury.address, b"", value=1)
@@ -103,7 +101,7 @@ def test_somebody_who_ignores_the_lock_costs_a_retry_not_the_transaction(network
 
 
 class ReplyLost(InterceptedRpc):
-    """The chain takes every transaction, and no answer to one ever comes."""
+    """A connection that delivers every transaction but loses the response."""
 
     def request(self, method: str, *params: Any) -> Any:
         answer = super().request(method, *params)
@@ -113,7 +111,7 @@ class ReplyLost(InterceptedRpc):
 
 
 class RequestLost(InterceptedRpc):
-    """Every second transaction is lost on the way to the chain."""
+    """A connection that drops every second transaction."""
 
     sent = 0
 
@@ -126,9 +124,7 @@ class RequestLost(InterceptedRpc):
 
 
 @pytest.mark.parametrize("loss", [ReplyLost, RequestLost])
-def test_a_transaction_with_a_lost_request_or_answer_is_sent_once(
-    network: Network, tmp_path: Path, loss: type[Rpc]
-) -> None:
+def test_lost_request_or_response_sends_once(network: Network, tmp_path: Path, loss: type[Rpc]) -> None:
     account = network.account()
     sender = Sender(loss(network.url), account.wallet, tmp_path)
     for _ in range(3):
@@ -137,15 +133,15 @@ def test_a_transaction_with_a_lost_request_or_answer_is_sent_once(
 
 
 @pytest.mark.parametrize("loss", [ReplyLost, RequestLost])
-def test_and_when_it_waits_for_its_block(paced_network: Network, tmp_path: Path, loss: type[Rpc]) -> None:
+def test_lost_response_sends_once_with_interval_mining(paced_network: Network, tmp_path: Path, loss: type[Rpc]) -> None:
     account = paced_network.account()
     sender = Sender(loss(paced_network.url), account.wallet, tmp_path)
     sender.send_all([paced_network.treasury.token.call("approve", sender.address, amount) for amount in range(3)])
     assert int(paced_network.rpc.request("eth_getTransactionCount", sender.address, "latest"), 16) == 3
 
 
-def test_a_damaged_outbox_is_named_not_overwritten(network: Network, tmp_path: Path) -> None:
-    """It may have held what was sent: nobody but its owner can say that this does not matter."""
+def test_corrupt_outbox_is_reported_and_preserved(network: Network, tmp_path: Path) -> None:
+    """It may record sent transactions, so only the user can decide to discard it."""
     wallet = network.account().wallet
     Sender(network.rpc, wallet, tmp_path).send(ContractCall("gift", network.treasury.address, b"", value=1))
     (file,) = (tmp_path / "outbox").glob("*.sqlite")
@@ -157,7 +153,7 @@ def test_a_damaged_outbox_is_named_not_overwritten(network: Network, tmp_path: P
     assert file.read_bytes() == b"\x00garbage" * 1000
 
 
-def test_what_fails_only_when_mined_is_an_error_with_its_reason(anvil_network: Network) -> None:
+def test_on_chain_revert_reports_its_reason(anvil_network: Network) -> None:
     """Two transfers of everything pass the simulation; the second fails in the block."""
     network = anvil_network
     client = network.client(tokens=10)
@@ -174,7 +170,7 @@ def test_what_fails_only_when_mined_is_an_error_with_its_reason(anvil_network: N
     assert caught.value.transaction == f"0x{sent[1].hashes[0].hex()}"
 
 
-def test_a_stuck_transaction_is_offered_again_for_more_and_mined_once(anvil_network: Network, tmp_path: Path) -> None:
+def test_stuck_transaction_is_bumped_and_mined_once(anvil_network: Network, tmp_path: Path) -> None:
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0)
@@ -184,7 +180,7 @@ def test_a_stuck_transaction_is_offered_again_for_more_and_mined_once(anvil_netw
             sender.wait(sent, timeout=0.3)
         offered = caught.value.sent
         assert len(offered.hashes) > 1
-        fees = [offer.fees.limit for offer in sender.outbox.entry(sent.number).offers]
+        fees = [attempt.fees.limit for attempt in sender.outbox.entry(sent.number).attempts]
         assert fees == sorted(set(fees)), "each offer is higher than the one before"
         network.rpc.request("anvil_mine", "0x1")
     receipt = sender.wait(offered)
@@ -192,7 +188,7 @@ def test_a_stuck_transaction_is_offered_again_for_more_and_mined_once(anvil_netw
     assert int(network.rpc.request("eth_getBalance", receiver, "latest"), 16) == 7
 
 
-def test_a_transaction_whose_nonce_was_taken_is_named(anvil_network: Network, tmp_path: Path) -> None:
+def test_replaced_transaction_raises(anvil_network: Network, tmp_path: Path) -> None:
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path / "ours", bump_seconds=0.0, bump_blocks=0)
@@ -202,7 +198,7 @@ def test_a_transaction_whose_nonce_was_taken_is_named(anvil_network: Network, tm
         theirs = Sender(network.rpc, wallet, tmp_path / "theirs")
         theirs.submit(theirs.simulate(ContractCall("gift", receiver, b"", value=1)))
         network.rpc.request("anvil_mine", "0x1")
-    with pytest.raises(TransactionReplacedError, match="took the nonce 0"):
+    with pytest.raises(TransactionReplacedError, match="used nonce 0"):
         sender.wait(sent, timeout=10)
 
 
@@ -214,16 +210,3 @@ def test_confirmations_are_waited_for(anvil_network: Network, tmp_path: Path) ->
         sender.wait(sent, timeout=0.3, confirmations=2)
     network.rpc.request("anvil_mine", "0x2")
     assert sender.wait(sent, timeout=10, confirmations=2).block > 0
-
-
-class mining_stopped:
-    """Anvil makes no blocks inside, except when asked to."""
-
-    def __init__(self, network: Network) -> None:
-        self._rpc = network.rpc
-
-    def __enter__(self) -> None:
-        self._rpc.request("evm_setAutomine", False)
-
-    def __exit__(self, *error: object) -> None:
-        self._rpc.request("evm_setAutomine", True)

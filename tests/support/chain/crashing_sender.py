@@ -1,4 +1,4 @@
-"""A process that sends transactions and is killed at one moment of the outbox, when asked to."""
+"""A sender process that kills itself at a chosen outbox operation."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from hydra_node.chain.tx.transactions import ContractCall, TransactionRejectedEr
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
 
-STEPS = ("prepare", "simulated", "sign", "mined")
-MOMENTS = tuple(f"{moment} {step}" for step in STEPS for moment in ("before", "after"))
-PATIENCE = 4.0
+STEPS = ("prepare", "mark_simulated", "record_attempt", "mark_mined")
+CRASH_POINTS = tuple(f"{moment} {step}" for step in STEPS for moment in ("before", "after"))
+RETRY_TIMEOUT = 4.0
 
 
-class MortalOutbox(Outbox):
-    """Kills its process at the moment that is set, the first time that it comes."""
+class CrashingOutbox(Outbox):
+    """An outbox that kills the process when it first reaches the crash point."""
 
     moment = ""
 
@@ -31,18 +31,18 @@ class MortalOutbox(Outbox):
             os.kill(os.getpid(), signal.SIGKILL)
 
     def prepare(self, *arguments: Any, **keywords: Any) -> Any:
-        return self._mortally("prepare", *arguments, **keywords)
+        return self._crash_around("prepare", *arguments, **keywords)
 
-    def simulated(self, *arguments: Any, **keywords: Any) -> Any:
-        return self._mortally("simulated", *arguments, **keywords)
+    def mark_simulated(self, *arguments: Any, **keywords: Any) -> Any:
+        return self._crash_around("mark_simulated", *arguments, **keywords)
 
-    def sign(self, *arguments: Any, **keywords: Any) -> Any:
-        return self._mortally("sign", *arguments, **keywords)
+    def record_attempt(self, *arguments: Any, **keywords: Any) -> Any:
+        return self._crash_around("record_attempt", *arguments, **keywords)
 
-    def mined(self, *arguments: Any, **keywords: Any) -> Any:
-        return self._mortally("mined", *arguments, **keywords)
+    def mark_mined(self, *arguments: Any, **keywords: Any) -> Any:
+        return self._crash_around("mark_mined", *arguments, **keywords)
 
-    def _mortally(self, step: str, *arguments: Any, **keywords: Any) -> Any:
+    def _crash_around(self, step: str, *arguments: Any, **keywords: Any) -> Any:
         self._at(f"before {step}")
         result = getattr(super(), step)(*arguments, **keywords)
         self._at(f"after {step}")
@@ -50,12 +50,11 @@ class MortalOutbox(Outbox):
 
 
 def pay(url: str, key: bytes, folder: str, receivers: list[str], moment: str) -> None:
-    """Pay one wei to each receiver, each under a key of its own; exit status 0 when all are paid, 3 when the chain
-    could not be reached."""
-    MortalOutbox.moment = moment
-    vars(sender_module)["Outbox"] = MortalOutbox
+    """Pay each receiver one wei under its own idempotency key. Exit with 0, or 3 if the chain is unreachable."""
+    CrashingOutbox.moment = moment
+    vars(sender_module)["Outbox"] = CrashingOutbox
     try:
-        rpc = Rpc(url, patience=PATIENCE, timeout=2.0)
+        rpc = Rpc(url, retry_timeout=RETRY_TIMEOUT, timeout=2.0)
         sender = Sender(rpc, Wallet.from_key(key), Path(folder), bump_seconds=1.0, bump_blocks=0)
         for receiver in receivers:
             call = ContractCall("payment", receiver, b"", value=1, gas=21_000)

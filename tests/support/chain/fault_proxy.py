@@ -1,4 +1,4 @@
-"""A proxy in front of a chain's JSON-RPC that fails in the ways that networks and nodes do, by a seed."""
+"""A JSON-RPC proxy that injects seeded network and node faults."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DELAY_SECONDS = 0.15
 
 @dataclass
 class Plan:
-    """How often which fault comes. `on_send` is told of every transaction: before it is passed on, and after."""
+    """Fault probabilities. `on_send` is called before and after each transaction is forwarded."""
 
     seed: int
     rate: float
@@ -31,12 +31,12 @@ class Plan:
         self.random = random.Random(self.seed)
 
     def next(self) -> str | None:
-        """The fault of the next request, if any."""
+        """Return the fault for the next request, if any."""
         return self.random.choice(self.faults) if self.random.random() < self.rate else None
 
 
 class FaultProxy:
-    """Serves on a free port of `host` while it is entered; `plan` may be changed at any time."""
+    """A context manager that serves on a free port of `host`. `plan` may be changed at any time."""
 
     def __init__(self, url: str, plan: Plan, host: str = "127.0.0.1") -> None:
         self.plan = plan
@@ -61,10 +61,10 @@ class FaultProxy:
                 try:
                     super().handle()
                 except ConnectionError:
-                    """The client was killed; that is what these tests are about."""
+                    """Ignore errors, since the tests kill clients on purpose."""
 
             def log_message(self, *_arguments: Any) -> None:
-                """The test's output is for the test."""
+                """Suppress the access log."""
 
         self._server = ThreadingHTTPServer((host, 0), Handler)
         self._server.daemon_threads = True
@@ -109,7 +109,7 @@ class FaultProxy:
         return self._answer(handler, answer)
 
     def _as_before(self, request: dict[str, Any], answer: bytes) -> bytes:
-        """What the same question was answered when it was first asked, as a node that lags behind would."""
+        """Return the first response to an identical request, like a lagging node."""
         question = json.dumps([request["method"], request["params"]])
         old = json.loads(self._older.setdefault(question, answer))
         return json.dumps({**old, "id": request["id"]}).encode()

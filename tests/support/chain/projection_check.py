@@ -1,19 +1,19 @@
-"""Compare the books that a client's events add up to with what the contracts' own views say."""
+"""Comparison of the event projection with the contracts' view functions."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import books
+from hydra_node.chain.contracts.projection import project_events
 from hydra_node.chain.enums import RoundState
 from hydra_node.chain.rpc.clock import chain_time
 
 
-def assert_books_are_the_contracts(client: ChainClient) -> None:
-    """Every job, campaign, submission, round, stake, root and claim, number by number."""
+def assert_projection_matches_contracts(client: ChainClient) -> None:
+    """Compare every job, campaign, submission, round, stake, root and claim."""
     client.history.refresh()
-    held = books(client.history.all())
+    held = project_events(client.history.all())
     assert held.jobs == {number: client.escrow.job(number) for number in range(1, client.escrow.job_count() + 1)}
     assert held.campaigns == {number: client.submissions.campaign(number) for number in held.campaigns}
     assert held.trainings == {number: client.training.terms(number) for number in held.trainings}
@@ -40,8 +40,8 @@ def assert_books_are_the_contracts(client: ChainClient) -> None:
 
 
 def assert_rounds(client: ChainClient) -> None:
-    """A round's view tells also whether its commit window has ended."""
-    held = books(client.history.all())
+    """Compare rounds, allowing for the view also reflecting the commit deadline."""
+    held = project_events(client.history.all())
     now = chain_time(client.rpc)
     assert len(held.rounds) == client.quality.round_count()
     for number, known in held.rounds.items():

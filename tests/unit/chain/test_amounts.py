@@ -2,11 +2,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.chain.amounts import MAX_AMOUNT, WEI_PER_HYDRA, InvalidAmountError, counted, format_hydra, parse_hydra
+from hydra_node.chain.amounts import MAX_AMOUNT, WEI_PER_HYDRA, InvalidAmountError, format_hydra, parse_hydra, pluralize
 
 
 @given(st.integers(min_value=0, max_value=MAX_AMOUNT))
-def test_what_is_shown_can_be_typed_back(wei: int) -> None:
+def test_format_and_parse_round_trip(wei: int) -> None:
     assert parse_hydra(format_hydra(wei)) == wei
 
 
@@ -21,7 +21,7 @@ def test_what_is_shown_can_be_typed_back(wei: int) -> None:
         ("0", 0),
     ],
 )
-def test_amounts_as_people_write_them(text: str, wei: int) -> None:
+def test_valid_amounts_are_parsed(text: str, wei: int) -> None:
     assert parse_hydra(text) == wei
 
 
@@ -44,16 +44,16 @@ def test_amounts_as_people_write_them(text: str, wei: int) -> None:
         "nan",
     ],
 )
-def test_anything_else_is_refused_by_name(text: str) -> None:
+def test_invalid_amounts_are_rejected(text: str) -> None:
     with pytest.raises(InvalidAmountError, match="is not an amount"):
         parse_hydra(text)
 
 
-def test_amounts_are_shown_without_needless_zeros_and_with_their_sign() -> None:
+def test_format_keeps_the_sign_and_strips_zeros() -> None:
     assert format_hydra(WEI_PER_HYDRA) == "1 HYDRA"
     assert format_hydra(1) == "0.000000000000000001 HYDRA"
     assert format_hydra(-3 * WEI_PER_HYDRA // 2) == "-1.5 HYDRA"
 
 
-def test_one_of_a_kind_is_no_plural() -> None:
-    assert [counted(count, "item") for count in (0, 1, 2)] == ["0 items", "1 item", "2 items"]
+def test_count_of_one_is_singular() -> None:
+    assert [pluralize(count, "item") for count in (0, 1, 2)] == ["0 items", "1 item", "2 items"]

@@ -1,4 +1,4 @@
-"""What ships in the package is what the contracts compile to, and the deployment plan fits it."""
+"""The packaged artifacts match the Solidity sources and the deployment plan."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PLAN = json.loads((ARTIFACTS / "plan.json").read_text())
 
 
 def node() -> str | None:
-    """The Node of the project's environment, else the path's."""
+    """Return Node.js from the virtual environment, or else from PATH."""
     own = ROOT / ".venv" / "bin" / "node"
     return str(own) if own.exists() else shutil.which("node")
 
@@ -27,7 +27,7 @@ def artifact(name: str) -> Any:
 
 
 @pytest.mark.skipif(node() is None, reason="there is no Node on this machine")
-def test_the_shipped_artifacts_are_what_the_sources_compile_to(tmp_path: Path) -> None:
+def test_artifacts_match_the_compiled_sources(tmp_path: Path) -> None:
     command = [str(node()), str(ROOT / "scripts" / "compile.js"), "--out", str(tmp_path)]
     run = subprocess.run(command, capture_output=True, text=True, timeout=110, check=False)
     assert run.returncode == 0, run.stderr
@@ -47,7 +47,7 @@ def test_the_plan_gives_every_constructor_its_arguments(step: dict[str, Any]) ->
     assert addresses == kinds
 
 
-def test_the_plan_names_only_what_exists_and_in_order() -> None:
+def test_plan_references_resolve_in_order() -> None:
     deployed: list[str] = []
     for step in PLAN["deployments"]:
         for argument in step["args"]:

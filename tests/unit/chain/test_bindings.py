@@ -9,13 +9,13 @@ from tests.support.paths import ROOT
 CONTRACTS = ROOT / "contracts"
 
 
-def test_the_checked_in_classes_are_those_of_the_artifacts() -> None:
+def test_bindings_are_up_to_date() -> None:
     """When this fails: python -m scripts.generate_bindings."""
     present = {path.name: path.read_text() for path in generate_bindings.BINDINGS.glob("*.py")}
     assert present == generate_bindings.render_all()
 
 
-def test_generating_twice_gives_the_same_text() -> None:
+def test_generation_is_deterministic() -> None:
     assert generate_bindings.render_all() == generate_bindings.render_all()
 
 
@@ -28,17 +28,17 @@ def test_generating_twice_gives_the_same_text() -> None:
         ("eip712Domain", "eip712_domain"),
     ],
 )
-def test_names_follow_python(solidity: str, python: str) -> None:
+def test_names_are_snake_case(solidity: str, python: str) -> None:
     assert generate_bindings.snake(solidity) == python
 
 
-def test_names_that_python_keeps_for_itself_get_an_underscore() -> None:
+def test_reserved_names_get_an_underscore() -> None:
     assert generate_bindings.identifier("from") == "from_"
     assert generate_bindings.identifier("round") == "round_"
     assert generate_bindings.identifier("_owner") == "owner"
 
 
-def test_the_enums_are_those_of_the_solidity_sources() -> None:
+def test_enums_match_the_solidity_sources() -> None:
     source = "".join(path.read_text() for path in sorted(CONTRACTS.rglob("*.sol")))
     for name, kind in ENUMS.items():
         declared = re.search(rf"enum {name} \{{([^}}]*)\}}", source)

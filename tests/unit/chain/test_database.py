@@ -1,4 +1,4 @@
-"""Changes of a database happen whole or not at all."""
+"""Database transactions are atomic."""
 
 import sqlite3
 
@@ -7,7 +7,7 @@ import pytest
 from hydra_node.chain.database import transaction
 
 
-def test_a_full_disk_is_named_and_nothing_of_the_change_stays() -> None:
+def test_full_disk_is_reported_and_rolled_back() -> None:
     db = sqlite3.connect(":memory:", isolation_level=None)
     db.execute("CREATE TABLE notes (text BLOB)")
     db.execute("PRAGMA max_page_count = 8")

@@ -1,4 +1,4 @@
-"""Why the chain refused a call: custom errors decoded to their names and arguments, with a sentence for people."""
+"""Decoding of revert data into custom errors with readable messages."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types
 from hydra_node.chain.abi.artifacts import load, names
 from hydra_node.chain.abi.codec import from_abi, offline_web3
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.rpc.clock import moment
+from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.errors import HydraError
 
@@ -22,7 +22,7 @@ _BUILTIN_ERRORS: list[Any] = [
     {"type": "error", "name": "Error", "inputs": [{"name": "message", "type": "string"}]},
     {"type": "error", "name": "Panic", "inputs": [{"name": "code", "type": "uint256"}]},
 ]
-_LAST_DATE = 253402300799  # the end of the year 9999
+_MAX_TIMESTAMP = 253402300799  # the end of the year 9999
 _PANICS = {
     0x01: "an assertion failed",
     0x11: "an amount overflows",
@@ -30,7 +30,7 @@ _PANICS = {
     0x32: "an index is out of range",
 }
 
-_SENTENCES = {
+_TEMPLATES = {
     "ERC20InsufficientBalance": "{sender} has {balance:hydra} and {needed:hydra} are needed",
     "ERC20InsufficientAllowance": "{spender} may spend {allowance:hydra} and {needed:hydra} are needed: approve first",
     "ERC20InvalidReceiver": "{receiver} cannot receive tokens",
@@ -80,18 +80,20 @@ _SENTENCES = {
 
 
 class RevertedError(HydraError):
-    """A contract refused a call. `error_name` and `error_args` are its custom error's; `transaction` the hash of the
-    mined transaction that failed, empty when the refusal came from the simulation and nothing was sent."""
+    """A call reverted with the custom error `error_name(error_args)`.
+
+    `transaction` is the hash of the failed transaction, or empty if the simulation reverted and nothing was sent.
+    """
 
     def __init__(
-        self, call: str, error_name: str, error_args: Mapping[str, Any], sentence: str, *, transaction: str = ""
+        self, call: str, error_name: str, error_args: Mapping[str, Any], reason: str, *, transaction: str = ""
     ) -> None:
         self.call = call
         self.error_name = error_name
         self.error_args = dict(error_args)
         self.transaction = transaction
-        self.sentence = sentence
-        super().__init__(f"{call} was refused: {sentence}" + (f" (transaction {transaction})" if transaction else ""))
+        self.reason = reason
+        super().__init__(f"{call} reverted: {reason}" + (f" (transaction {transaction})" if transaction else ""))
 
 
 @cache
@@ -101,8 +103,8 @@ def all_errors() -> Mapping[bytes, Any]:
     return {function_abi_to_4byte_selector(error): error for error in custom + _BUILTIN_ERRORS}
 
 
-def reverted(call: str, data: bytes, message: str = "", *, transaction: str = "") -> RevertedError:
-    """The named error for revert data; `message` is the node's own text, used when the data says nothing."""
+def decode_revert(call: str, data: bytes, message: str = "", *, transaction: str = "") -> RevertedError:
+    """Decode revert data, falling back to the node's `message` if the data is empty."""
     error = all_errors().get(data[:4])
     if error is None:
         name = f"0x{data[:4].hex()}" if data else ""
@@ -112,37 +114,35 @@ def reverted(call: str, data: bytes, message: str = "", *, transaction: str = ""
     try:
         values = offline_web3().codec.decode(get_abi_input_types(error), data[4:])
     except DecodingError:
-        return RevertedError(call, name, {}, f"{words(name)}, with undecodable arguments", transaction=transaction)
+        return RevertedError(
+            call, name, {}, f"{split_words(name)}, with undecodable arguments", transaction=transaction
+        )
     args = {param["name"] or f"value{i}": from_abi(param, values[i]) for i, param in enumerate(error["inputs"])}
-    return RevertedError(call, name, args, sentence(name, args), transaction=transaction)
+    return RevertedError(call, name, args, _format_reason(name, args), transaction=transaction)
 
 
-def sentence(name: str, args: Mapping[str, Any]) -> str:
-    """What a custom error says, for people."""
+def _format_reason(name: str, args: Mapping[str, Any]) -> str:
     if name == "Error":
         return str(args["message"])[:300]
     if name == "Panic":
         return _PANICS.get(args["code"], f"the contract panicked (code {args['code']:#x})")
     try:
-        return _SENTENCES[name].format_map({key: _Shown(value) for key, value in args.items()})
+        return _TEMPLATES[name].format_map({key: _TemplateArg(value) for key, value in args.items()})
     except KeyError:
-        # No sentence for the error, or one for other arguments: a later contract's, or two contracts' of one name.
+        # There is no template, or it belongs to an error with the same name and different arguments.
         pass
-    details = ", ".join(f"{words(key)} {_plain(value)}" for key, value in args.items())
-    return f"{words(name)} ({details})" if details else words(name)
+    details = ", ".join(f"{split_words(key)} {_plain(value)}" for key, value in args.items())
+    return f"{split_words(name)} ({details})" if details else split_words(name)
 
 
-def words(name: str) -> str:
-    """BondTooSmall -> bond too small."""
+def split_words(name: str) -> str:
+    """Split an identifier into words: BondTooSmall -> bond too small."""
     spaced = re.sub(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])|_", " ", name)
     return " ".join(word if word.isupper() and len(word) > 1 else word.lower() for word in spaced.split())
 
 
 def revert_data(error: RpcError) -> bytes | None:
-    """The revert data in a node's error, or None when the error is no revert.
-
-    geth and Anvil put it into `data`, Ganache into `data` or `data.result`.
-    """
+    """Return the revert data (`data`, or `data.result` on Ganache), or None if the error is not a revert."""
     data = _find_hex(error.data)
     if data is not None:
         return data
@@ -159,8 +159,8 @@ def _find_hex(data: Any) -> bytes | None:
     return None
 
 
-class _Shown:
-    """A value inside a sentence; the formats `hydra` and `time` show wei as an amount and seconds as a date."""
+class _TemplateArg:
+    """A template argument. The format specs `hydra` and `time` render wei and timestamps."""
 
     def __init__(self, value: Any) -> None:
         self._value = value
@@ -172,9 +172,9 @@ class _Shown:
 
 
 def _date(seconds: int) -> str:
-    if seconds > _LAST_DATE:
+    if seconds > _MAX_TIMESTAMP:
         return f"second {seconds}"
-    return moment(seconds)
+    return format_timestamp(seconds)
 
 
 def _plain(value: Any) -> str:

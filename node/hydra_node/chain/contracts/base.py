@@ -1,4 +1,4 @@
-"""What the generated contract classes share: encode, call or send, decode."""
+"""The base class of the generated contract bindings."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import load
 from hydra_node.chain.abi.codec import encode_call, from_abi, to_abi
-from hydra_node.chain.abi.reverts import revert_data, reverted
+from hydra_node.chain.abi.reverts import decode_revert, revert_data
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.transactions import ContractCall, Receipt
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 
 class NoWalletError(HydraError):
-    """A transaction was asked of a client that only reads."""
+    """A read-only client was asked to sign or send."""
 
 
 class NotAContractError(HydraError):
-    """The address answers nothing: no contract lives there on this chain."""
+    """The address has no code on this chain."""
 
 
 class InvalidReturnDataError(HydraError):
@@ -31,7 +31,7 @@ class InvalidReturnDataError(HydraError):
 
 
 class Contract:
-    """A deployed contract. Subclasses, one a contract, are generated: see `scripts.generate_bindings`."""
+    """A deployed contract. `scripts.generate_bindings` generates one subclass per contract."""
 
     NAME: ClassVar[str]
 
@@ -45,7 +45,7 @@ class Contract:
         return f"{self.NAME}({self.address})"
 
     def call(self, function: str, *args: Any, gas: int | None = None) -> ContractCall:
-        """A call by the function's name or signature, for `Sender.simulate` and `Sender.submit`."""
+        """Encode a call by function name or signature, for `Sender.simulate` or `Sender.send`."""
         title = f"{self.NAME}.{function.partition('(')[0]}"
         return ContractCall(title, self.address, encode_call(self.NAME, function, args), gas=gas)
 
@@ -65,7 +65,7 @@ class Contract:
             data = revert_data(error)
             if data is None:
                 raise
-            raise reverted(title, data, error.message) from None
+            raise decode_revert(title, data, error.message) from None
         except BadFunctionCallOutput:
             remedy = "check that the deployment file belongs to this chain"
             if eth.get_code(function.address, at):
@@ -76,8 +76,8 @@ class Contract:
     def _send(self, signature: str, *args: Any, key: str | None, timeout: float) -> Receipt:
         if self._sender is None:
             raise NoWalletError(
-                f"{self.NAME}.{signature.partition('(')[0]} needs a wallet", remedy="name one with --wallet"
+                f"{self.NAME}.{signature.partition('(')[0]} needs a wallet", remedy="select one with --wallet"
             )
-        # Numbers begin anew in every deployment, and accounts are used in several.
-        whole = None if key is None else f"{self.address}/{key}"
-        return self._sender.send(self.call(signature, *args), key=whole, timeout=timeout)
+        # Scope the key to the contract: IDs restart in every deployment, and an account may use several.
+        scoped_key = None if key is None else f"{self.address}/{key}"
+        return self._sender.send(self.call(signature, *args), key=scoped_key, timeout=timeout)

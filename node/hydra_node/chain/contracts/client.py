@@ -1,4 +1,4 @@
-"""Every contract of a deployment behind one object, `ChainClient`, and the ways to get one."""
+"""`ChainClient`, the entry point to all contracts of a deployment."""
 
 from __future__ import annotations
 
@@ -28,15 +28,20 @@ from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt
 from hydra_node.chain.wallet.keystore import Wallet
 
 C = TypeVar("C", bound=Contract)
-FIRST_PATIENCE = 5.0
+CONNECT_TIMEOUT = 5.0
 
 
 class ChainClient:
-    """The contracts of one deployment; reads only, unless a sender is given.
+    """Typed access to the contracts of one deployment.
 
-    Views return Python values; other methods send a transaction and return its `Receipt`, whose `events` are decoded.
-    Synchronous and thread-safe: asyncio callers use `asyncio.to_thread`. `state_dir` is where events are kept; without
-    one they are kept in memory.
+    View functions return Python values. Other functions send a transaction and return its `Receipt` with decoded
+    events. The client is blocking and thread-safe; use `asyncio.to_thread` from coroutines.
+
+    Args:
+        rpc: Connection to the chain.
+        deployment: Contract addresses.
+        sender: Account that sends transactions. The client is read-only without one.
+        state_dir: Directory for the event store. Events stay in memory without one.
     """
 
     def __init__(
@@ -48,35 +53,29 @@ class ChainClient:
         self.events = EventLog(rpc, deployment)
         self.sender = sender
         if sender is not None:
-            sender.decode_with(LogDecoder(rpc, deployment))
+            sender.set_decoder(LogDecoder(rpc, deployment))
 
     @property
     def address(self) -> str:
-        """The account that sends. Raises `NoWalletError` for a client that only reads."""
-        if self.sender is None:
-            raise NoWalletError("this needs a wallet", remedy="name one with --wallet")
-        return self.sender.address
+        """The sender's address. Raises `NoWalletError` on a read-only client."""
+        return self._require_sender().address
 
-    def command(self, words: str) -> str:
-        """A command of `hydra-node` that a person can type as it stands, for the account that sends."""
+    def command(self, arguments: str) -> str:
+        """Return a `hydra-node` command line with the sender's `--wallet` option appended."""
         name = self.sender.wallet_name if self.sender else ""
-        return f"hydra-node {words}" + (f" --wallet {name}" if name else "")
+        return f"hydra-node {arguments}" + (f" --wallet {name}" if name else "")
 
     def sign_message(self, message: bytes) -> bytes:
-        """The account's signature over a personal message (EIP-191). Raises `NoWalletError` for a client that only reads."""
-        if self.sender is None:
-            raise NoWalletError("this needs a wallet", remedy="name one with --wallet")
-        return self.sender.sign_message(message)
+        """Sign an EIP-191 personal message. Raises `NoWalletError` on a read-only client."""
+        return self._require_sender().sign_message(message)
 
     def sign_typed_data(self, typed: Mapping[str, Any]) -> bytes:
-        """The same over an EIP-712 message, given as the full JSON form."""
-        if self.sender is None:
-            raise NoWalletError("this needs a wallet", remedy="name one with --wallet")
-        return self.sender.sign_typed_data(typed)
+        """Sign a full EIP-712 message. Raises `NoWalletError` on a read-only client."""
+        return self._require_sender().sign_typed_data(typed)
 
     @cached_property
     def history(self) -> EventStore:
-        """What has happened on chain, as of its last `refresh`."""
+        """The deployment's event store, current as of its last `refresh`."""
         path = None
         if self._state_dir is not None:
             name = f"{chain_name(self.rpc)}-{self.deployment.fingerprint}.sqlite"
@@ -119,6 +118,11 @@ class ChainClient:
     def arbiter(self) -> ViewArbiter:
         return self._at(ViewArbiter)
 
+    def _require_sender(self) -> Sender:
+        if self.sender is None:
+            raise NoWalletError("this operation needs a wallet", remedy="select one with --wallet")
+        return self.sender
+
     def _at(self, kind: type[C]) -> C:
         return kind(self.rpc, self.deployment.address(kind.NAME), self.sender)
 
@@ -131,15 +135,28 @@ def connect(
     *,
     max_fee: int | None = None,
 ) -> ChainClient:
-    """A client for the deployment in a file, after checking that the chain is the right one and holds it.
+    """Connect to a chain and verify that the contracts are deployed on it.
 
-    `state_dir` (default: beside the deployment file) keeps the account's transactions and the events: processes that
-    send from one account must share it. `max_fee` is the most that is offered for a unit of gas, wei. Raises
-    `InvalidDeploymentError`, `WrongChainError`, `UnknownEndpointError`, `RpcUnavailableError`.
+    Args:
+        rpc_url: One JSON-RPC URL, or several separated by commas.
+        deployment_path: Deployment file.
+        wallet: Account that signs transactions.
+        state_dir: Directory for the outbox and event store, by default that of the deployment file. Processes that send
+            from the same account must share it.
+        max_fee: Fee cap in wei per gas.
+
+    Returns:
+        A client, read-only if there is no wallet.
+
+    Raises:
+        InvalidDeploymentError: The file is unreadable or a contract is missing.
+        WrongChainError: The endpoint serves another chain.
+        UnknownEndpointError: The URL is not a JSON-RPC endpoint.
+        RpcUnavailableError: No endpoint responded in time.
     """
     deployment = Deployment.load(deployment_path)
-    # A wrong address is found soon; a chain that was there once is waited for longer.
-    deployment.check(Rpc(rpc_url, chain_id=deployment.chain_id, patience=FIRST_PATIENCE))
+    # Fail fast on a wrong URL; retry for longer once the endpoint is known to work.
+    deployment.check(Rpc(rpc_url, chain_id=deployment.chain_id, retry_timeout=CONNECT_TIMEOUT))
     rpc = Rpc(rpc_url, chain_id=deployment.chain_id)
     folder = state_dir or deployment_path.parent
     sender = Sender(rpc, wallet, folder, max_fee=max_fee) if wallet else None
@@ -147,5 +164,5 @@ def connect(
 
 
 def deploy(sender: Sender, name: str, *args: Any, timeout: float = TIMEOUT) -> Receipt:
-    """Create the contract of that name with its constructor's arguments; the receipt's `contract` is its address."""
+    """Deploy one contract with the given constructor arguments. The receipt's `contract` is its address."""
     return sender.send(ContractCall(f"creation of {name}", None, encode_deployment(name, args)), timeout=timeout)

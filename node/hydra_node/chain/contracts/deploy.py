@@ -1,7 +1,7 @@
-"""Deploying the contracts as `plan.json` says, in as few blocks as the chain allows.
+"""Deployment of the contracts according to `plan.json`, in as few blocks as possible.
 
-Nothing waits for anything but the receipts at the end: the address of a contract follows from the deployer's nonce,
-which is known when its creation is sent, and the chain runs an account's transactions in the order of their nonces.
+All transactions are sent before any receipt is awaited. This works because a contract's address follows from the
+deployer's nonce, and an account's transactions execute in nonce order.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from hydra_node.errors import HydraError
 HYDRA = 10**18
 PLAN = artifacts.ARTIFACTS / "plan.json"
 ADMIN_ROLE = bytes(32)
-# Gas cannot be estimated before what a transaction builds on is mined, so these are ceilings; what is not used is free.
+# Gas cannot be estimated before a transaction's dependencies are mined, so these are upper bounds.
 _CREATION_GAS = 1_500_000
 _CREATION_GAS_PER_BYTE = 250
 _ROLE_GAS = 120_000
@@ -35,14 +35,14 @@ _TRANSFER_GAS = 100_000
 
 
 class InvalidPlanError(HydraError):
-    """The deployment plan asks for something that the artifacts or the parameters do not have."""
+    """The deployment plan refers to an unknown contract or parameter."""
 
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """What a deployment decides: token supply in wei, waiting times in seconds of chain time.
+    """Deployment parameters. Amounts are in wei and durations in seconds of chain time.
 
-    `treasury` receives the whole supply and `guardian` may pause entry; None: the deployer.
+    `treasury` receives the whole supply and `guardian` may pause entry. Both default to the deployer.
     """
 
     supply: int = 1_000_000_000 * HYDRA
@@ -56,7 +56,7 @@ class Parameters:
     guardian: str | None = None
 
     def values(self, deployer: str) -> dict[str, Any]:
-        """By the names of the plan."""
+        """Return the parameters under their names in `plan.json`."""
         return {
             "treasury": self.treasury or deployer,
             "supply": self.supply,
@@ -73,7 +73,7 @@ class Parameters:
 
 @dataclass(frozen=True, slots=True)
 class Funds:
-    """What one account is given, in wei of the chain's coin and of the token."""
+    """Ether and tokens for one account, in wei."""
 
     ether: int = 0
     tokens: int = 0
@@ -82,9 +82,9 @@ class Funds:
 def deploy(
     rpc: Rpc, sender: Sender, path: Path, parameters: Parameters | None = None, *, timeout: float = TIMEOUT
 ) -> Deployment:
-    """Deploy everything, grant the roles, renounce the administration, and write the deployment file.
+    """Deploy all contracts, grant roles, renounce the admin role and write the deployment file.
 
-    The file is written only when all of it is mined. Raises what `Sender.wait` raises, InvalidPlanError.
+    The file is written only after everything is mined. Raises `InvalidPlanError` and the errors of `Sender.wait`.
     """
     plan = json.loads(PLAN.read_text())
     values = (parameters or Parameters()).values(sender.address)
@@ -107,7 +107,7 @@ def deploy(
 def fund(
     sender: Sender, deployment: Deployment, grants: Mapping[str, Funds], *, timeout: float = TIMEOUT
 ) -> list[Receipt]:
-    """Send ether and tokens to many accounts, together; all are mined on return."""
+    """Send ether and tokens to several accounts and wait for all receipts."""
     token = deployment.address("HydraToken")
     calls: list[ContractCall] = []
     for account, funds in grants.items():
@@ -120,7 +120,7 @@ def fund(
 
 
 def creation_address(deployer: str, nonce: int) -> str:
-    """The address of the contract that `deployer` creates with its transaction number `nonce` (Ethereum's CREATE)."""
+    """Return the CREATE address for a deployer and nonce."""
     return to_checksum_address(keccak(rlp.encode([to_canonical_address(deployer), nonce]))[-20:])
 
 

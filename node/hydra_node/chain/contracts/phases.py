@@ -1,14 +1,14 @@
-"""What people call a campaign or a training job, where it stands in words, and until when."""
+"""Display names and phases of campaigns and training jobs."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hydra_node.chain.contracts.projection import NEVER, Projection, books
+from hydra_node.chain.contracts.projection import NEVER, Projection, project_events
 from hydra_node.chain.enums import Kind, Role, RoundState, State
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.rpc.clock import chain_time, moment
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
@@ -16,29 +16,29 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Phase:
-    """`until` is chain time, None where no deadline is known."""
+    """A phase's label and its deadline in chain time, if known."""
 
-    words: str
+    label: str
     until: int | None = None
 
     def __str__(self) -> str:
-        return self.words if self.until is None else f"{self.words} until {moment(self.until)}"
+        return self.label if self.until is None else f"{self.label} until {format_timestamp(self.until)}"
 
 
-def name_of(kind: Kind, number: int) -> str:
-    """As in "campaign 1": both kinds are counted together, so a number alone says little."""
+def display_name(kind: Kind, number: int) -> str:
+    """Return a name such as "campaign 1" or "job 2". Both kinds share one ID sequence."""
     return f"{'campaign' if kind == Kind.CAMPAIGN else 'job'} {number}"
 
 
-def phase_now(client: ChainClient, number: int) -> Phase:
-    """Where it stands at the newest block. Blocking."""
+def current_phase(client: ChainClient, number: int) -> Phase:
+    """Return a job's phase at the latest block. Blocking."""
     client.history.refresh()
-    return phase_of(client.history, books(client.history.all()), chain_time(client.rpc), number)
+    return phase_of(client.history, project_events(client.history.all()), chain_time(client.rpc), number)
 
 
-def phase_of(history: EventStore, held: Projection, now: int, number: int) -> Phase:
-    """Where it stands at chain time `now`; `held` is what the events of `history` add up to."""
-    job = held.jobs.get(number)
+def phase_of(history: EventStore, projection: Projection, now: int, number: int) -> Phase:
+    """Return a job's phase at chain time `now`, given `history` and its projection."""
+    job = projection.jobs.get(number)
     if job is None:
         return Phase("being prepared")
     if job.state == State.SETTLED:
@@ -46,33 +46,37 @@ def phase_of(history: EventStore, held: Projection, now: int, number: int) -> Ph
     if job.state == State.REFUNDED:
         return Phase("ended without a result")
     if job.state == State.CHALLENGE:
-        active = held.rewards[number].active_at if number in held.rewards else 0
+        active = projection.rewards[number].active_at if number in projection.rewards else 0
         return Phase("disputed") if active == NEVER else Phase("done; can be disputed", active or None)
-    return _campaign(history, held, now, number) if job.kind == Kind.CAMPAIGN else _training(history, held, number)
+    return (
+        _campaign(history, projection, now, number)
+        if job.kind == Kind.CAMPAIGN
+        else _training(history, projection, number)
+    )
 
 
-def _training(history: EventStore, held: Projection, number: int) -> Phase:
-    terms = held.trainings.get(number)
+def _training(history: EventStore, projection: Projection, number: int) -> Phase:
+    terms = projection.trainings.get(number)
     if terms is None:
         return Phase("being prepared")
     if not history.find("TrainerJoined", jobId=number):
         return Phase("waiting for trainers")
     if not history.find("RecordPosted", jobId=number, lastStep=terms.steps - 1):
         return Phase("training")
-    staked = any(stake.active for (role, _), stake in held.stakes.items() if role == Role.VALIDATOR)
-    return Phase("trained; the validators check it" if staked else "trained; waiting for validators, there are none")
+    staked = any(stake.active for (role, _), stake in projection.stakes.items() if role == Role.VALIDATOR)
+    return Phase("trained; being audited" if staked else "trained; waiting for validators, there are none")
 
 
-def _campaign(history: EventStore, held: Projection, now: int, number: int) -> Phase:
-    campaign = held.campaigns.get(number)
+def _campaign(history: EventStore, projection: Projection, now: int, number: int) -> Phase:
+    campaign = projection.campaigns.get(number)
     if campaign is None:
         return Phase("being prepared")
     if now < campaign.commit_end:
-        return Phase("takes data", campaign.commit_end)
+        return Phase("accepting data", campaign.commit_end)
     if now < campaign.reveal_end:
         return Phase("data is being revealed", campaign.reveal_end)
-    rounds = [each for each in held.rounds.values() if each.job_id == number and each.state == RoundState.COMMIT]
+    rounds = [each for each in projection.rounds.values() if each.job_id == number and each.state == RoundState.COMMIT]
     if rounds:
         return Phase("being scored", rounds[-1].reveal_end)
     revealed = history.find("Revealed", "SubmissionRegistry", jobId=number)
-    return Phase("waiting for validators" if revealed else "over; nobody gave data")
+    return Phase("waiting for validators" if revealed else "ended without submissions")

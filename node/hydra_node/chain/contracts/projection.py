@@ -1,7 +1,6 @@
-"""What the events of a deployment add up to: jobs, campaigns, rounds, stakes and claims, as the contracts hold them.
+"""Contract state reconstructed from events: jobs, campaigns, rounds, stakes and claims.
 
-A pure function of the events: nothing is asked of the chain. The values are the structs that the contracts' own views
-return, so that either can be compared with the other.
+The projection is a pure function. It uses the structs that the contracts' views return, so the two can be compared.
 """
 
 from __future__ import annotations
@@ -14,13 +13,13 @@ from hydra_node.chain.enums import Role, RoundState, State, SubmissionState
 from hydra_node.chain.events.logs import Event
 
 NEVER = 2**40 - 1
-"""When a disputed root becomes active."""
+"""The activation time of a disputed root."""
 _NO_ROOT = bytes(32)
 
 
 @dataclass(frozen=True, slots=True)
 class Stake:
-    """What an operator has at stake, wei; `ready_at` and `locked_until` are chain time, seconds."""
+    """An operator's stake in wei. `ready_at` and `locked_until` are chain time in seconds."""
 
     active: int = 0
     thawing: int = 0
@@ -30,7 +29,7 @@ class Stake:
 
 @dataclass(frozen=True, slots=True)
 class Rewards:
-    """The newest root of a job and what it promises in all, wei; the one before pays until `active_at`."""
+    """A job's latest rewards root and total in wei. Claims use the previous root until `active_at`."""
 
     root: bytes = _NO_ROOT
     total: int = 0
@@ -41,8 +40,7 @@ class Rewards:
 
 @dataclass(frozen=True, slots=True)
 class Projection:
-    """Everything by its number. A round that still takes commitments has the state COMMIT until it is tallied: whether
-    its commit window has ended is a question of time."""
+    """Contract state by ID. A round stays in COMMIT until tallied, since no event marks its commit deadline."""
 
     jobs: dict[int, Job] = field(default_factory=dict)
     campaigns: dict[int, Campaign] = field(default_factory=dict)
@@ -55,26 +53,26 @@ class Projection:
     claimed: dict[tuple[int, str], int] = field(default_factory=dict)
 
     def stake(self, role: Role, operator: str) -> Stake:
-        """Nothing for one who never had a stake."""
+        """Return an operator's stake, which is zero if it never staked."""
         return self.stakes.get((role, operator), Stake())
 
 
-Entry = Callable[[Projection, Event], None]
+Handler = Callable[[Projection, Event], None]
 
 
-def books(events: Iterable[Event]) -> Projection:
-    """Add up all events of a deployment, in the order of the chain."""
+def project_events(events: Iterable[Event]) -> Projection:
+    """Fold all events of a deployment, given in chain order, into a projection."""
     result = Projection()
     for event in events:
-        entry = _ENTRIES.get((event.contract, event.name))
-        if entry is not None:
-            entry(result, event)
+        handler = _HANDLERS.get((event.contract, event.name))
+        if handler is not None:
+            handler(result, event)
     return result
 
 
-def _job_opened(held: Projection, event: Event) -> None:
+def _job_opened(projection: Projection, event: Event) -> None:
     args = event.args
-    held.jobs[args["jobId"]] = Job(
+    projection.jobs[args["jobId"]] = Job(
         sponsor=args["sponsor"],
         kind=args["kind"],
         state=State.OPEN,
@@ -87,15 +85,15 @@ def _job_opened(held: Projection, event: Event) -> None:
     )
 
 
-def _money(
+def _adjust_balances(
     *, deposited: int = 0, reserved: int = 0, paid: int = 0, refunded: int = 0
 ) -> Callable[[Projection, Event], None]:
-    """An entry that moves the event's amount, times what is given, between the columns of its job."""
+    """Return a handler that adds the event's amount, times each given factor, to the job's balances."""
 
-    def enter(held: Projection, event: Event) -> None:
+    def handle(projection: Projection, event: Event) -> None:
         number, amount = event.args["jobId"], event.args["amount"]
-        job = held.jobs[number]
-        held.jobs[number] = replace(
+        job = projection.jobs[number]
+        projection.jobs[number] = replace(
             job,
             deposited=job.deposited + deposited * amount,
             reserved=job.reserved + reserved * amount,
@@ -103,26 +101,26 @@ def _money(
             refunded=job.refunded + refunded * amount,
         )
 
-    return enter
+    return handle
 
 
-def _job_state(held: Projection, event: Event) -> None:
+def _job_state(projection: Projection, event: Event) -> None:
     number = event.args["jobId"]
-    held.jobs[number] = replace(held.jobs[number], state=event.args["state"])
+    projection.jobs[number] = replace(projection.jobs[number], state=event.args["state"])
 
 
-def _campaign_opened(held: Projection, event: Event) -> None:
+def _campaign_opened(projection: Projection, event: Event) -> None:
     args = event.args
-    held.campaigns[args["jobId"]] = Campaign(args["terms"], args["commitEnd"], args["revealEnd"])
+    projection.campaigns[args["jobId"]] = Campaign(args["terms"], args["commitEnd"], args["revealEnd"])
 
 
-def _training_opened(held: Projection, event: Event) -> None:
-    held.trainings[event.args["jobId"]] = event.args["terms"]
+def _training_opened(projection: Projection, event: Event) -> None:
+    projection.trainings[event.args["jobId"]] = event.args["terms"]
 
 
-def _submitted(held: Projection, event: Event) -> None:
+def _submitted(projection: Projection, event: Event) -> None:
     args = event.args
-    held.submissions[args["submissionId"]] = Submission(
+    projection.submissions[args["submissionId"]] = Submission(
         job_id=args["jobId"],
         contributor=args["contributor"],
         state=SubmissionState.COMMITTED,
@@ -132,29 +130,29 @@ def _submitted(held: Projection, event: Event) -> None:
     )
 
 
-def _submission_revealed(held: Projection, event: Event) -> None:
+def _submission_revealed(projection: Projection, event: Event) -> None:
     number = event.args["submissionId"]
-    held.submissions[number] = replace(
-        held.submissions[number],
+    projection.submissions[number] = replace(
+        projection.submissions[number],
         state=SubmissionState.REVEALED,
         items_root=event.args["itemsRoot"],
         item_count=event.args["itemCount"],
     )
 
 
-def _submission_ended(state: SubmissionState) -> Entry:
-    def enter(held: Projection, event: Event) -> None:
+def _submission_ended(state: SubmissionState) -> Handler:
+    def handle(projection: Projection, event: Event) -> None:
         number = event.args["submissionId"]
         # A revocation after the commit window forfeits the bond too; it stays a revocation.
-        if held.submissions[number].state is not SubmissionState.REVOKED:
-            held.submissions[number] = replace(held.submissions[number], state=state)
+        if projection.submissions[number].state is not SubmissionState.REVOKED:
+            projection.submissions[number] = replace(projection.submissions[number], state=state)
 
-    return enter
+    return handle
 
 
-def _round_opened(held: Projection, event: Event) -> None:
+def _round_opened(projection: Projection, event: Event) -> None:
     args = event.args
-    held.rounds[args["roundId"]] = Round(
+    projection.rounds[args["roundId"]] = Round(
         job_id=args["jobId"],
         state=RoundState.COMMIT,
         commit_end=args["commitEnd"],
@@ -163,32 +161,36 @@ def _round_opened(held: Projection, event: Event) -> None:
         root=_NO_ROOT,
         total=0,
     )
-    held.committees[args["roundId"]] = tuple(args["committee"])
+    projection.committees[args["roundId"]] = tuple(args["committee"])
 
 
-def _commits_closed(held: Projection, event: Event) -> None:
+def _commits_closed(projection: Projection, event: Event) -> None:
     args = event.args
     number = args["roundId"]
-    held.rounds[number] = replace(held.rounds[number], commit_end=args["commitEnd"], reveal_end=args["revealEnd"])
+    projection.rounds[number] = replace(
+        projection.rounds[number], commit_end=args["commitEnd"], reveal_end=args["revealEnd"]
+    )
 
 
-def _tallied(held: Projection, event: Event) -> None:
+def _tallied(projection: Projection, event: Event) -> None:
     args = event.args
     number = args["roundId"]
-    held.rounds[number] = replace(held.rounds[number], state=RoundState.TALLIED, root=args["root"], total=args["total"])
+    projection.rounds[number] = replace(
+        projection.rounds[number], state=RoundState.TALLIED, root=args["root"], total=args["total"]
+    )
 
 
-def _round_failed(held: Projection, event: Event) -> None:
+def _round_failed(projection: Projection, event: Event) -> None:
     number = event.args["roundId"]
-    held.rounds[number] = replace(held.rounds[number], state=RoundState.FAILED)
+    projection.rounds[number] = replace(projection.rounds[number], state=RoundState.FAILED)
 
 
-def _stake(change: Callable[[Stake, Event], Stake]) -> Entry:
-    def enter(held: Projection, event: Event) -> None:
+def _stake(change: Callable[[Stake, Event], Stake]) -> Handler:
+    def handle(projection: Projection, event: Event) -> None:
         key = event.args["role"], event.args["operator"]
-        held.stakes[key] = change(held.stakes.get(key, Stake()), event)
+        projection.stakes[key] = change(projection.stakes.get(key, Stake()), event)
 
-    return enter
+    return handle
 
 
 def _staked(stake: Stake, event: Event) -> Stake:
@@ -213,12 +215,12 @@ def _locked(stake: Stake, event: Event) -> Stake:
     return replace(stake, locked_until=event.args["until"])
 
 
-def _root(change: Callable[[Rewards, Event], Rewards]) -> Entry:
-    def enter(held: Projection, event: Event) -> None:
+def _root(change: Callable[[Rewards, Event], Rewards]) -> Handler:
+    def handle(projection: Projection, event: Event) -> None:
         number = event.args["jobId"]
-        held.rewards[number] = change(held.rewards.get(number, Rewards()), event)
+        projection.rewards[number] = change(projection.rewards.get(number, Rewards()), event)
 
-    return enter
+    return handle
 
 
 def _root_published(rewards: Rewards, event: Event) -> Rewards:
@@ -240,17 +242,17 @@ def _root_revoked(rewards: Rewards, _event: Event) -> Rewards:
     return replace(rewards, root=rewards.previous_root, total=rewards.previous_total, active_at=0)
 
 
-def _claimed(held: Projection, event: Event) -> None:
-    held.claimed[event.args["jobId"], event.args["account"]] = event.args["cumulative"]
+def _claimed(projection: Projection, event: Event) -> None:
+    projection.claimed[event.args["jobId"], event.args["account"]] = event.args["cumulative"]
 
 
-_ENTRIES: Mapping[tuple[str, str], Entry] = {
+_HANDLERS: Mapping[tuple[str, str], Handler] = {
     ("JobEscrow", "JobOpened"): _job_opened,
-    ("JobEscrow", "ToppedUp"): _money(deposited=1),
-    ("JobEscrow", "Reserved"): _money(reserved=1),
-    ("JobEscrow", "Released"): _money(reserved=-1),
-    ("JobEscrow", "Paid"): _money(reserved=-1, paid=1),
-    ("JobEscrow", "Refunded"): _money(refunded=1),
+    ("JobEscrow", "ToppedUp"): _adjust_balances(deposited=1),
+    ("JobEscrow", "Reserved"): _adjust_balances(reserved=1),
+    ("JobEscrow", "Released"): _adjust_balances(reserved=-1),
+    ("JobEscrow", "Paid"): _adjust_balances(reserved=-1, paid=1),
+    ("JobEscrow", "Refunded"): _adjust_balances(refunded=1),
     ("JobEscrow", "StateChanged"): _job_state,
     ("SubmissionRegistry", "CampaignOpened"): _campaign_opened,
     ("SubmissionRegistry", "Committed"): _submitted,

@@ -1,4 +1,4 @@
-"""What happened on the chain: logs of all contracts in one request, decoded, each with its block's hash and time."""
+"""Fetching and decoding of a deployment's event logs."""
 
 from __future__ import annotations
 
@@ -19,22 +19,21 @@ from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.errors import HydraError
 
 CHUNK_BLOCKS = 2_000
-_TIMESTAMPS = 4_096
+_TIMESTAMP_CACHE_SIZE = 4_096
 _REORG_RETRIES = 5
 
 
 class UndecodableLogError(HydraError):
-    """A contract of the deployment wrote a log that its ABI does not know: another version lives there."""
+    """A log does not match the ABI, so a different contract version is deployed."""
 
 
 class ChainUnsettledError(HydraError):
-    """The chain replaced blocks again and again while they were read."""
+    """Repeated reorgs prevented a consistent read of a block range."""
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One event. `args` has the names of the Solidity declaration; `timestamp` is chain time; `block_hash` tells
-    apart the same height before and after a reorganisation; (`block_hash`, `log_index`) is unique."""
+    """A decoded event, identified across reorgs by (`block_hash`, `log_index`). `args` uses the Solidity names."""
 
     contract: str
     name: str
@@ -48,12 +47,12 @@ class Event:
 
 
 class BlockReplacedError(HydraError):
-    """A block is no longer on the chain: it was replaced while it was read."""
+    """A reorg removed a block while it was being read."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogRecord:
-    """A log as the node gave it, and the time of its block: what an `Event` is decoded from."""
+    """An undecoded log, as raw JSON or from a web3.py receipt, with its block's timestamp."""
 
     raw: Mapping[str, Any]
     timestamp: int
@@ -61,7 +60,7 @@ class LogRecord:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """All logs of the blocks `first` to `last`, both included, in the order of the chain."""
+    """All logs of blocks `first` to `last` inclusive, in chain order."""
 
     first: int
     last: int
@@ -69,11 +68,11 @@ class Batch:
 
 
 class BlockTimes:
-    """The timestamps of blocks by their hashes; the recent ones are remembered."""
+    """An LRU cache of block timestamps. `at(block_hash)` raises `BlockReplacedError` for an unknown block."""
 
     def __init__(self, rpc: Rpc) -> None:
         self._rpc = rpc
-        self.at = lru_cache(_TIMESTAMPS)(self._fetch)
+        self.at = lru_cache(_TIMESTAMP_CACHE_SIZE)(self._fetch)
 
     def _fetch(self, block_hash: bytes) -> int:
         block = self._rpc.find_block(Hash32(block_hash))
@@ -83,7 +82,7 @@ class BlockTimes:
 
 
 class LogDecoder:
-    """Turns the raw logs of a deployment's contracts into events."""
+    """A decoder for the logs of a deployment's contracts."""
 
     def __init__(self, rpc: Rpc, deployment: Deployment) -> None:
         self.times = BlockTimes(rpc)
@@ -94,19 +93,16 @@ class LogDecoder:
         return list(self._contracts)
 
     def records(self, logs: Iterable[Mapping[str, Any]]) -> list[LogRecord]:
-        """The raw JSON-RPC logs of the deployment's contracts, each with its time; those of others are left out.
-
-        Raises `BlockReplacedError` when a log's block is no longer on the chain.
-        """
+        """Keep only the deployment's logs and add their timestamps. Raises `BlockReplacedError`."""
         ours = (log for log in logs if str(log["address"]).lower() in self._contracts and not log.get("removed"))
         return [LogRecord(log, self.times.at(_to_bytes(log["blockHash"]))) for log in ours]
 
     def decode(self, logs: Iterable[Mapping[str, Any]]) -> list[Event]:
-        """The events in raw JSON-RPC logs. Raises `UndecodableLogError`, `BlockReplacedError`."""
+        """Return the deployment's events in `logs`. Raises `UndecodableLogError`, `BlockReplacedError`."""
         return [self.event(record) for record in self.records(logs)]
 
     def event(self, record: LogRecord) -> Event:
-        """Raises `UndecodableLogError`."""
+        """Decode one log. Raises `UndecodableLogError`."""
         from web3.exceptions import LogTopicError
 
         log = record.raw
@@ -134,38 +130,33 @@ class LogDecoder:
 
 
 class EventLog:
-    """All events of a deployment, in the order of the chain, asked for in chunks of blocks.
-
-    A chunk that the node finds too large is asked for again in smaller ones, which then grow back; `chunk` is the
-    largest.
-    """
+    """A paginated `eth_getLogs` reader. The range shrinks when the node rejects it and grows back to `chunk`."""
 
     def __init__(self, rpc: Rpc, deployment: Deployment, *, chunk: int = CHUNK_BLOCKS) -> None:
         self._rpc = rpc
         self.first = deployment.block
         self._decoder = LogDecoder(rpc, deployment)
-        self._largest = self._chunk = chunk
+        self._max_chunk = self._chunk = chunk
 
     def head(self) -> int:
-        """The newest block's number."""
+        """Return the latest block number."""
         return self._rpc.w3.eth.block_number
 
     def tip(self) -> tuple[int, str]:
-        """The newest block's number, and its hash in hex."""
+        """Return the latest block's number and hex hash."""
         block = self._rpc.w3.eth.get_block("latest")
         return block["number"], block["hash"].to_0x_hex()
 
     def block_hash(self, number: int) -> str | None:
-        """The hash of a block in hex, None where the chain is shorter."""
+        """Return a block's hex hash, or None if it is beyond the head."""
         block = self._rpc.find_block(number)
         return None if block is None else block["hash"].to_0x_hex()
 
     def event(self, record: LogRecord) -> Event:
-        """Raises `UndecodableLogError`."""
         return self._decoder.event(record)
 
     def poll(self, from_block: int, to_block: int | None = None) -> list[Event]:
-        """The events of the blocks `from_block` to `to_block` (default: the newest), both included.
+        """Return the events of an inclusive block range, by default up to the latest block.
 
         Raises `RpcError`, `UndecodableLogError`, `ChainUnsettledError`.
         """
@@ -173,7 +164,7 @@ class EventLog:
         return [self.event(record) for batch in self.batches(from_block, last) for record in batch.records]
 
     def batches(self, from_block: int, to_block: int) -> Iterator[Batch]:
-        """The logs of the blocks `from_block` to `to_block`, chunk by chunk. Raises `RpcError`, `ChainUnsettledError`."""
+        """Yield the logs of an inclusive block range in batches. Raises `RpcError`, `ChainUnsettledError`."""
         start = max(from_block, self.first)
         while start <= to_block:
             end = min(to_block, start + self._chunk - 1)
@@ -186,7 +177,7 @@ class EventLog:
                 continue
             yield Batch(start, end, records)
             start = end + 1
-            self._chunk = min(self._largest, self._chunk * 2)
+            self._chunk = min(self._max_chunk, self._chunk * 2)
 
     def _records(self, start: int, end: int) -> list[LogRecord]:
         # Not `eth.get_logs`: the store keeps raw JSON and rereads recent blocks, so formatting would be wasted.

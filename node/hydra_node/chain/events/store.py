@@ -1,10 +1,10 @@
-"""What has happened on chain so far, kept on disk and current: read from the chain once, by whoever comes first.
+"""A persistent, reorg-aware cache of a deployment's events.
 
-SQLite holds the logs as the chain gave them; events are decoded when they are loaded. The processes of a machine share
-one file for a deployment, and each goes on where the last one stopped, also after it was killed.
+SQLite stores raw logs, which are decoded on load. The processes on a machine share one file per deployment, and each
+resumes where the last one stopped, even after a crash.
 
-A reorganisation takes its events back out. One block, the anchor, is remembered by its hash: the blocks above it, at
-least `depth` of them, are read again each time, and when the anchor itself is replaced everything is read anew.
+To detect reorgs, the store records the hash of an anchor block at least `depth` blocks below the head. Every refresh
+rereads the blocks above the anchor. If the anchor itself is replaced, the store resyncs from the start.
 """
 
 from __future__ import annotations
@@ -27,7 +27,16 @@ from hydra_node.errors import HydraError
 DEPTH = 64
 BUSY_SECONDS = 30.0
 POLL_SECONDS = 0.3
-_KEPT = ("address", "topics", "data", "blockNumber", "blockHash", "transactionHash", "transactionIndex", "logIndex")
+_STORED_FIELDS = (
+    "address",
+    "topics",
+    "data",
+    "blockNumber",
+    "blockHash",
+    "transactionHash",
+    "transactionIndex",
+    "logIndex",
+)
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS logs (
     block INTEGER NOT NULL, position INTEGER NOT NULL, timestamp INTEGER NOT NULL, raw TEXT NOT NULL,
@@ -41,16 +50,16 @@ CREATE TABLE IF NOT EXISTS progress (
 
 
 class NotSeenOnChainError(HydraError):
-    """Something that was waited for did not happen on chain in time."""
+    """The wait for an event timed out."""
 
 
 class EventStoreCorruptError(HydraError):
-    """The file of events cannot be read or written."""
+    """The event database cannot be read or written."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Progress:
-    """The first block that was never read, how often everything was forgotten, and a block that must not change."""
+    """The sync cursor: first unread block, number of full resyncs, and anchor block."""
 
     next: int
     generation: int
@@ -59,11 +68,14 @@ class _Progress:
 
 
 class EventStore:
-    """Every event of a deployment, in the order of the chain. Thread-safe; several processes may share the file.
+    """All events of a deployment, in chain order. Thread-safe; several processes may share the file.
 
-    `path` is None for a store in memory. `finality` is how many blocks make one final; where it is zero, on the chains
-    of one machine, the node's word is taken at once when the chain becomes shorter. Elsewhere a shorter chain is a node
-    that lags behind, and takes nothing back.
+    Args:
+        log: Source of logs.
+        path: SQLite file, or None for an in-memory store.
+        finality: Confirmations after which a block is final. If zero (development chains), a lower head is a rollback
+            and removes events; otherwise it is treated as a lagging node.
+        depth: Minimum number of recent blocks that each refresh rereads.
     """
 
     def __init__(self, log: EventLog, path: Path | None = None, *, finality: int = 0, depth: int = DEPTH) -> None:
@@ -74,25 +86,30 @@ class EventStore:
         self._lock = threading.Lock()
         self._db = self._open()
         self._events: list[Event] = []
-        self._loaded: tuple[int, int] | None = None  # the generation, and up to where no process changes anything
+        self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
         self._tip: tuple[int, str] | None = None
         self._head = -1
 
     def close(self) -> None:
-        """Let go of the file. The store is of no use afterwards."""
+        """Close the database."""
         with self._lock:
             self._db.close()
 
-    # --- what there is -----------------------------------------------------------------------------------------------
-
     def all(self, *, final: bool = False) -> list[Event]:
-        """Every event so far; with `final`, those that no reorganisation takes back."""
+        """Return all events as of the last refresh, or with `final` only the finalized ones."""
         with self._lock:
             last = self._head - self._finality
             return [event for event in self._events if not final or event.block <= last]
 
     def find(self, name: str, contract: str = "", *, final: bool = False, **args: Any) -> list[Event]:
-        """The events of that name whose arguments equal `args`; `contract` tells equal names apart."""
+        """Return the matching events in chain order.
+
+        Args:
+            name: Solidity event name.
+            contract: Name of the emitting contract; empty matches any.
+            final: Whether to return only finalized events.
+            **args: Required values of event arguments.
+        """
         return [
             event
             for event in self.all(final=final)
@@ -102,7 +119,16 @@ class EventStore:
         ]
 
     async def wait_for(self, seek: Callable[[EventStore], list[Event]], what: str, timeout: float) -> Event:
-        """The first event that `seek` finds in the store, now or later. Raises `NotSeenOnChainError` after `timeout` s."""
+        """Refresh until `seek` finds events, and return the first.
+
+        Args:
+            seek: Query to run after each refresh.
+            what: Description of the event for the error message.
+            timeout: Seconds to wait.
+
+        Raises:
+            NotSeenOnChainError: The wait timed out.
+        """
         try:
             async with asyncio.timeout(timeout):
                 while True:
@@ -112,20 +138,18 @@ class EventStore:
                     await asyncio.sleep(POLL_SECONDS)
         except TimeoutError:
             raise NotSeenOnChainError(
-                f"{what} was not seen on chain in {timeout:.0f} s", remedy="check that the chain makes blocks"
+                f"{what} was not seen on chain in {timeout:.0f} s", remedy="check that the chain is producing blocks"
             ) from None
 
-    # --- reading the chain -------------------------------------------------------------------------------------------
-
     def refresh(self) -> None:
-        """Read up to the newest block. Raises what `EventLog.batches` raises; then nothing is lost or repeated."""
-        with self._lock, self._named():
+        """Sync to the latest block. Errors of `EventLog.batches` propagate without losing or duplicating events."""
+        with self._lock, self._translate_errors():
             tip = self._log.tip()
             if tip == self._tip:
                 return
             self._head = tip[0]
             if not self._is_same_chain():
-                self._forget()
+                self._reset()
             progress = self._progress()
             window = progress.anchor + 1 if progress.anchor_hash else self._head - self._depth + 1
             start = min(progress.next, window, self._head)
@@ -135,7 +159,7 @@ class EventStore:
             self._tip = tip
 
     def _is_same_chain(self) -> bool:
-        """Whether the anchor is where it was."""
+        """Return whether the anchor block is still canonical."""
         progress = self._progress()
         if not progress.anchor_hash:
             return True
@@ -144,7 +168,7 @@ class EventStore:
         return self._log.block_hash(progress.anchor) == progress.anchor_hash
 
     def _move_anchor(self, reached: int) -> None:
-        """Once twice `depth` blocks lie above the anchor, take one with `depth` above it."""
+        """Move the anchor to `depth` blocks below `reached` once it is twice that far behind."""
         progress = self._progress()
         if progress.anchor_hash and reached < progress.anchor + 2 * self._depth:
             return
@@ -158,15 +182,15 @@ class EventStore:
                 )
 
     def _replace(self, batch: Batch) -> None:
-        """From now on these are the logs of the batch's blocks; load them before another process changes them."""
-        # What a chain of one machine holds no more, whoever runs it has taken back.
+        """Overwrite the batch's block range, and load it before another process can change it."""
+        # On a development chain, blocks beyond the head were rolled back.
         to_the_end = self._finality == 0 and batch.last == self._head
         where = "block >= ?" if to_the_end else "block BETWEEN ? AND ?"
         bounds = (batch.first,) if to_the_end else (batch.first, batch.last)
         rows = [_row(record) for record in batch.records]
         with transaction(self._db) as db:
-            held = db.execute(f"SELECT * FROM logs WHERE {where} ORDER BY block, position", bounds).fetchall()  # noqa: S608  conditions are ours
-            if held != rows:
+            stored = db.execute(f"SELECT * FROM logs WHERE {where} ORDER BY block, position", bounds).fetchall()  # noqa: S608  constant SQL
+            if stored != rows:
                 db.execute(f"DELETE FROM logs WHERE {where}", bounds)  # noqa: S608
                 db.executemany("INSERT INTO logs VALUES (?, ?, ?, ?)", rows)
             known = self._progress().next
@@ -175,7 +199,7 @@ class EventStore:
                 db.execute("UPDATE progress SET next = ?", (reached,))
             self._load()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         with transaction(self._db) as db:
             db.execute("DELETE FROM logs")
             db.execute(
@@ -184,7 +208,7 @@ class EventStore:
             )
 
     def _load(self) -> None:
-        """Take over what this process, or another one, has written since the last time."""
+        """Load the rows that any process has written since the last load."""
         progress = self._progress()
         start = self._log.first
         if self._loaded is not None and self._loaded[0] == progress.generation:
@@ -202,8 +226,6 @@ class EventStore:
         key = bytes.fromhex(log["blockHash"][2:]), int(log["logIndex"], 16)
         return known.get(key) or self._log.event(LogRecord(log, timestamp))
 
-    # --- SQLite ------------------------------------------------------------------------------------------------------
-
     def _progress(self) -> _Progress:
         row = self._db.execute("SELECT next, generation, anchor, anchor_hash FROM progress").fetchone()
         return _Progress(*row)
@@ -215,9 +237,9 @@ class EventStore:
         try:
             return self._connect(str(self._path))
         except sqlite3.OperationalError as error:
-            raise self._damaged(error) from None
+            raise self._database_error(error) from None
         except sqlite3.DatabaseError:
-            # It only repeats what the chain holds.
+            # The file is only a cache, so rebuild it.
             for suffix in ("", "-wal", "-shm"):
                 self._path.with_name(self._path.name + suffix).unlink(missing_ok=True)
             return self._connect(str(self._path))
@@ -231,20 +253,20 @@ class EventStore:
         return db
 
     @contextmanager
-    def _named(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except sqlite3.DatabaseError as error:
-            raise self._damaged(error) from None
+            raise self._database_error(error) from None
 
-    def _damaged(self, error: sqlite3.DatabaseError) -> EventStoreCorruptError:
+    def _database_error(self, error: sqlite3.DatabaseError) -> EventStoreCorruptError:
         return EventStoreCorruptError(
-            f"the events in {self._path} cannot be kept ({error})",
-            remedy="look at the disk, or delete the file: it only repeats what the chain holds",
+            f"cannot access the event store {self._path} ({error})",
+            remedy="check the disk, or delete the file; it is rebuilt from the chain",
         )
 
 
 def _row(record: LogRecord) -> tuple[int, int, int, str]:
     raw = record.raw
-    kept = json.dumps({field: raw[field] for field in _KEPT}, separators=(",", ":"))
+    kept = json.dumps({field: raw[field] for field in _STORED_FIELDS}, separators=(",", ":"))
     return int(raw["blockNumber"], 16), int(raw["logIndex"], 16), record.timestamp, kept

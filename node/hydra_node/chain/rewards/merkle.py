@@ -17,26 +17,26 @@ MAX_PROOF = 64
 
 
 class InvalidLeafError(HydraError):
-    """A value that does not fit a leaf of the rewards tree, or a tree without leaves."""
+    """A leaf value is invalid, or the tree has no leaves."""
 
 
 def leaf(job_id: int, account: str, cumulative: int, evidence: bytes) -> bytes:
-    """keccak256(keccak256(abi.encode(jobId, account, cumulative, evidence))), 32 bytes.
+    """Return keccak256(keccak256(abi.encode(jobId, account, cumulative, evidence))).
 
-    `account` is a hex address, `cumulative` wei over all rounds of the job, `evidence` the 32-byte root of what
-    the amount was counted from. Raises `InvalidLeafError` for values that Solidity could not hold.
+    `account` is a hex address, `cumulative` is wei over all rounds of the job, and `evidence` is the 32-byte root of
+    the data behind the amount. Raises `InvalidLeafError` if a value does not fit its Solidity type.
     """
     words = (_uint256(job_id, "job id"), _address(account), _uint256(cumulative, "amount"), _bytes32(evidence))
     return keccak(keccak(b"".join(words)))
 
 
 def hash_pair(a: bytes, b: bytes) -> bytes:
-    """The parent of two nodes, whichever way round they are given."""
+    """Return the commutative hash of two nodes."""
     return keccak(a + b if a < b else b + a)
 
 
 def verify(root: bytes, leaf_hash: bytes, proof: Sequence[bytes]) -> bool:
-    """Whether `proof` leads from `leaf_hash` to `root`, as `MerkleProof.verify` on chain decides it."""
+    """Return whether `proof` links `leaf_hash` to `root`, like `MerkleProof.verify` on chain."""
     if len(proof) > MAX_PROOF or any(len(node) != 32 for node in (leaf_hash, *proof)):
         return False
     node = leaf_hash
@@ -68,11 +68,10 @@ class MerkleTree:
 
     @property
     def root(self) -> bytes:
-        """The 32 bytes that the chain keeps."""
         return self._nodes[0]
 
     def proof(self, index: int) -> list[bytes]:
-        """The siblings from the `index`-th leaf up to the root. Raises `IndexError` outside the leaves."""
+        """Return the siblings from leaf `index` up to the root. Raises `IndexError` if it is out of range."""
         if index < 0:
             raise IndexError(index)
         node = self._positions[index]

@@ -1,7 +1,7 @@
-"""The tree that rewards are claimed from, and the published document that shows it.
+"""A job's rewards tree, its published form, and claiming.
 
-Whoever publishes a root puts the leaves in the store, so that anybody can rebuild the tree and claim. Amounts there
-are decimal strings: dag-cbor integers end at 64 bits.
+The publisher of a root stores the leaves so that anyone can rebuild the tree and claim. Published amounts are decimal
+strings, because DAG-CBOR integers are limited to 64 bits.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from hydra_node.errors import HydraError
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
 
-NO_ROOT = bytes(32)  # of a tree without leaves: nobody earned anything, and nobody can claim from it
+NO_ROOT = bytes(32)  # the root of an empty tree, from which nothing can be claimed
 MAX_LEAVES = 100_000
 ACTIVATION_SECONDS = 600.0
 CLAIM_ATTEMPTS = 3
 
 
 class InvalidRewardsError(HydraError):
-    """Rewards that no tree can hold, or a document that is not the one behind a root."""
+    """The rewards are malformed or do not match the root."""
 
 
 @dataclass(frozen=True, slots=True)
 class Reward:
-    """What `account` (lower-case hex) has earned in a job so far, in wei; `evidence` is the root of why."""
+    """The cumulative reward of `account` (lowercase hex) in wei, with the root of its evidence."""
 
     account: str
     cumulative: int
@@ -39,27 +39,27 @@ class Reward:
 
 
 class RewardTree:
-    """The tree of a job's rewards, one leaf an account, in order of accounts; zero rewards have no leaf."""
+    """A Merkle tree with one leaf per account, sorted by account. Zero rewards are omitted."""
 
     def __init__(self, job_id: int, rewards: Iterable[Reward]) -> None:
         self.job_id = job_id
         self.rewards = tuple(sorted((r for r in rewards if r.cumulative), key=lambda r: r.account))
         accounts = [reward.account for reward in self.rewards]
         if len(set(accounts)) != len(accounts):
-            raise InvalidRewardsError("an account has two rewards in one job", expected="one leaf an account")
+            raise InvalidRewardsError("an account has two rewards in one job", expected="one leaf per account")
         leaves = [merkle.leaf(job_id, r.account, r.cumulative, r.evidence) for r in self.rewards]
         self._tree = merkle.MerkleTree(leaves) if leaves else None
 
     @classmethod
     def from_document(cls, job_id: int, document: object, root: bytes) -> RewardTree:
-        """The tree in a published document's `leaves`, if it leads to `root`. Raises InvalidRewardsError."""
+        """Rebuild the tree from a published document and verify it against `root`. Raises `InvalidRewardsError`."""
         leaves = document.get("leaves") if isinstance(document, Mapping) else None
         if not isinstance(leaves, list | tuple) or len(leaves) > MAX_LEAVES:
-            raise InvalidRewardsError("the document behind the root has no list of leaves")
+            raise InvalidRewardsError("the rewards document has no list of leaves")
         tree = cls(job_id, [_reward(entry) for entry in leaves])
         if tree.root != root:
             raise InvalidRewardsError(
-                f"the document leads to the root {tree.root.hex()}",
+                f"the rewards document has root {tree.root.hex()}",
                 expected=root.hex(),
                 remedy="fetch the document named by the newest settlement",
             )
@@ -67,7 +67,7 @@ class RewardTree:
 
     @property
     def root(self) -> bytes:
-        """The 32 bytes for the chain; NO_ROOT when nobody earned anything."""
+        """The 32-byte root, or `NO_ROOT` if the tree is empty."""
         return self._tree.root if self._tree else NO_ROOT
 
     @property
@@ -76,23 +76,22 @@ class RewardTree:
         return sum(reward.cumulative for reward in self.rewards)
 
     def reward_of(self, account: str) -> Reward | None:
-        """The leaf of an account, or None when it earned nothing."""
         return next((reward for reward in self.rewards if reward.account == account.lower()), None)
 
     def proof(self, account: str) -> list[bytes]:
-        """The path of an account's leaf. Raises KeyError for an account without a reward."""
-        for place, reward in enumerate(self.rewards):
+        """Return an account's Merkle proof. Raises `KeyError` if it has no reward."""
+        for index, reward in enumerate(self.rewards):
             if reward.account == account.lower() and self._tree:
-                return self._tree.proof(place)
+                return self._tree.proof(index)
         raise KeyError(account)
 
     def leaves(self) -> list[dict[str, str | bytes]]:
-        """The form in which the leaves are published."""
+        """Return the leaves in their published form."""
         return [{"account": r.account, "cumulative": str(r.cumulative), "evidence": r.evidence} for r in self.rewards]
 
 
 def claim(client: ChainClient, tree: RewardTree, account: str) -> int:
-    """Claim what `tree` gives `account` beyond what it has claimed; the wei that were paid, 0 if there is nothing."""
+    """Claim an account's outstanding reward and return the wei paid, which may be 0."""
     reward = tree.reward_of(account)
     if reward is None or client.rewards.claimed(tree.job_id, account) >= reward.cumulative:
         return 0
@@ -101,10 +100,9 @@ def claim(client: ChainClient, tree: RewardTree, account: str) -> int:
 
 
 async def claim_when_active(client: ChainClient, tree: RewardTree) -> int:
-    """Claim this account's part of `tree`, the newest of its job, once its root is active; the wei that were paid.
+    """Wait for the job's latest root, `tree`, to activate, claim the sender's reward and return the wei paid.
 
-    The block that made it active may be replaced by one of an earlier time, when the root before it still counts: then
-    a later block is waited for.
+    A reorg can move chain time back to before the activation, in which case the claim is retried on a later block.
     """
     _root, _total, due = await asyncio.to_thread(client.rewards.current, tree.job_id)
     attempts = CLAIM_ATTEMPTS
@@ -112,9 +110,9 @@ async def claim_when_active(client: ChainClient, tree: RewardTree) -> int:
         now = await wait_until(client.rpc, due, ACTIVATION_SECONDS)
         try:
             return await asyncio.to_thread(claim, client, tree, client.address)
-        except RevertedError as refused:
+        except RevertedError as error:
             attempts -= 1
-            if not attempts or refused.error_name not in {"InvalidProof", "NoActiveRoot"}:
+            if not attempts or error.error_name not in {"InvalidProof", "NoActiveRoot"}:
                 raise
         due = now + 1
 

@@ -16,7 +16,7 @@ class Rpc:
     Args:
         url: One HTTP(S) URL, or several separated by commas in order of preference.
         chain_id: Expected chain ID, verified when `chain_id` is first read. Failover skips endpoints of other chains.
-        patience: Total seconds for which a request is retried.
+        retry_timeout: Total seconds for which a request is retried.
         timeout: Maximum seconds that one attempt waits for the endpoint.
 
     Attributes:
@@ -26,10 +26,12 @@ class Rpc:
         UnknownEndpointError: A URL is malformed.
     """
 
-    def __init__(self, url: str, *, chain_id: int | None = None, patience: float = 30.0, timeout: float = 20.0) -> None:
+    def __init__(
+        self, url: str, *, chain_id: int | None = None, retry_timeout: float = 30.0, timeout: float = 20.0
+    ) -> None:
         from hydra_node.chain.rpc.provider import FailoverProvider, create_web3
 
-        self._provider = FailoverProvider(url, chain_id, patience, timeout)
+        self._provider = FailoverProvider(url, chain_id, retry_timeout, timeout)
         self._expected = chain_id
         self._chain_id: int | None = None
         self.w3 = create_web3(self._provider)
@@ -46,12 +48,12 @@ class Rpc:
 
     def check_chain(self, expected: int | None) -> int:
         """Fetch and return the chain ID. Raises `WrongChainError` if `expected` is given and differs."""
-        served = self.w3.eth.chain_id
-        if expected is not None and served != expected:
+        reported = self.w3.eth.chain_id
+        if expected is not None and reported != expected:
             raise WrongChainError(
-                f"{self._provider.name} serves chain {served}", expected=f"chain {expected}", remedy="use another URL"
+                f"{self._provider.name} serves chain {reported}", expected=f"chain {expected}", remedy="use another URL"
             )
-        return served
+        return reported
 
     def find_block(self, identifier: BlockIdentifier) -> BlockData | None:
         """Return the block with this number, hash or tag, or None if the node does not have it."""

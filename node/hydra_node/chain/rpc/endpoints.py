@@ -1,20 +1,17 @@
-"""Which of a chain's endpoints to ask: the first of the list that serves the chain and is not resting after a failure.
-
-Pure: each function takes what is known and the time, and returns what is known then. Time is in seconds.
-"""
+"""Endpoint selection for failover, as pure functions of immutable state. Times are in seconds."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-FIRST_REST = 1.0
-LONGEST_REST = 60.0
+INITIAL_COOLDOWN = 1.0
+MAX_COOLDOWN = 60.0
 MAX_BLOCKS_BEHIND = 8
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
-    """What an endpoint says that it serves: the chain's id, the hash of its first block, its newest block."""
+class ChainInfo:
+    """The result of a health check: chain ID, genesis hash and head block number."""
 
     chain_id: int
     genesis: str
@@ -22,70 +19,72 @@ class Served:
 
 
 @dataclass(frozen=True, slots=True)
-class Endpoint:
-    """What is known of one endpoint. `failures` counts those since it last answered; it is left alone until
-    `rests_until`. `barred` says why it is never asked again. `admitted` is whether it has shown that it serves the
-    chain, since its last failure."""
+class EndpointState:
+    """The health of one endpoint.
+
+    `failures` counts consecutive failures, `healthy` is whether it has passed a health check since the last one, and
+    `ban_reason` is set if it is permanently excluded.
+    """
 
     failures: int = 0
-    rests_until: float = 0.0
-    admitted: bool = False
-    barred: str | None = None
+    cooldown_until: float = 0.0
+    healthy: bool = False
+    ban_reason: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Endpoints:
-    """All endpoints of a chain, the preferred one first. `chain_id` and `genesis` are those of the first one admitted,
-    unless the id was known before; `highest` is the newest block that any of them has shown."""
+class EndpointPool:
+    """All endpoints of a chain, in order of preference.
 
-    known: tuple[Endpoint, ...]
+    The first healthy one fixes `genesis` and, unless given, `chain_id`. `highest` is the highest block seen on any.
+    """
+
+    states: tuple[EndpointState, ...]
     chain_id: int | None
     genesis: str | None = None
     highest: int = 0
 
     @classmethod
-    def untried(cls, count: int, chain_id: int | None) -> Endpoints:
-        return cls((Endpoint(),) * count, chain_id)
+    def create(cls, count: int, chain_id: int | None) -> EndpointPool:
+        return cls((EndpointState(),) * count, chain_id)
 
-    def best(self, now: float) -> int | None:
-        """The first that does not rest, else the one whose rest ends first. None when all are barred."""
-        allowed = [index for index, endpoint in enumerate(self.known) if endpoint.barred is None]
-        awake = [index for index in allowed if not self.rests(index, now)]
-        if awake:
-            return awake[0]
-        return min(allowed, key=lambda index: self.known[index].rests_until, default=None)
+    def select(self, now: float) -> int | None:
+        """Return the first endpoint not in cooldown, else the one whose cooldown ends first; None if all are banned."""
+        allowed = [index for index, endpoint in enumerate(self.states) if endpoint.ban_reason is None]
+        ready = [index for index in allowed if not self.in_cooldown(index, now)]
+        if ready:
+            return ready[0]
+        return min(allowed, key=lambda index: self.states[index].cooldown_until, default=None)
 
-    def rests(self, index: int, now: float) -> bool:
-        """Whether it failed so recently that another is better asked."""
-        return now < self.known[index].rests_until
+    def in_cooldown(self, index: int, now: float) -> bool:
+        return now < self.states[index].cooldown_until
 
-    def introduced(self, index: int, served: Served) -> Endpoints:
-        """It has shown what it serves: it is admitted, or not while it is far behind the others, or barred for good
-        when it serves another chain."""
-        endpoint = self.known[index]
-        if served.chain_id != (self.chain_id or served.chain_id):
-            reason = f"serves chain {served.chain_id}, not {self.chain_id}"
-            return self._with(index, replace(endpoint, admitted=False, barred=reason))
-        if served.genesis != (self.genesis or served.genesis):
-            reason = f"serves another chain {served.chain_id}, with another first block"
-            return self._with(index, replace(endpoint, admitted=False, barred=reason))
-        if self.highest - served.head > MAX_BLOCKS_BEHIND:
-            return self._with(index, replace(endpoint, admitted=False))
-        admitted = self._with(index, replace(endpoint, admitted=True))
-        highest = max(self.highest, served.head)
-        return replace(admitted, chain_id=served.chain_id, genesis=served.genesis, highest=highest)
+    def record_health_check(self, index: int, reported: ChainInfo) -> EndpointPool:
+        """Mark an endpoint healthy, unhealthy if it lags far behind, or banned if it serves another chain."""
+        endpoint = self.states[index]
+        if reported.chain_id != (self.chain_id or reported.chain_id):
+            reason = f"serves chain {reported.chain_id}, not {self.chain_id}"
+            return self._with(index, replace(endpoint, healthy=False, ban_reason=reason))
+        if reported.genesis != (self.genesis or reported.genesis):
+            reason = f"serves another chain {reported.chain_id}, with a different genesis block"
+            return self._with(index, replace(endpoint, healthy=False, ban_reason=reason))
+        if self.highest - reported.head > MAX_BLOCKS_BEHIND:
+            return self._with(index, replace(endpoint, healthy=False))
+        healthy = self._with(index, replace(endpoint, healthy=True))
+        highest = max(self.highest, reported.head)
+        return replace(healthy, chain_id=reported.chain_id, genesis=reported.genesis, highest=highest)
 
-    def answered(self, index: int, head: int = 0) -> Endpoints:
-        """It works, and may have shown its newest block: the next failure is its first."""
-        working = self._with(index, replace(self.known[index], failures=0, rests_until=0.0))
+    def record_success(self, index: int, head: int = 0) -> EndpointPool:
+        """Reset an endpoint's failure count and record its head block, if reported."""
+        working = self._with(index, replace(self.states[index], failures=0, cooldown_until=0.0))
         return replace(working, highest=max(self.highest, head))
 
-    def failed(self, index: int, now: float) -> Endpoints:
-        """It did not answer. It rests twice as long each time in a row, and then has to be admitted again."""
-        endpoint = self.known[index]
-        rest = min(FIRST_REST * 2.0 ** min(endpoint.failures, 16), LONGEST_REST)
-        rested = replace(endpoint, failures=endpoint.failures + 1, rests_until=now + rest, admitted=False)
-        return self._with(index, rested)
+    def record_failure(self, index: int, now: float) -> EndpointPool:
+        """Start a cooldown that doubles with each consecutive failure, and require a new health check."""
+        endpoint = self.states[index]
+        cooldown = min(INITIAL_COOLDOWN * 2.0 ** min(endpoint.failures, 16), MAX_COOLDOWN)
+        updated = replace(endpoint, failures=endpoint.failures + 1, cooldown_until=now + cooldown, healthy=False)
+        return self._with(index, updated)
 
-    def _with(self, index: int, endpoint: Endpoint) -> Endpoints:
-        return replace(self, known=(*self.known[:index], endpoint, *self.known[index + 1 :]))
+    def _with(self, index: int, endpoint: EndpointState) -> EndpointPool:
+        return replace(self, states=(*self.states[:index], endpoint, *self.states[index + 1 :]))

@@ -29,8 +29,8 @@ class RpcError(HydraError):
         self.code = fields.get("code")
         self.message = str(fields.get("message", ""))
         self.data = fields.get("data")
-        super().__init__(f"the chain refused {method}: {' '.join(self.message.split())[:300]}")
+        super().__init__(f"the node rejected {method}: {' '.join(self.message.split())[:300]}")
 
-    def says(self, phrases: Iterable[str]) -> bool:
+    def matches(self, phrases: Iterable[str]) -> bool:
         """Return whether the message contains one of the lowercase phrases; most errors have no distinct code."""
         return any(phrase in self.message.lower() for phrase in phrases)

@@ -29,7 +29,7 @@ from web3.middleware import ExtraDataToPOAMiddleware
 from web3.providers import BaseProvider, JSONBaseProvider
 from web3.types import RPCEndpoint, RPCResponse
 
-from hydra_node.chain.rpc.endpoints import Endpoints, Served
+from hydra_node.chain.rpc.endpoints import ChainInfo, EndpointPool
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError
 
 INITIAL_TIMEOUT = 2.0
@@ -74,20 +74,20 @@ class FailoverProvider(JSONBaseProvider):
 
     global_ccip_read_enabled = False  # a contract must not make this process fetch URLs (EIP-3668)
 
-    def __init__(self, url: str, chain_id: int | None, patience: float, timeout: float) -> None:
+    def __init__(self, url: str, chain_id: int | None, retry_timeout: float, timeout: float) -> None:
         super().__init__()
         urls = dict.fromkeys(part.strip() for part in url.split(",") if part.strip()) or [url]
         self._http = [HttpEndpoint(each) for each in urls]
         self.name = ", ".join(endpoint.name for endpoint in self._http)
-        self._patience = patience
+        self._retry_timeout = retry_timeout
         self._timeout = timeout
         self._jitter = random.Random()
         self._lock = threading.Lock()
-        self._endpoints = Endpoints.untried(len(urls), chain_id)
+        self._endpoints = EndpointPool.create(len(urls), chain_id)
 
     def make_request(self, method: str, params: Any) -> RPCResponse:
         """Return the first response. An error response raises `RpcError`, which keeps the node's revert data intact."""
-        deadline = time.monotonic() + self._patience
+        deadline = time.monotonic() + self._retry_timeout
         backoff = INITIAL_BACKOFF
         timeout = self._timeout if method == SEND else min(INITIAL_TIMEOUT, self._timeout)
         failures: dict[int, Exception] = {}
@@ -101,7 +101,7 @@ class FailoverProvider(JSONBaseProvider):
                     raise
                 if method == SEND and (isinstance(error, UnknownEndpointError) or error.arrived):
                     raise self._unavailable(failures) from None
-            all_in_cooldown = self._endpoints.rests(self._select(), time.monotonic())
+            all_in_cooldown = self._endpoints.in_cooldown(self._select(), time.monotonic())
             pause = self._jitter.uniform(backoff / 2, backoff) if all_in_cooldown else 0.0
             if time.monotonic() + pause > deadline:
                 raise self._unavailable(failures)
@@ -111,49 +111,49 @@ class FailoverProvider(JSONBaseProvider):
             timeout = min(_TIMEOUT_FACTOR * timeout, self._timeout)
 
     def _attempt(self, index: int, method: str, params: Any, timeout: float) -> Any:
-        state = self._endpoints.known[index]
+        state = self._endpoints.states[index]
         try:
-            if len(self._http) > 1 and not state.admitted:
+            if len(self._http) > 1 and not state.healthy:
                 check_timeout = INITIAL_TIMEOUT * _TIMEOUT_FACTOR ** min(state.failures, 16)
                 self._check_health(index, min(check_timeout, self._timeout))
             response = self._http[index].attempt(method, params, timeout)
         except (NoResponseError, UnknownEndpointError):
             with self._lock:
-                self._endpoints = self._endpoints.failed(index, time.monotonic())
+                self._endpoints = self._endpoints.record_failure(index, time.monotonic())
             raise
         head = response.get("result") if method == "eth_blockNumber" else None
         with self._lock:
-            self._endpoints = self._endpoints.answered(index, int(str(head), 16) if head else 0)
+            self._endpoints = self._endpoints.record_success(index, int(str(head), 16) if head else 0)
         return _unwrap(method, response)
 
     def _check_health(self, index: int, timeout: float) -> None:
         endpoint = self._http[index]
         try:
             results = [_unwrap(method, endpoint.attempt(method, params, timeout)) for method, params in _HEALTH_CHECK]
-            served = Served(int(results[0], 16), str(results[1]["hash"]), int(results[2], 16))
+            reported = ChainInfo(int(results[0], 16), str(results[1]["hash"]), int(results[2], 16))
         except (NoResponseError, RpcError) as error:
             raise NoResponseError(str(error), arrived=False) from None
         except (TypeError, ValueError, KeyError):
             raise UnknownEndpointError(f"{endpoint.name} does not report which chain it serves") from None
         with self._lock:
-            self._endpoints = self._endpoints.introduced(index, served)
-            state = self._endpoints.known[index]
-        if state.barred:
-            log.warning("%s is not used: it %s", endpoint.name, state.barred)
-        if not state.admitted:
-            raise NoResponseError(f"it {state.barred or 'is too many blocks behind'}", arrived=False)
+            self._endpoints = self._endpoints.record_health_check(index, reported)
+            state = self._endpoints.states[index]
+        if state.ban_reason:
+            log.warning("%s is not used: it %s", endpoint.name, state.ban_reason)
+        if not state.healthy:
+            raise NoResponseError(f"it {state.ban_reason or 'is too many blocks behind'}", arrived=False)
 
     def _select(self) -> int:
-        index = self._endpoints.best(time.monotonic())
+        index = self._endpoints.select(time.monotonic())
         if index is None:
-            first = f"{self._http[0].name} {self._endpoints.known[0].barred}"
+            first = f"{self._http[0].name} {self._endpoints.states[0].ban_reason}"
             raise WrongChainError(f"every endpoint serves the wrong chain ({first})", remedy="use another URL")
         return index
 
     def _all_invalid(self, failures: dict[int, Exception]) -> bool:
         return all(
-            endpoint.barred is not None or isinstance(failures.get(index), UnknownEndpointError)
-            for index, endpoint in enumerate(self._endpoints.known)
+            endpoint.ban_reason is not None or isinstance(failures.get(index), UnknownEndpointError)
+            for index, endpoint in enumerate(self._endpoints.states)
         )
 
     def _unavailable(self, failures: dict[int, Exception]) -> RpcUnavailableError:
@@ -161,7 +161,7 @@ class FailoverProvider(JSONBaseProvider):
         if len(self._http) > 1:
             reasons = [f"{self._http[index].name}: {error}" for index, error in failures.items()]
         return RpcUnavailableError(
-            f"the chain at {self.name} did not answer within {self._patience:g} s ({'; '.join(reasons)})",
+            f"the chain at {self.name} did not respond within {self._retry_timeout:g} s ({'; '.join(reasons)})",
             remedy="check that the node is running and the URL is correct",
         )
 
@@ -173,9 +173,7 @@ class HttpEndpoint:
         self.name = _redact(url)
         parts = _split(url)
         if parts is None or parts.scheme not in {"http", "https"} or not parts.hostname:
-            raise UnknownEndpointError(
-                f"{self.name!r} is no address of a chain", expected='one like "http://127.0.0.1:8545"'
-            )
+            raise UnknownEndpointError(f"invalid RPC URL {self.name!r}", expected='one like "http://127.0.0.1:8545"')
         self._url = url
         self._host = parts.hostname
         self._local = threading.local()
@@ -217,12 +215,12 @@ class HttpEndpoint:
         if isinstance(error, requests.Timeout):
             return NoResponseError("timeout")
         if "NameResolutionError" in repr(error):
-            return UnknownEndpointError(f"no machine is known as {self._host!r}", remedy="check the RPC URL")
+            return UnknownEndpointError(f"cannot resolve host {self._host!r}", remedy="check the RPC URL")
         refused = "NewConnectionError" in repr(error)
         return NoResponseError("connection refused" if refused else "connection lost", arrived=not refused)
 
     def _not_json_rpc(self) -> UnknownEndpointError:
-        return UnknownEndpointError(f"{self.name} does not speak JSON-RPC", remedy="check the RPC URL")
+        return UnknownEndpointError(f"{self.name} is not a JSON-RPC endpoint", remedy="check the RPC URL")
 
 
 def _unwrap(method: str, response: RPCResponse) -> Any:

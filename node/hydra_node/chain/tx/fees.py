@@ -1,4 +1,4 @@
-"""What a transaction offers for its gas: EIP-1559 where blocks have a base fee, a gas price elsewhere."""
+"""Transaction fees: EIP-1559 if blocks have a base fee, otherwise a legacy gas price."""
 
 from __future__ import annotations
 
@@ -8,37 +8,36 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 
 DEFAULT_TIP = 10**9
-_BUMP = (5, 4)  # nodes ask for a tenth more at least; a quarter more passes everywhere
+_BUMP = (5, 4)  # nodes require at least +10% for a replacement; +25% is accepted everywhere
 
 
 @dataclass(frozen=True, slots=True)
 class Fees:
-    """Wei per unit of gas. `tip` is None on a chain without base fee, where `limit` is the gas price."""
+    """Max fee (`limit`) and priority fee (`tip`) in wei per gas. If `tip` is None, `limit` is a legacy gas price."""
 
     limit: int
     tip: int | None
 
     def fields(self) -> dict[str, int]:
-        """As fields of a transaction."""
+        """Return the fee fields of a transaction."""
         if self.tip is None:
             return {"gasPrice": self.limit}
         return {"type": 2, "maxFeePerGas": self.limit, "maxPriorityFeePerGas": self.tip}
 
-    def raised(self, market: Fees) -> Fees:
-        """An offer that replaces this one: a quarter more, or the market's if that is higher."""
-        times, over = _BUMP
-        limit = max(self.limit * times // over + 1, market.limit)
+    def bumped(self, market: Fees) -> Fees:
+        """Return the fees for a replacement: 25% more, or the market rate if that is higher."""
+        numerator, denominator = _BUMP
+        limit = max(self.limit * numerator // denominator + 1, market.limit)
         if self.tip is None or market.tip is None:
             return Fees(limit, self.tip)
-        return Fees(limit, max(self.tip * times // over + 1, market.tip))
+        return Fees(limit, max(self.tip * numerator // denominator + 1, market.tip))
 
-    def at_most(self, limit: int) -> Fees:
-        """The same offer, no higher than `limit`."""
+    def capped(self, limit: int) -> Fees:
         return Fees(min(self.limit, limit), None if self.tip is None else min(self.tip, limit))
 
 
 def market_fees(rpc: Rpc) -> Fees:
-    """An offer that is taken at once even if the base fee doubles."""
+    """Return fees that suffice for prompt inclusion even if the base fee doubles."""
     base = rpc.w3.eth.get_block("latest").get("baseFeePerGas")
     if base is None:
         return Fees(limit=rpc.w3.eth.gas_price, tip=None)

@@ -1,4 +1,4 @@
-"""What the chain knows of an account's transactions: which it has, which it has mined, how deep below its head."""
+"""Queries for the inclusion and confirmation depth of transactions."""
 
 from __future__ import annotations
 
@@ -17,59 +17,55 @@ if TYPE_CHECKING:
     from web3.types import TxReceipt
 
 POLL_SECONDS = 0.1
-_SAVING_SECONDS = 10.0
+_INDEXING_TIMEOUT = 10.0
 
 
 @dataclass(frozen=True, slots=True)
 class Inclusion:
-    """Asks the node behind `rpc` about the transactions of `address`."""
+    """The node's view of the transactions of `address`."""
 
     rpc: Rpc
     address: str
 
     def head(self) -> int:
-        """The number of the newest block."""
         return self.rpc.w3.eth.block_number
 
     def mined_count(self) -> int:
-        """How many of the account's transactions are mined: the nonce of the next to be."""
+        """Return the account's transaction count at the latest block."""
         return self.rpc.w3.eth.get_transaction_count(to_checksum_address(self.address), "latest")
 
-    def knows(self, tx_hash: bytes) -> bool:
-        """Whether the node has the transaction, waiting or mined."""
+    def has_transaction(self, tx_hash: bytes) -> bool:
+        """Return whether the node has the transaction, pending or mined."""
         return bool(self.rpc.request("eth_getTransactionByHash", f"0x{tx_hash.hex()}"))
 
-    def mined(self, entry: Entry) -> TxReceipt | None:
-        """The raw receipt of whichever offer was mined, the newest first; None while none is."""
+    def find_receipt(self, entry: Entry) -> TxReceipt | None:
+        """Return the receipt of whichever attempt was mined, or None."""
         from web3.exceptions import TransactionNotFound
 
-        for offer in reversed(entry.offers):
+        for attempt in reversed(entry.attempts):
             with contextlib.suppress(TransactionNotFound):
-                receipt = self.rpc.w3.eth.get_transaction_receipt(Hash32(offer.tx_hash))
+                receipt = self.rpc.w3.eth.get_transaction_receipt(Hash32(attempt.tx_hash))
                 if receipt.get("blockHash"):
                     return receipt
         return None
 
-    def is_taken(self, entry: Entry) -> bool:
-        """Whether the nonce is used, and by none of the offers."""
-        return entry.nonce is not None and self.mined_count() > entry.nonce and self.mined(entry) is None
+    def is_replaced(self, entry: Entry) -> bool:
+        """Return whether an unrelated transaction has used the entry's nonce."""
+        return entry.nonce is not None and self.mined_count() > entry.nonce and self.find_receipt(entry) is None
 
-    def is_deep(self, mined: TxReceipt, blocks: int) -> bool:
-        """Whether a raw receipt's block has at least `blocks` above it."""
+    def has_confirmations(self, mined: TxReceipt, blocks: int) -> bool:
         return not blocks or self.head() - mined["blockNumber"] >= blocks
 
-    def finds(self, tx_hash: bytes, nonce: int) -> bool:
-        """Whether the node has the transaction, or shows it once it has saved the block that used its nonce.
+    def wait_until_indexed(self, tx_hash: bytes, nonce: int) -> bool:
+        """Return whether the node has the transaction, waiting briefly for the block that used its nonce.
 
-        A repeated request can meet its own first copy, waiting or mined, and then some nodes say that the nonce is too
-        low although they show no such transaction yet.
+        When a resend races with the original, some nodes report "nonce too low" before they return the transaction.
         """
-        deadline = time.monotonic() + _SAVING_SECONDS
+        deadline = time.monotonic() + _INDEXING_TIMEOUT
         while True:
             used = self.mined_count() > nonce
-            if self.knows(tx_hash):
+            if self.has_transaction(tx_hash):
                 return True
             if used or time.monotonic() >= deadline:
                 return False
-            # JSON-RPC over HTTP tells of nothing by itself: it has to be asked.
             time.sleep(POLL_SECONDS)

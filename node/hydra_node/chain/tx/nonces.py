@@ -1,7 +1,4 @@
-"""One sequence of nonces per account, whoever sends: a lock file per account, and the outbox for what was sent.
-
-Processes that share a state directory share both.
-"""
+"""Nonce allocation across the processes that share a state directory, using a lock file and the outbox."""
 
 from __future__ import annotations
 
@@ -22,18 +19,18 @@ _POLL_SECONDS = 0.01
 
 
 class AccountBusyError(HydraError):
-    """Another process kept the account's lock for too long."""
+    """Another process held the account lock for too long."""
 
 
 @contextmanager
-def hold(file: Path, address: str, seconds: float) -> Iterator[None]:
-    """Hold a lock that has to do with an account, waiting `seconds` for it at most. Raises `AccountBusyError`."""
+def lock_account(file: Path, address: str, seconds: float) -> Iterator[None]:
+    """Hold an account's lock file, waiting up to `seconds` for it. Raises `AccountBusyError`."""
     lock = FileLock(file)
     try:
         lock.acquire(timeout=seconds, poll_interval=_POLL_SECONDS)
     except Timeout:
         raise AccountBusyError(
-            f"another process has been sending from {address} for {seconds:g} s", remedy=f"stop it; the lock is {file}"
+            f"another process has held the lock for {address} for {seconds:g} s", remedy=f"stop it; the lock is {file}"
         ) from None
     try:
         yield
@@ -41,8 +38,8 @@ def hold(file: Path, address: str, seconds: float) -> Iterator[None]:
         lock.release()
 
 
-class NonceKeeper:
-    """The nonces of one account on one chain."""
+class NonceManager:
+    """The nonce allocator of one account on one chain."""
 
     def __init__(self, rpc: Rpc, address: str, outbox: Outbox, lock: Path) -> None:
         self._rpc = rpc
@@ -51,25 +48,24 @@ class NonceKeeper:
         self._lock = private_directory(lock.parent) / lock.name
 
     @contextmanager
-    def held(self) -> Iterator[None]:
-        """Hold the account: nobody else sends from it meanwhile. Raises `AccountBusyError`."""
-        with hold(self._lock, self._address, LOCK_SECONDS):
+    def locked(self) -> Iterator[None]:
+        """Hold the exclusive right to send from the account. Raises `AccountBusyError`."""
+        with lock_account(self._lock, self._address, LOCK_SECONDS):
             yield
 
     def next(self) -> int:
-        """The nonce to use now; only while the account is held.
+        """Return the next nonce. The caller must hold the lock.
 
-        The node's own count of pending transactions decides, which knows of other senders too, but for what the node
-        has not counted yet, or has forgotten.
+        Starts at the node's pending count, which includes external senders, and skips nonces of outbox entries that the
+        node has dropped or not counted yet.
         """
         nonce: int = self._rpc.w3.eth.get_transaction_count(to_checksum_address(self._address), "pending")
-        while any(self._takes(entry) for entry in self._outbox.by_nonce(nonce)):
+        while any(self._uses_nonce(entry) for entry in self._outbox.by_nonce(nonce)):
             nonce += 1
         return nonce
 
-    def _takes(self, entry: Entry) -> bool:
-        """Whether the entry's nonce is used up. What has ended counts while the chain has it: whoever runs a chain of
-        one machine may have taken it back."""
-        return not entry.state.ended or any(
-            self._rpc.request("eth_getTransactionReceipt", f"0x{offer.tx_hash.hex()}") for offer in entry.offers
+    def _uses_nonce(self, entry: Entry) -> bool:
+        """Return whether the nonce is used. A terminal entry needs a receipt, since a devnet can be rolled back."""
+        return not entry.state.is_terminal or any(
+            self._rpc.request("eth_getTransactionReceipt", f"0x{attempt.tx_hash.hex()}") for attempt in entry.attempts
         )

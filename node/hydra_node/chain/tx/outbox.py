@@ -1,16 +1,14 @@
-"""Every transaction of an account on disk, from the moment it is asked for until it is final.
+"""The durable transaction outbox of one account, stored in SQLite.
 
     prepared -> simulated -> sent -> mined -> final
                     |          |  \\-> replaced
                     \\----------+---> failed, with the reason
 
-A transaction is signed and written down before it leaves: a process that is killed at any moment and started again
-finds what it may have sent, and sends those very bytes again, never other ones. SQLite keeps it; what must be durable
-before the network sees it is synchronised to the disk.
+A signed transaction is fsynced before it is broadcast. After a crash at any point, the next process finds everything
+that may have been sent and rebroadcasts exactly those bytes.
 
-An entry may have a key, the name its owner gave to what it wants done ("round-7-commit"). Asking again for the same key
-finds the same entry, whatever became of the process that asked first. Without a key the same is true, for an hour, of a
-call whose end nobody was told: whoever repeats it wants that one, not a second.
+An entry may have an idempotency key ("round-7-commit"), which finds the same entry from any process. For one hour, a
+call without a key likewise resumes an identical call whose outcome was never reported.
 """
 
 from __future__ import annotations
@@ -54,33 +52,32 @@ CREATE TABLE IF NOT EXISTS offers (
 );
 """
 
-_LARGEST = 2**63 - 1
-"""The largest number that SQLite holds."""
+_MAX_SQLITE_INTEGER = 2**63 - 1
 
-REMEMBERED_SECONDS = 3600.0
-_TOLD = "told"
-"""In the place of an owner: whoever asked for the transaction knows what became of it."""
-_NOBODY = "nobody"
-"""In the place of an owner: whoever asked for it gave up waiting."""
+RESUME_WINDOW_SECONDS = 3600.0
+_ACKNOWLEDGED = "told"
+"""Owner value: the caller has received the outcome."""
+_ABANDONED = "nobody"
+"""Owner value: the caller stopped waiting."""
 
 
 class OutboxCorruptError(HydraError):
-    """The file of an account's transactions is no outbox, or no longer whole."""
+    """The outbox database is corrupt."""
 
 
 class OutboxUnusableError(HydraError):
-    """The file of an account's transactions cannot be read or written now."""
+    """The outbox database is temporarily inaccessible."""
 
 
 class NoSuchEntryError(HydraError):
-    """There is no transaction of that number."""
+    """The outbox has no entry with this number."""
 
 
-_DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+_CORRUPTION_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 class TxState(StrEnum):
-    """How far a transaction has come."""
+    """The lifecycle state of a transaction."""
 
     PREPARED = "prepared"
     SIMULATED = "simulated"
@@ -91,14 +88,13 @@ class TxState(StrEnum):
     FAILED = "failed"
 
     @property
-    def ended(self) -> bool:
-        """Whether nothing changes any more."""
+    def is_terminal(self) -> bool:
         return self in {TxState.FINAL, TxState.REPLACED, TxState.FAILED}
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
-    """A signed transaction: one of those that compete for an entry's nonce. `cancels`: it does nothing instead."""
+class TxAttempt:
+    """One of the signed transactions that share an entry's nonce. `cancels` marks a no-op replacement."""
 
     tx_hash: bytes
     raw: bytes = field(repr=False)
@@ -108,14 +104,14 @@ class Offer:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A transaction and what became of it. Times are seconds since 1970; `block` is where it was mined."""
+    """A transaction and its status. Times are Unix seconds; `block` is where it was mined."""
 
     number: int
     key: str | None
     call: ContractCall
     state: TxState
     nonce: int | None
-    offers: tuple[Offer, ...]
+    attempts: tuple[TxAttempt, ...]
     reason: str | None
     block: int | None
     block_hash: bytes | None
@@ -124,15 +120,15 @@ class Entry:
     updated: float
 
     @property
-    def is_cancelled(self) -> bool:
-        """Whether its owner wants it no more. What was offered before may be mined all the same."""
-        return any(offer.cancels for offer in self.offers)
+    def is_canceled(self) -> bool:
+        """Whether a cancellation was signed. An earlier attempt may still be mined."""
+        return any(attempt.cancels for attempt in self.attempts)
 
 
 class Outbox:
-    """The transactions of one account on one chain, shared by the threads and processes that send from it.
+    """The transactions of one account on one chain, shared across threads and processes.
 
-    Raises `OutboxCorruptError` where the file is no outbox, `OutboxUnusableError` where the disk fails.
+    Any method may raise `OutboxCorruptError` or `OutboxUnusableError`. Queries return the oldest entry first.
     """
 
     def __init__(self, path: Path) -> None:
@@ -141,47 +137,40 @@ class Outbox:
         self._lock = threading.Lock()
         self.owner = uuid.uuid4().hex
         self._alive: FileLock | None = None
-        self._showing = threading.Lock()
-        with self._named():
+        self._alive_mutex = threading.Lock()
+        with self._translate_errors():
             self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
             path.chmod(0o600)
             self._db.row_factory = sqlite3.Row
             self._db.execute("PRAGMA journal_mode = WAL")
             self._db.executescript(_SCHEMA)
 
-    # --- what there is -----------------------------------------------------------------------------------------------
-
     def entry(self, number: int) -> Entry:
-        """Raises `NoSuchEntryError`."""
-        found = self._select("number = ?", number) if 0 < number <= _LARGEST else []
+        """Return an entry by number. Raises `NoSuchEntryError`."""
+        found = self._select("number = ?", number) if 0 < number <= _MAX_SQLITE_INTEGER else []
         if not found:
             raise NoSuchEntryError(f"there is no transaction number {number}", remedy="see: hydra-node tx list")
         return found[0]
 
     def entries(self) -> list[Entry]:
-        """All of them, oldest first."""
         return self._select("1")
 
     def in_state(self, *states: TxState) -> list[Entry]:
-        """Those in one of the states, oldest first."""
         return self._select(f"state IN ({', '.join('?' * len(states))})", *states)
 
     def by_key(self, key: str) -> Entry | None:
-        """The entry of that key that has not failed."""
+        """Return the entry with this idempotency key, unless it failed or was replaced."""
         found = self._select("key = ? AND state NOT IN ('failed', 'replaced')", key)
         return found[0] if found else None
 
     def by_nonce(self, nonce: int) -> list[Entry]:
-        """The entries that were signed with that nonce."""
         return self._select("nonce = ?", nonce)
 
-    # --- what happens to them ----------------------------------------------------------------------------------------
-
     def prepare(self, call: ContractCall, key: str | None = None) -> Entry:
-        """Write down what is wanted; the entry of the same key, if there is one."""
+        """Create an entry for a call, or return the existing entry with the same key."""
         now = time.time()
-        self._show_life()
-        with self._change() as db:
+        self._hold_owner_lock()
+        with self._transaction() as db:
             if key is not None:
                 row = db.execute(
                     "SELECT number FROM entries WHERE key = ? AND state NOT IN ('failed', 'replaced')", (key,)
@@ -201,92 +190,85 @@ class Outbox:
             )
             return self._read(db, "number = ?", cursor.lastrowid)[0]
 
-    def simulated(self, number: int, gas: int) -> Entry:
-        """The newest state accepts it; `gas` is the limit to send it with."""
+    def mark_simulated(self, number: int, gas: int) -> Entry:
         return self._update(number, state=TxState.SIMULATED, gas=gas)
 
-    def sign(self, number: int, nonce: int, offer: Offer) -> Entry:
-        """Before it leaves: on the disk when this returns. A further offer competes with the earlier ones."""
-        with self._change(durable=True) as db:
+    def record_attempt(self, number: int, nonce: int, attempt: TxAttempt) -> Entry:
+        """Fsync a signed attempt. This must happen before it is broadcast."""
+        with self._transaction(durable=True) as db:
             (position,) = db.execute("SELECT COUNT(*) FROM offers WHERE entry = ?", (number,)).fetchone()
-            fees = offer.fees
+            fees = attempt.fees
             db.execute(
                 "INSERT INTO offers VALUES (?, ?, ?, ?, ?, ?, ?)",
                 (
                     number,
                     position,
-                    offer.tx_hash,
-                    offer.raw,
+                    attempt.tx_hash,
+                    attempt.raw,
                     str(fees.limit),
                     None if fees.tip is None else str(fees.tip),
-                    offer.cancels,
+                    attempt.cancels,
                 ),
             )
             return self._set(db, number, {"state": TxState.SENT, "nonce": nonce})
 
-    def withdraw(self, number: int) -> Entry:
-        """The chain certainly did not take it, its nonce being used: it may be signed anew."""
-        with self._change() as db:
+    def discard_attempts(self, number: int) -> Entry:
+        """Allow signing again after the node definitely rejected the nonce."""
+        with self._transaction() as db:
             db.execute("DELETE FROM offers WHERE entry = ?", (number,))
             return self._set(db, number, {"state": TxState.SIMULATED, "nonce": None})
 
-    def mined(self, number: int, block: int, block_hash: bytes, *, final: bool) -> Entry:
-        """It is in a block, with enough others above it or not."""
+    def mark_mined(self, number: int, block: int, block_hash: bytes, *, final: bool) -> Entry:
         state = TxState.FINAL if final else TxState.MINED
         return self._update(number, state=state, block=block, block_hash=block_hash)
 
-    def unmined(self, number: int) -> Entry:
-        """A reorganisation took its block away: it is only sent, as before."""
+    def mark_reorged(self, number: int) -> Entry:
+        """Return an entry to SENT after a reorg removed its block."""
         return self._update(number, state=TxState.SENT, block=None, block_hash=None)
 
-    def replaced(self, number: int, reason: str) -> Entry:
-        """Another transaction took its nonce."""
+    def mark_replaced(self, number: int, reason: str) -> Entry:
         return self._update(number, state=TxState.REPLACED, reason=reason)
 
-    def failed(self, number: int, reason: str, *, block: int | None = None) -> Entry:
-        """It was refused, or was mined and failed (`block`)."""
+    def mark_failed(self, number: int, reason: str, *, block: int | None = None) -> Entry:
+        """Record a rejection or revert; `block` is set if the transaction was mined."""
         return self._update(number, state=TxState.FAILED, reason=reason, block=block)
 
-    # --- who asked, and who knows ------------------------------------------------------------------------------------
+    def acknowledge(self, number: int) -> None:
+        self._update(number, owner=_ACKNOWLEDGED)
 
-    def told(self, number: int) -> None:
-        """Whoever asked for the transaction knows what became of it."""
-        self._update(number, owner=_TOLD)
+    def abandon(self, number: int) -> None:
+        self._update(number, owner=_ABANDONED)
 
-    def left(self, number: int) -> None:
-        """Whoever asked for the transaction waits no longer, and does not know what became of it."""
-        self._update(number, owner=_NOBODY)
-
-    def untold(self) -> list[Entry]:
-        """What was sent lately and is mined or may yet be, and nobody knows that any more; the newest first."""
-        since = time.time() - REMEMBERED_SECONDS
+    def unacknowledged(self) -> list[Entry]:
+        """Return recent pending or mined entries without a key whose outcome no caller received, newest first."""
+        since = time.time() - RESUME_WINDOW_SECONDS
         states = (TxState.SENT, TxState.MINED, TxState.FINAL)
         found = self._select("state IN (?, ?, ?) AND key IS NULL AND owner != 'told' AND created > ?", *states, since)
-        return [entry for entry in reversed(found) if not entry.is_cancelled and self._is_left(entry)]
+        return [entry for entry in reversed(found) if not entry.is_canceled and self._is_abandoned(entry)]
 
-    def take_up(self, call: ContractCall) -> Entry | None:
-        """The newest untold entry of the very same call, which is this process's from now on."""
+    def adopt_matching(self, call: ContractCall) -> Entry | None:
+        """Take ownership of the newest unacknowledged entry with an identical call, if any."""
         what = (call.address, call.data, call.value)
-        for entry in self.untold():
+        for entry in self.unacknowledged():
             if (entry.call.address, entry.call.data, entry.call.value) == what and self._take_over(entry):
                 return entry
         return None
 
-    def is_orphan(self, entry: Entry) -> bool:
-        """Whether the process that owns the entry is gone; this one takes it over then."""
-        return self._is_left(entry) and self._take_over(entry)
+    def adopt_orphan(self, entry: Entry) -> bool:
+        """Take ownership of an entry if its owner is gone, and return whether that succeeded."""
+        return self._is_abandoned(entry) and self._take_over(entry)
 
     def _take_over(self, entry: Entry) -> bool:
-        """False where another process was faster."""
-        self._show_life()
-        with self._change() as db:
+        """Compare-and-swap the owner. Return False if another process won."""
+        self._hold_owner_lock()
+        with self._transaction() as db:
             changed = "UPDATE entries SET owner = ? WHERE number = ? AND owner = ?"
             return db.execute(changed, (self.owner, entry.number, entry.owner)).rowcount == 1
 
-    def _is_left(self, entry: Entry) -> bool:
-        if entry.owner in (self.owner, _TOLD):
+    def _is_abandoned(self, entry: Entry) -> bool:
+        if entry.owner in (self.owner, _ACKNOWLEDGED):
             return False
-        if entry.owner == _NOBODY:
+        if entry.owner == _ABANDONED:
             return True
         lock = self._owner_lock(entry.owner)
         try:
@@ -297,10 +279,10 @@ class Outbox:
         Path(lock.lock_file).unlink(missing_ok=True)
         return True
 
-    def _show_life(self) -> None:
-        """Hold a lock as long as this process lives: the system lets go of it however the process ends."""
-        # one thread at a time: a second one would wait for the first one's lock as long as the process lives
-        with self._showing:
+    def _hold_owner_lock(self) -> None:
+        """Hold a lock file as proof of liveness. The OS releases it however the process exits."""
+        # Without the mutex, a second thread would block forever on the first thread's file lock.
+        with self._alive_mutex:
             if self._alive is None:
                 lock = self._owner_lock(self.owner)
                 lock.acquire()
@@ -311,51 +293,48 @@ class Outbox:
         folder = private_directory(self._path.parent / "owners")
         return FileLock(folder / f"{owner}.lock", thread_local=False)
 
-    # --- SQLite ------------------------------------------------------------------------------------------------------
-
     @contextmanager
-    def _named(self) -> Iterator[None]:
-        """What SQLite says, as errors that tell what to do."""
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except sqlite3.DatabaseError as error:
-            if getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & 0xFF in _DAMAGE:
+            if getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & 0xFF in _CORRUPTION_CODES:
                 raise OutboxCorruptError(
-                    f"the transactions in {self._path} cannot be read ({error})",
-                    remedy="move the file away; what it held may have been sent, so look at the account on chain first",
+                    f"the outbox {self._path} is corrupt ({error})",
+                    remedy="move the file away; it may list sent transactions, so check the account on chain first",
                 ) from None
             raise OutboxUnusableError(
-                f"the transactions in {self._path} cannot be read or written now ({error})",
-                remedy="leave the file where it is; free some space, or see to the disk and the folder's permissions",
+                f"cannot access the outbox {self._path} ({error})",
+                remedy="keep the file; free some space, or check the disk and the directory's permissions",
             ) from None
 
     @contextmanager
-    def _change(self, *, durable: bool = False) -> Iterator[sqlite3.Connection]:
-        """One transaction. It survives the end of the process in any case, and with `durable` that of the machine."""
-        with self._lock, self._named():
+    def _transaction(self, *, durable: bool = False) -> Iterator[sqlite3.Connection]:
+        """Run a database transaction that survives a process crash, and with `durable` also a power failure."""
+        with self._lock, self._translate_errors():
             self._db.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
             with transaction(self._db):
                 yield self._db
 
     def _update(self, number: int, **columns: Any) -> Entry:
-        with self._change() as db:
+        with self._transaction() as db:
             return self._set(db, number, columns)
 
     def _set(self, db: sqlite3.Connection, number: int, columns: dict[str, Any]) -> Entry:
         columns["updated"] = time.time()
         assignments = ", ".join(f"{name} = ?" for name in columns)
-        db.execute(f"UPDATE entries SET {assignments} WHERE number = ?", (*columns.values(), number))  # noqa: S608  names are ours
+        db.execute(f"UPDATE entries SET {assignments} WHERE number = ?", (*columns.values(), number))  # noqa: S608  column names are constants
         return self._read(db, "number = ?", number)[0]
 
     def _select(self, condition: str, *values: Any) -> list[Entry]:
-        with self._lock, self._named():
+        with self._lock, self._translate_errors():
             return self._read(self._db, condition, *values)
 
     def _read(self, db: sqlite3.Connection, condition: str, *values: Any) -> list[Entry]:
-        query = f"SELECT * FROM entries WHERE {condition} ORDER BY number"  # noqa: S608  conditions are ours
+        query = f"SELECT * FROM entries WHERE {condition} ORDER BY number"  # noqa: S608  constant SQL
         rows = db.execute(query, values).fetchall()
-        offers = "SELECT * FROM offers WHERE entry = ? ORDER BY position"
-        return [_entry(row, db.execute(offers, (row["number"],)).fetchall()) for row in rows]
+        attempts = "SELECT * FROM offers WHERE entry = ? ORDER BY position"
+        return [_entry(row, db.execute(attempts, (row["number"],)).fetchall()) for row in rows]
 
 
 def _remove(lock: FileLock) -> None:
@@ -363,21 +342,21 @@ def _remove(lock: FileLock) -> None:
     lock.release()
 
 
-def _entry(row: sqlite3.Row, offers: Sequence[sqlite3.Row]) -> Entry:
+def _entry(row: sqlite3.Row, attempts: Sequence[sqlite3.Row]) -> Entry:
     return Entry(
         number=row["number"],
         key=row["key"],
         call=ContractCall(row["title"], row["target"], row["data"], int(row["value"]), row["gas"]),
         state=TxState(row["state"]),
         nonce=row["nonce"],
-        offers=tuple(
-            Offer(
-                tx_hash=offer["hash"],
-                raw=offer["raw"],
-                fees=Fees(int(offer["fee"]), None if offer["tip"] is None else int(offer["tip"])),
-                cancels=bool(offer["cancels"]),
+        attempts=tuple(
+            TxAttempt(
+                tx_hash=attempt["hash"],
+                raw=attempt["raw"],
+                fees=Fees(int(attempt["fee"]), None if attempt["tip"] is None else int(attempt["tip"])),
+                cancels=bool(attempt["cancels"]),
             )
-            for offer in offers
+            for attempt in attempts
         ),
         reason=row["reason"],
         block=row["block"],

@@ -1,7 +1,7 @@
-"""Sending from one account: simulate, sign under the account's lock, send, wait, and see to what was left behind.
+"""Transaction sending: simulate, sign under the account lock, broadcast, wait, and recover after a crash.
 
-A call that the chain would refuse raises `RevertedError` before anything is sent. A sent transaction that stays out of
-blocks is offered again with higher fees under the same nonce, so that at most one of the offers is mined.
+A call that would revert raises `RevertedError` before anything is sent. A stuck transaction is replaced with higher
+fees and the same nonce, so at most one attempt is mined.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.tx.fees import Fees, market_fees
 from hydra_node.chain.tx.inclusion import POLL_SECONDS
-from hydra_node.chain.tx.nonces import NonceKeeper, hold
-from hydra_node.chain.tx.outbox import Entry, Offer, Outbox, TxState
+from hydra_node.chain.tx.nonces import NonceManager, lock_account
+from hydra_node.chain.tx.outbox import Entry, Outbox, TxAttempt, TxState
 from hydra_node.chain.tx.tracking import Tracker
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
@@ -43,8 +43,8 @@ BUMP_BLOCKS = 4
 ALLOWANCE_SECONDS = 4 * TIMEOUT
 _TRANSFER_GAS = 21_000
 _NONCE_ATTEMPTS = 5
-_KNOWN = ("already known", "already imported", "known transaction", "alreadyknown")
-_NONCE = (
+_ALREADY_KNOWN = ("already known", "already imported", "known transaction", "alreadyknown")
+_NONCE_ERRORS = (
     "nonce too low",
     "nonce is too low",
     "correct nonce",
@@ -56,12 +56,17 @@ _SEND_ATTEMPTS = 5
 
 
 class Sender:
-    """Sends from one account. Thread-safe, and safe beside other processes that use the same `state_dir`.
+    """The transaction sender of one account. Safe across threads, and across processes that share `state_dir`.
 
-    `decoder` turns the logs of receipts into events; without one receipts have none. A transaction that is in
-    no block after `bump_seconds` and `bump_blocks` further blocks is offered again with higher fees: nodes do forget
-    transactions, and prices rise. `max_fee` (wei per unit of gas) is the most that is ever offered; `finality` the
-    blocks above a transaction that make it final, by default the chain's.
+    Args:
+        rpc: Connection to the chain.
+        wallet: Account that signs.
+        state_dir: Directory for the outbox and lock files.
+        decoder: Decoder for receipt logs. Without one, receipts have no events.
+        bump_seconds: Seconds before a pending transaction is replaced with higher fees.
+        bump_blocks: Blocks that must also pass before it is replaced.
+        max_fee: Fee cap in wei per gas.
+        finality: Confirmations after which a transaction is final. The default depends on the chain.
     """
 
     def __init__(
@@ -87,9 +92,9 @@ class Sender:
         self._tracker = Tracker(rpc, wallet.address, self.outbox, decoder=decoder, finality=finality)
         self._inclusion = self._tracker.inclusion
         self._simulation = self._tracker.simulation
-        self._nonces = NonceKeeper(rpc, wallet.address, self.outbox, path.with_suffix(".lock"))
+        self._nonces = NonceManager(rpc, wallet.address, self.outbox, path.with_suffix(".lock"))
         self._allowances = path.with_suffix(".allowances.lock")
-        self._settled = False
+        self._recovered = False
 
     @property
     def address(self) -> str:
@@ -100,110 +105,120 @@ class Sender:
         return self._wallet.name
 
     def sign_message(self, message: bytes) -> bytes:
-        """The account's signature over a personal message (EIP-191)."""
+        """Sign an EIP-191 personal message."""
         return self._wallet.sign_message(message)
 
     def sign_typed_data(self, typed: Mapping[str, Any]) -> bytes:
-        """The account's signature over an EIP-712 message, given as the full JSON form."""
+        """Sign a full EIP-712 message."""
         return self._wallet.sign_typed_data(typed)
 
-    def decode_with(self, decoder: LogDecoder) -> None:
-        """From now on receipts carry events."""
-        self._tracker.decode_with(decoder)
+    def set_decoder(self, decoder: LogDecoder) -> None:
+        """Set the decoder for the events of future receipts."""
+        self._tracker.set_decoder(decoder)
 
     @contextmanager
-    def allowances(self) -> Iterator[None]:
-        """Hold what the account allows contracts to take: nobody else here changes or uses it. Raises `AccountBusyError`."""
-        with hold(self._allowances, self.address, ALLOWANCE_SECONDS):
+    def lock_allowances(self) -> Iterator[None]:
+        """Lock the account's token allowances against other local senders. Raises `AccountBusyError`."""
+        with lock_account(self._allowances, self.address, ALLOWANCE_SECONDS):
             yield
 
     def send(
         self, call: ContractCall, *, key: str | None = None, timeout: float = TIMEOUT, confirmations: int = 0
     ) -> Receipt:
-        """Simulate, send and wait. With a `key`, once only: asked again, also by a later process, it goes on with the
-        transaction that is there. Without one it goes on with the same call if nobody was told what became of that.
+        """Simulate a call, send it and wait until it is mined.
 
-        Raises `RevertedError`, `InsufficientFundsError`, `TransactionRejectedError`, `TransactionTimeoutError`, `TransactionReplacedError`,
-        `TransactionStatusUnknownError`.
+        Args:
+            call: Call to send.
+            key: Idempotency key. Reusing it, even from a later process, resumes the existing transaction. Without a
+                key, an identical call from the last hour is resumed if its outcome was never reported.
+            timeout: Seconds to wait for the receipt.
+            confirmations: Blocks required on top of the transaction's block.
+
+        Returns:
+            The receipt of the successful transaction.
+
+        Raises:
+            RevertedError: The call reverted, in simulation or on chain.
+            TransactionRejectedError: The node rejected it, for example with `InsufficientFundsError`.
+            TransactionReplacedError: It was canceled, or another transaction used its nonce.
+            TransactionTimeoutError: The wait timed out. It may still be mined.
+            TransactionStatusUnknownError: The node stopped responding. It may have been mined.
         """
-        self._settle_once()
-        entry = self.outbox.by_key(key) if key is not None else self.outbox.take_up(call)
-        if entry is not None and entry.offers:
-            return self.wait(self._resumed(entry), timeout=timeout, confirmations=confirmations)
+        self._recover_once()
+        entry = self.outbox.by_key(key) if key is not None else self.outbox.adopt_matching(call)
+        if entry is not None and entry.attempts:
+            return self.wait(self._resume(entry), timeout=timeout, confirmations=confirmations)
         return self.wait(self.submit(self.simulate(call, key=key)), timeout=timeout, confirmations=confirmations)
 
     def send_all(self, calls: Sequence[ContractCall], *, timeout: float = TIMEOUT) -> list[Receipt]:
-        """Send calls that do not depend on one another, then wait for all: they may share a block.
+        """Send independent calls together, so that they can share a block, and return their receipts in order.
 
-        Each is simulated on the state before any of them. Raises what `send` raises, for the first that fails.
+        All are simulated before any is sent. Raises the errors of `send` for the first call that fails.
         """
-        self._settle_once()
-        ready = [self.outbox.take_up(call) or self.simulate(call) for call in calls]
-        sent = [self.submit(each) if isinstance(each, Simulated) else self._resumed(each) for each in ready]
+        self._recover_once()
+        ready = [self.outbox.adopt_matching(call) or self.simulate(call) for call in calls]
+        sent = [self.submit(each) if isinstance(each, Simulated) else self._resume(each) for each in ready]
         return [self.wait(each, timeout=timeout) for each in sent]
 
     def simulate(self, call: ContractCall, *, key: str | None = None) -> Simulated:
-        """What the newest state says to the call. Raises `RevertedError`."""
+        """Run the call against the latest state and estimate its gas. Raises `RevertedError`."""
         number = self.outbox.prepare(call, key).number
         try:
             result, gas = self._simulation.run(call)
         except (RevertedError, TransactionRejectedError) as error:
-            self.outbox.failed(number, str(error))
+            self.outbox.mark_failed(number, str(error))
             raise
-        self.outbox.simulated(number, gas)
+        self.outbox.mark_simulated(number, gas)
         return Simulated(call, result, gas, number)
 
     def submit(self, simulated: Simulated) -> Sent:
-        """Send a simulated call without waiting for it. Raises `InsufficientFundsError`, `TransactionRejectedError`."""
-        self._settle_once()
+        """Broadcast a simulated call without waiting. Raises `InsufficientFundsError`, `TransactionRejectedError`."""
+        self._recover_once()
         number = self._fresh_entry(simulated)
         fees = self._capped(market_fees(self._rpc))
-        for attempt in range(_NONCE_ATTEMPTS):
-            with self._nonces.held():
+        for retry in range(_NONCE_ATTEMPTS):
+            with self._nonces.locked():
                 nonce = self._nonces.next()
                 try:
-                    entry = self._offer(number, simulated.call, simulated.gas, nonce, fees)
+                    entry = self._sign_and_broadcast(number, simulated.call, simulated.gas, nonce, fees)
                     return _sent(simulated, entry)
                 except RpcError as error:
-                    # Somebody sends from this account outside the lock: take the next nonce.
-                    if attempt + 1 == _NONCE_ATTEMPTS or not error.says(_NONCE):
+                    # A nonce error means that another sender bypassed the lock, so retry with the next nonce.
+                    if retry + 1 == _NONCE_ATTEMPTS or not error.matches(_NONCE_ERRORS):
                         rejection = self._simulation.rejection(simulated.call, error)
-                        self.outbox.failed(number, str(rejection))
+                        self.outbox.mark_failed(number, str(rejection))
                         raise rejection from None
-                    self.outbox.withdraw(number)
+                    self.outbox.discard_attempts(number)
         raise AssertionError("unreachable")
 
     def wait(self, sent: Sent, *, timeout: float = TIMEOUT, confirmations: int = 0) -> Receipt:
-        """Wait until the transaction is in a block with `confirmations` blocks above it.
-
-        Raises `RevertedError` when it was mined but failed, `TransactionTimeoutError`, `TransactionReplacedError`, `TransactionStatusUnknownError`.
-        """
-        with self._uncertain(sent.number, sent.simulated.call):
+        """Wait for a submitted transaction and return its receipt. See `send` for the options and errors."""
+        with self._abandon_if_unknown(sent.number, sent.simulated.call):
             receipt = self._wait(sent, timeout, confirmations)
-        self.outbox.told(sent.number)
+        self.outbox.acknowledge(sent.number)
         return receipt
 
     @contextmanager
-    def _uncertain(self, number: int, call: ContractCall) -> Iterator[None]:
-        """Whoever has to leave it here without an answer may come back for one."""
+    def _abandon_if_unknown(self, number: int, call: ContractCall) -> Iterator[None]:
+        """Mark the entry abandoned if its outcome is unknown, so that a retry resumes it."""
         try:
             yield
         except (TransactionTimeoutError, TransactionStatusUnknownError):
-            self.outbox.left(number)
+            self.outbox.abandon(number)
             raise
         except RpcUnavailableError as error:
-            self.outbox.left(number)
+            self.outbox.abandon(number)
             raise TransactionStatusUnknownError(call.title, number, error) from None
 
     def _wait(self, sent: Sent, timeout: float, confirmations: int) -> Receipt:
-        started = offered = time.monotonic()
+        started = attempted = time.monotonic()
         head = self._inclusion.head()
         while True:
             entry = self.outbox.entry(sent.number)
-            raw = self._inclusion.mined(entry)
-            if raw is not None and self._inclusion.is_deep(raw, confirmations):
+            raw = self._inclusion.find_receipt(entry)
+            if raw is not None and self._inclusion.has_confirmations(raw, confirmations):
                 try:
-                    return self._tracker.conclude(entry, raw)
+                    return self._tracker.record_receipt(entry, raw)
                 except BlockReplacedError:
                     raw = None
             if entry.state is TxState.REPLACED:
@@ -211,158 +226,155 @@ class Sender:
             now = time.monotonic()
             if now - started >= timeout:
                 raise TransactionTimeoutError(_sent(sent.simulated, entry), timeout)
-            late = raw is None and now - offered >= self._bump_seconds
+            late = raw is None and now - attempted >= self._bump_seconds
             if late and self._inclusion.head() - head >= self._bump_blocks:
-                self._raise_offer(entry)
-                offered, head = now, self._inclusion.head()
+                self._bump_stuck(entry)
+                attempted, head = now, self._inclusion.head()
             time.sleep(min(POLL_SECONDS, max(0.0, started + timeout - now)))
 
-    # --- what was left behind ----------------------------------------------------------------------------------------
+    def refresh(self) -> None:
+        """Update the status of all unfinished transactions without sending anything."""
+        self._tracker.refresh_all()
 
-    def look(self) -> None:
-        """Write down what became of every transaction that has not ended. Sends nothing."""
-        self._tracker.note_all()
+    def recover(self) -> list[Entry]:
+        """Reconcile the outbox with the chain and return the entries that are sent but not final.
 
-    def settle(self) -> list[Entry]:
-        """See to every transaction that has not ended: send again what the chain has lost, note what was mined or
-        replaced, give up what a dead process never sent. Returns those that are still on their way."""
-        with self._nonces.held():
+        Rebroadcasts dropped transactions, and fails those without a key that a dead process never sent.
+        """
+        with self._nonces.locked():
             for entry in self.outbox.in_state(TxState.PREPARED, TxState.SIMULATED):
-                if entry.key is None and self.outbox.is_orphan(entry):
-                    self.outbox.failed(entry.number, "the process that asked for it ended before it was sent")
+                if entry.key is None and self.outbox.adopt_orphan(entry):
+                    self.outbox.mark_failed(entry.number, "its process exited before it was sent")
             for entry in self.outbox.in_state(TxState.MINED, TxState.SENT):
-                self._look_after(entry)
+                self._recover_entry(entry)
         return self.outbox.in_state(TxState.MINED, TxState.SENT)
 
     def bump(self, number: int, fees: Fees | None = None) -> Entry:
-        """Offer more for what was offered last, be it to cancel: `fees`, or a quarter more. Raises `FeeTooLowError`,
-        `NotPendingError`, `TransactionRejectedError`."""
-        entry = self._open_entry(number)
-        return self._compete(entry, fees, cancels=entry.is_cancelled)
+        """Replace the latest attempt of entry `number`, even a cancellation, with `fees` (default: 25% more).
+
+        Raises `FeeTooLowError`, `NotPendingError`, `TransactionRejectedError`.
+        """
+        entry = self._pending_entry(number)
+        return self._replace(entry, fees, cancels=entry.is_canceled)
 
     def cancel(self, number: int, fees: Fees | None = None) -> Entry:
-        """Offer a transaction that does nothing under the same nonce. Whichever is mined first counts."""
-        return self._compete(self._open_entry(number), fees, cancels=True)
+        """Send a no-op with the nonce of entry `number`. The original may still be mined first."""
+        return self._replace(self._pending_entry(number), fees, cancels=True)
 
-    def next_offer(self, number: int) -> Fees:
-        """What competing with the transaction's newest offer takes. Raises `NotPendingError`, `FeeTooLowError`."""
-        entry = self._open_entry(number)
-        fees = entry.offers[-1].fees.raised(market_fees(self._rpc))
+    def replacement_fees(self, number: int) -> Fees:
+        """Return the fees needed to replace entry `number`. Raises `NotPendingError`, `FeeTooLowError`."""
+        entry = self._pending_entry(number)
+        fees = entry.attempts[-1].fees.bumped(market_fees(self._rpc))
         if self._capped(fees) != fees:
             raise FeeTooLowError(
                 f"replacing {entry.call.title} costs {format_gas_price(fees.limit)}",
                 expected=f"at most {format_gas_price(self.max_fee or 0)}",
-                remedy="allow more with --max-fee or HYDRA_MAX_FEE, or wait",
+                remedy="raise the cap with --max-fee or HYDRA_MAX_FEE, or wait",
             )
         return fees
 
-    def _settle_once(self) -> None:
-        if not self._settled:
-            self._settled = True
-            self.settle()
+    def _recover_once(self) -> None:
+        if not self._recovered:
+            self._recovered = True
+            self.recover()
 
-    def _look_after(self, entry: Entry) -> None:
-        now = self._tracker.note(entry)
+    def _recover_entry(self, entry: Entry) -> None:
+        now = self._tracker.refresh(entry)
         if now.state is TxState.SENT:
-            self._send_again(now)
+            self._rebroadcast(now)
 
-    def _look_after_those_before(self, nonce: int) -> None:
-        """A reorganisation may have dropped what was mined under a lower nonce: nothing later is mined then."""
-        with self._nonces.held():
+    def _recover_lower_nonces(self, nonce: int) -> None:
+        """Recover lower nonces: one that a reorg dropped blocks all later transactions."""
+        with self._nonces.locked():
             for entry in self.outbox.in_state(TxState.MINED, TxState.SENT):
                 if entry.nonce is not None and entry.nonce < nonce:
-                    self._look_after(entry)
+                    self._recover_entry(entry)
 
-    def _send_again(self, entry: Entry) -> None:
-        """The newest offer, byte for byte. A chain that does not want it any more may still have an older one."""
-        offer = entry.offers[-1]
-        if self._inclusion.knows(offer.tx_hash):
+    def _rebroadcast(self, entry: Entry) -> None:
+        """Resend the exact bytes of the latest attempt. A node that rejects it may still have an earlier one."""
+        attempt = entry.attempts[-1]
+        if self._inclusion.has_transaction(attempt.tx_hash):
             return
         self._require_same_chain()
         try:
-            self._rpc.w3.eth.send_raw_transaction(offer.raw)
+            self._rpc.w3.eth.send_raw_transaction(attempt.raw)
         except RpcUnavailableError:
             return
         except RpcError as error:
-            offered = (each.tx_hash for each in entry.offers)
-            if not error.says((*_KNOWN, *_NONCE)) and not any(map(self._inclusion.knows, offered)):
-                self.outbox.failed(entry.number, str(self._simulation.rejection(entry.call, error)))
+            attempted = (each.tx_hash for each in entry.attempts)
+            if not error.matches((*_ALREADY_KNOWN, *_NONCE_ERRORS)) and not any(
+                map(self._inclusion.has_transaction, attempted)
+            ):
+                self.outbox.mark_failed(entry.number, str(self._simulation.rejection(entry.call, error)))
 
-    def _resumed(self, entry: Entry) -> Sent:
-        """A transaction that an earlier process, or an earlier attempt, has sent."""
-        if not entry.state.ended:
-            with self._nonces.held():
-                self._look_after(self.outbox.entry(entry.number))
+    def _resume(self, entry: Entry) -> Sent:
+        if not entry.state.is_terminal:
+            with self._nonces.locked():
+                self._recover_entry(self.outbox.entry(entry.number))
         return _sent(Simulated(entry.call, b"", entry.call.gas or 0, entry.number), entry)
 
-    def _open_entry(self, number: int) -> Entry:
+    def _pending_entry(self, number: int) -> Entry:
         entry = self.outbox.entry(number)
         if entry.state is not TxState.SENT:
-            raise NotPendingError(
-                f"transaction number {number} is {entry.state}", expected="one that is sent and not mined"
-            )
+            raise NotPendingError(f"transaction number {number} is {entry.state}", expected="a pending transaction")
         return entry
 
-    def _compete(self, entry: Entry, fees: Fees | None, *, cancels: bool) -> Entry:
+    def _replace(self, entry: Entry, fees: Fees | None, *, cancels: bool) -> Entry:
         self._require_same_chain()
-        raised = fees or self.next_offer(entry.number)
+        bumped = fees or self.replacement_fees(entry.number)
         call = ContractCall(entry.call.title, self.address, b"", 0, _TRANSFER_GAS) if cancels else entry.call
-        with self._nonces.held():
+        with self._nonces.locked():
             try:
-                return self._offer(
-                    entry.number, call, call.gas or _TRANSFER_GAS, entry.nonce or 0, raised, cancels=cancels
+                return self._sign_and_broadcast(
+                    entry.number, call, call.gas or _TRANSFER_GAS, entry.nonce or 0, bumped, cancels=cancels
                 )
             except RpcError as error:
-                if self._inclusion.mined(entry) is None and not error.says(_NONCE):
+                if self._inclusion.find_receipt(entry) is None and not error.matches(_NONCE_ERRORS):
                     raise self._simulation.rejection(entry.call, error) from None
         return self.outbox.entry(entry.number)
 
-    def _raise_offer(self, entry: Entry) -> None:
-        """Offer a stuck transaction again for more, under the same nonce; not beyond the limit that was set. One that
-        waits for those before it needs no higher price: they are seen to instead."""
+    def _bump_stuck(self, entry: Entry) -> None:
+        """Bump a stuck transaction's fees up to `max_fee`, or fill the nonce gap that blocks it."""
         if entry.state is TxState.MINED:
-            # A reorganisation took its block.
-            with self._nonces.held():
-                self._look_after(entry)
+            # A reorg removed its block.
+            with self._nonces.locked():
+                self._recover_entry(entry)
             return
         if entry.nonce is not None and self._inclusion.mined_count() < entry.nonce:
-            self._look_after_those_before(entry.nonce)
+            self._recover_lower_nonces(entry.nonce)
             return
         try:
-            entry = self._compete(entry, None, cancels=entry.offers[-1].cancels)
+            entry = self._replace(entry, None, cancels=entry.attempts[-1].cancels)
         except NotPendingError:
-            return  # another process has seen it mined meanwhile
+            return  # another process saw it mined in the meantime
         except FeeTooLowError:
-            with self._nonces.held():
-                self._send_again(entry)
-        self._tracker.note_replacement(entry)
+            with self._nonces.locked():
+                self._rebroadcast(entry)
+        self._tracker.detect_replacement(entry)
 
     def _require_same_chain(self) -> None:
-        """What was signed for one chain is good on another with the same id, as one of this machine that was started
-        anew: it must not get there. Raises `WrongChainError`."""
+        """Prevent replay on a reset devnet, which has the same chain ID. Raises `WrongChainError`."""
         if chain_name(self._rpc) != self._chain:
             raise WrongChainError(
-                f"the chain {self._rpc.chain_id} was started anew", remedy="what was sent before is gone: begin again"
+                f"chain {self._rpc.chain_id} was reset", remedy="earlier transactions are lost; start over"
             )
 
-    # --- one transaction ---------------------------------------------------------------------------------------------
-
     def _fresh_entry(self, simulated: Simulated) -> int:
-        """The entry to send: a new one for what was not simulated here, or is sent a second time."""
+        """Return the entry number to send, creating an entry if the call has none or was already sent."""
         if simulated.number is not None:
             entry = self.outbox.entry(simulated.number)
             if entry.state is TxState.SIMULATED:
                 return entry.number
         number = self.outbox.prepare(simulated.call).number
-        return self.outbox.simulated(number, simulated.gas).number
+        return self.outbox.mark_simulated(number, simulated.gas).number
 
     def _capped(self, fees: Fees) -> Fees:
-        return fees if self.max_fee is None else fees.at_most(self.max_fee)
+        return fees if self.max_fee is None else fees.capped(self.max_fee)
 
-    def _offer(
+    def _sign_and_broadcast(
         self, number: int, call: ContractCall, gas: int, nonce: int, fees: Fees, *, cancels: bool = False
     ) -> Entry:
-        """Sign and send; the signed bytes reach the disk before they leave."""
+        """Sign a transaction, persist it, and only then broadcast it."""
         transaction: dict[str, Any] = {
             "chainId": self._rpc.chain_id,
             "nonce": nonce,
@@ -374,41 +386,46 @@ class Sender:
         if call.address is not None:
             transaction["to"] = call.address
         signed = self._wallet.sign_transaction(transaction)
-        entry = self.outbox.sign(number, nonce, Offer(bytes(signed.hash), bytes(signed.raw), fees, cancels))
-        with self._uncertain(number, call):
-            self._deliver(bytes(signed.raw), bytes(signed.hash), nonce)
+        entry = self.outbox.record_attempt(
+            number, nonce, TxAttempt(bytes(signed.hash), bytes(signed.raw), fees, cancels)
+        )
+        with self._abandon_if_unknown(number, call):
+            self._broadcast(bytes(signed.raw), bytes(signed.hash), nonce)
         return entry
 
-    def _deliver(self, raw: bytes, tx_hash: bytes, nonce: int) -> None:
-        for attempt in range(_SEND_ATTEMPTS):
+    def _broadcast(self, raw: bytes, tx_hash: bytes, nonce: int) -> None:
+        for retry in range(_SEND_ATTEMPTS):
             try:
                 self._rpc.w3.eth.send_raw_transaction(raw)
             except RpcUnavailableError:
-                # It may have arrived all the same, and must not be sent again then.
-                if self._inclusion.knows(tx_hash):
+                # It may have arrived anyway, in which case it must not be resent.
+                if self._inclusion.has_transaction(tx_hash):
                     return
-                if attempt + 1 == _SEND_ATTEMPTS:
+                if retry + 1 == _SEND_ATTEMPTS:
                     raise
             except RpcError as error:
-                if not self._has_taken(tx_hash, nonce, error):
+                if not self._was_accepted(tx_hash, nonce, error):
                     raise
                 return
             else:
                 return
 
-    def _has_taken(self, tx_hash: bytes, nonce: int, error: RpcError) -> bool:
-        """Whether the node has a transaction all the same that it answered with an error."""
-        if error.says(_KNOWN):
+    def _was_accepted(self, tx_hash: bytes, nonce: int, error: RpcError) -> bool:
+        """Return whether the node accepted the transaction despite returning an error."""
+        if error.matches(_ALREADY_KNOWN):
             return True
-        return self._inclusion.finds(tx_hash, nonce) if error.says(_NONCE) else self._inclusion.knows(tx_hash)
+        return (
+            self._inclusion.wait_until_indexed(tx_hash, nonce)
+            if error.matches(_NONCE_ERRORS)
+            else self._inclusion.has_transaction(tx_hash)
+        )
 
 
 def outbox_path(chain: str, address: str, state_dir: Path) -> Path:
-    """The file of an account's transactions on the chain of that name (`deployment.chain_name`). A chain that is
-    started anew has another: what was sent to the one before must never be sent to it."""
+    """Return an account's outbox file. `chain` is from `chain_name`, so a reset devnet gets a new outbox."""
     return state_dir / "outbox" / f"{chain}-{address.lower()}.sqlite"
 
 
 def _sent(simulated: Simulated, entry: Entry) -> Sent:
     assert entry.nonce is not None
-    return Sent(simulated, entry.number, entry.nonce, tuple(offer.tx_hash for offer in entry.offers))
+    return Sent(simulated, entry.number, entry.nonce, tuple(attempt.tx_hash for attempt in entry.attempts))

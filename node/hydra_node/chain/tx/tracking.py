@@ -1,4 +1,4 @@
-"""What became of an account's transactions, as the chain tells it. Nothing here sends anything or needs a key."""
+"""Transaction status tracking. It needs no key and sends nothing."""
 
 from __future__ import annotations
 
@@ -19,11 +19,7 @@ if TYPE_CHECKING:
 
 
 class Tracker:
-    """Follows the transactions of `address` in `outbox`.
-
-    `finality` is the number of blocks above a transaction that make it final, by default the chain's; `decoder` turns
-    the logs of receipts into events, without one receipts have none.
-    """
+    """An updater of the outbox entries of `address`. See `Sender` for `decoder` and `finality`."""
 
     def __init__(
         self, rpc: Rpc, address: str, outbox: Outbox, *, decoder: LogDecoder | None = None, finality: int | None = None
@@ -36,53 +32,51 @@ class Tracker:
         self._decoder = decoder
         self._times = decoder.times if decoder else BlockTimes(rpc)
 
-    def decode_with(self, decoder: LogDecoder) -> None:
-        """From now on receipts carry events."""
+    def set_decoder(self, decoder: LogDecoder) -> None:
         self._decoder, self._times = decoder, decoder.times
 
-    def note_all(self) -> None:
-        """Write down what the chain says of every transaction that has not ended."""
+    def refresh_all(self) -> None:
+        """Update the status of all sent transactions that are not final."""
         for entry in self._outbox.in_state(TxState.MINED, TxState.SENT):
-            self.note(entry)
+            self.refresh(entry)
 
-    def note(self, entry: Entry) -> Entry:
-        """Write down what the chain says of a transaction that was sent; the entry as it is now."""
-        raw = self.inclusion.mined(entry)
+    def refresh(self, entry: Entry) -> Entry:
+        """Update a sent transaction's status from the chain and return the new entry."""
+        raw = self.inclusion.find_receipt(entry)
         if raw is not None:
             with contextlib.suppress(RevertedError, TransactionReplacedError, BlockReplacedError):
-                self.conclude(entry, raw)
+                self.record_receipt(entry, raw)
         elif entry.state is TxState.MINED:
-            return self._outbox.unmined(entry.number)
+            return self._outbox.mark_reorged(entry.number)
         else:
-            self.note_replacement(entry)
+            self.detect_replacement(entry)
         return self._outbox.entry(entry.number)
 
-    def note_replacement(self, entry: Entry) -> None:
-        """Write down that another transaction took the nonce, if one did."""
-        if self.inclusion.is_taken(entry):
+    def detect_replacement(self, entry: Entry) -> None:
+        """Mark the entry replaced if another transaction used its nonce."""
+        if self.inclusion.is_replaced(entry):
             taken = TransactionReplacedError(
-                f"another transaction took the nonce {entry.nonce} of {self._address}, so {entry.call.title} "
+                f"another transaction used nonce {entry.nonce} of {self._address}, so {entry.call.title} "
                 "will not be mined",
                 remedy="check who else uses this account, then send again",
             )
-            self._outbox.replaced(entry.number, str(taken))
+            self._outbox.mark_replaced(entry.number, str(taken))
 
-    def conclude(self, entry: Entry, raw: TxReceipt) -> Receipt:
-        """Write down what the receipt `raw` says. Raises `RevertedError`, `TransactionReplacedError` for one that was cancelled,
-        `BlockReplacedError`."""
+    def record_receipt(self, entry: Entry, raw: TxReceipt) -> Receipt:
+        """Record a receipt. Raises `RevertedError`, `BlockReplacedError`, or `TransactionReplacedError` if canceled."""
         block, tx_hash = raw["blockNumber"], bytes(raw["transactionHash"])
-        if any(offer.cancels and offer.tx_hash == tx_hash for offer in entry.offers):
-            reason = f"{entry.call.title} was cancelled"
-            self._outbox.replaced(entry.number, reason)
+        if any(attempt.cancels and attempt.tx_hash == tx_hash for attempt in entry.attempts):
+            reason = f"{entry.call.title} was canceled"
+            self._outbox.mark_replaced(entry.number, reason)
             raise TransactionReplacedError(reason)
         if raw["status"] != 1:
             failure = self.simulation.failure(entry.call, raw)
-            self._outbox.failed(entry.number, str(failure), block=block)
+            self._outbox.mark_failed(entry.number, str(failure), block=block)
             raise failure
         receipt = self._receipt(raw)
-        if not entry.state.ended:
-            final = self.inclusion.is_deep(raw, self._finality)
-            self._outbox.mined(entry.number, block, receipt.block_hash, final=final)
+        if not entry.state.is_terminal:
+            final = self.inclusion.has_confirmations(raw, self._finality)
+            self._outbox.mark_mined(entry.number, block, receipt.block_hash, final=final)
         return receipt
 
     def _receipt(self, raw: TxReceipt) -> Receipt:

@@ -1,9 +1,4 @@
-"""Transactions, state by state, and what may become of them.
-
-    ContractCall -> Simulated -> Sent -> Receipt
-
-`sender` takes them from one to the next, `outbox` keeps them on disk.
-"""
+"""The stages of a transaction (ContractCall -> Simulated -> Sent -> Receipt) and their errors."""
 
 from __future__ import annotations
 
@@ -17,7 +12,7 @@ TIMEOUT = 120.0
 
 
 class TransactionRejectedError(HydraError):
-    """The node did not take the transaction."""
+    """The node rejected the transaction."""
 
 
 class InsufficientFundsError(TransactionRejectedError):
@@ -25,47 +20,49 @@ class InsufficientFundsError(TransactionRejectedError):
 
 
 class TransactionTimeoutError(HydraError):
-    """The transaction was not mined within the wait; it may still be. `sent` can be waited for again."""
+    """The transaction was not mined in time but still may be. Pass `sent` to `Sender.wait` to keep waiting."""
 
     def __init__(self, sent: Sent, timeout: float) -> None:
         self.sent = sent
         super().__init__(
             f"{sent.simulated.call.title} was sent but not mined within {timeout:g} s "
             f"(transaction 0x{sent.hashes[-1].hex()})",
-            remedy="it may still be mined: the same command goes on with it; see also hydra-node tx list",
+            remedy="it may still be mined: rerun the command to resume it; see also hydra-node tx list",
         )
 
 
 class TransactionStatusUnknownError(RpcUnavailableError):
-    """The chain stopped answering while a transaction was on its way to it: it may be mined or not."""
+    """The node stopped responding while a transaction was in flight, so it may or may not be mined."""
 
     def __init__(self, title: str, number: int, reason: RpcUnavailableError) -> None:
         super().__init__(
-            f"{reason.what} while {title} was on its way: it may be mined or not",
-            remedy=f"when it answers again, the same command goes on with it; see also hydra-node tx show {number}",
+            f"{reason.what} while {title} was in flight: it may or may not be mined",
+            remedy=f"once the node responds, rerun the command to resume it; see also hydra-node tx show {number}",
         )
 
 
 class TransactionReplacedError(HydraError):
-    """Another transaction of the account took the nonce, or it was cancelled; this one will never be mined."""
+    """The transaction will never be mined: it was canceled, or another one used its nonce."""
 
 
 class NotPendingError(HydraError):
-    """A transaction that is not sent, or is mined already, cannot be bumped or cancelled."""
+    """Only a pending transaction can be bumped or canceled."""
 
 
 class FeeTooLowError(HydraError):
-    """A transaction stays out of blocks, and raising its fee would cost more than the limit that was set."""
+    """Replacing a stuck transaction would exceed the fee cap."""
 
 
 class EventMissingError(HydraError):
-    """A transaction did not write the event it was expected to write."""
+    """A transaction did not emit the expected event."""
 
 
 @dataclass(frozen=True, slots=True)
 class ContractCall:
-    """A call that is to become a transaction. `address` None creates a contract; `value` is in wei of the chain's own
-    coin; `gas` given skips the estimate. `title` names the call in errors: JobEscrow.open."""
+    """An unsigned call, named `title` in errors (for example, JobEscrow.open).
+
+    An `address` of None creates a contract. `value` is in wei of the native coin. Setting `gas` skips estimation.
+    """
 
     title: str
     address: str | None
@@ -76,8 +73,7 @@ class ContractCall:
 
 @dataclass(frozen=True, slots=True)
 class Simulated:
-    """A call that the newest state accepts; `result` is what it returned, `gas` the limit to send with, `number` its
-    entry in the outbox, if it has one already."""
+    """A successfully simulated call with its return data, gas limit and outbox entry `number`, if any."""
 
     call: ContractCall
     result: bytes
@@ -87,8 +83,7 @@ class Simulated:
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A transaction that is on its way. `number` is its entry in the outbox; `hashes` has one hash for each offer of
-    fees, the newest last."""
+    """A broadcast transaction with its outbox entry `number` and one hash per attempt, oldest first."""
 
     simulated: Simulated
     number: int
@@ -110,11 +105,11 @@ class Receipt:
     events: tuple[Event, ...]
 
     def event(self, name: str) -> Event:
-        """The first event of that name. Raises `EventMissingError`."""
+        """Return the first event with this name. Raises `EventMissingError`."""
         for event in self.events:
             if event.name == name:
                 return event
         seen = ", ".join(event.name for event in self.events) or "none"
         raise EventMissingError(
-            f"transaction 0x{self.tx_hash.hex()} wrote no event {name}", expected=f"one; it wrote {seen}"
+            f"transaction 0x{self.tx_hash.hex()} did not emit {name}", expected=f"that event; it emitted {seen}"
         )

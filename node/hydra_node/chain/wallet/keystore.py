@@ -1,8 +1,7 @@
-"""Accounts that sign: a wallet in memory, and the directory of encrypted keystore files it is loaded from.
+"""In-memory wallets and their encrypted keystore files.
 
-Keystores are version 3 files (Web3 Secret Storage), as geth, MetaMask and `eth-account` read and write them. A
-key or password never appears in a `repr`, an error or a traceback: errors out of the signing library are replaced
-by named ones that carry none of its frames.
+Keystores use Web3 Secret Storage version 3, like geth and MetaMask. Keys and passwords never appear in a `repr`, error
+or traceback: exceptions from the signing library are replaced by errors that do not reference its frames.
 """
 
 from __future__ import annotations
@@ -17,34 +16,35 @@ from pathlib import Path
 from typing import Any, Literal, NoReturn
 
 from eth_account import Account
+from eth_account.hdaccount import key_from_seed, seed_from_mnemonic
 from eth_account.messages import encode_defunct, encode_typed_data
 from eth_account.signers.local import LocalAccount
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.files import create_private, private_directory
-from hydra_node.chain.wallet.mnemonic import MAX_INDEX, key_of
 from hydra_node.chain.wallet.password import Password
 from hydra_node.errors import HydraError
 
+MAX_INDEX = 2**31 - 1
 MAX_KEYSTORE = 64 * 1024
 MAX_SECRET_FILE = 4096
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 
 
 class InvalidWalletError(HydraError):
-    """A keystore, key or wallet name that cannot be used."""
+    """A keystore, key or wallet name is invalid."""
 
 
 class WalletNotFoundError(HydraError):
-    """No wallet of that name in the directory."""
+    """The directory has no wallet with this name."""
 
 
 class WalletExistsError(HydraError):
-    """A wallet of that name is there already; it is never overwritten."""
+    """The wallet name is in use. Wallets are never overwritten."""
 
 
 class WrongPasswordError(HydraError):
-    """The password does not open the keystore."""
+    """The password does not decrypt the keystore."""
 
 
 class SigningFailedError(HydraError):
@@ -52,14 +52,14 @@ class SigningFailedError(HydraError):
 
 
 class Kdf(Enum):
-    """How much work it takes to try one password."""
+    """The cost of the key derivation function."""
 
     STANDARD = "standard"
     LIGHT = "light"
-    """For development chains, where the keys guard nothing: fast to open, easy to guess."""
+    """Fast but easy to brute-force. For development chains only."""
 
 
-_WORK: dict[Kdf, tuple[Literal["scrypt", "pbkdf2"], int]] = {
+_KDF_PARAMS: dict[Kdf, tuple[Literal["scrypt", "pbkdf2"], int]] = {
     Kdf.STANDARD: ("scrypt", 2**18),
     Kdf.LIGHT: ("pbkdf2", 1_000),
 }
@@ -67,7 +67,7 @@ _WORK: dict[Kdf, tuple[Literal["scrypt", "pbkdf2"], int]] = {
 
 @dataclass(frozen=True, slots=True)
 class SignedTransaction:
-    """What is sent to the network: the encoded transaction and its hash."""
+    """An encoded, signed transaction and its hash."""
 
     raw: bytes
     hash: bytes
@@ -75,9 +75,11 @@ class SignedTransaction:
 
 @dataclass(frozen=True, slots=True)
 class Wallet:
-    """An account that can sign. Equal wallets have the same address; the key is reachable only by signing.
+    """A signing account that does not expose its private key.
 
-    `name` is that of its keystore, empty for one that has none.
+    Attributes:
+        address: Checksummed address. Wallets compare equal by address.
+        name: Name of the keystore it was loaded from, or empty.
     """
 
     address: str
@@ -86,12 +88,12 @@ class Wallet:
 
     @classmethod
     def create(cls) -> Wallet:
-        """A wallet with a fresh random key, in memory only."""
+        """Create an in-memory wallet with a random key."""
         return cls._of(Account.create())
 
     @classmethod
     def from_key(cls, key: bytes | str) -> Wallet:
-        """The wallet of a raw 32-byte key (bytes or hex). Raises `InvalidWalletError`, without naming the key."""
+        """Create a wallet from a 32-byte private key, as bytes or hex. Raises `InvalidWalletError`."""
         account = _account(key)
         del key
         if account is None:
@@ -103,31 +105,38 @@ class Wallet:
         return cls(address=to_checksum_address(account.address), _account=account, name=name)
 
     def sign_transaction(self, transaction: Mapping[str, Any]) -> SignedTransaction:
-        """Sign a complete transaction (nonce, gas, fees, chainId included). Raises `SigningFailedError`."""
+        """Sign and encode a transaction.
+
+        Args:
+            transaction: Fields as in eth-account, including `nonce`, `gas`, `chainId` and the fees.
+
+        Raises:
+            SigningFailedError: A field is missing or invalid.
+        """
         try:
             signed = self._account.sign_transaction(dict(transaction))
-        except Exception as error:  # noqa: BLE001  as above
+        except Exception as error:  # noqa: BLE001  the library's frames hold the key
             reason = f"{type(error).__name__}: {error}"
         else:
             return SignedTransaction(raw=bytes(signed.raw_transaction), hash=bytes(signed.hash))
         raise SigningFailedError(f"the transaction cannot be signed ({reason[:200]})")
 
     def sign_message(self, message: bytes | str) -> bytes:
-        """The 65-byte signature over a personal message (EIP-191), as `personal_sign` in a browser wallet."""
+        """Return the 65-byte signature of an EIP-191 personal message, like `personal_sign`."""
         raw = message.encode() if isinstance(message, str) else message
         return bytes(self._account.sign_message(encode_defunct(primitive=raw)).signature)
 
     def sign_typed_data(self, typed: Mapping[str, Any]) -> bytes:
-        """The 65-byte signature over an EIP-712 message, given as the full JSON form (a token permit, say)."""
+        """Return the 65-byte signature of a full EIP-712 message (types, domain and message)."""
         return bytes(self._account.sign_message(encode_typed_data(full_message=dict(typed))).signature)
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a wallet is not to be pickled: it holds a key")
+        raise TypeError("cannot pickle a wallet: it holds a private key")
 
 
 @dataclass(frozen=True, slots=True)
 class WalletEntry:
-    """One keystore file of a directory, known without its password."""
+    """The metadata of a keystore, readable without its password."""
 
     name: str
     address: str
@@ -135,9 +144,11 @@ class WalletEntry:
 
 
 class WalletStore:
-    """A directory of encrypted keystores, NAME.json, mode 0600 in a directory of mode 0700.
+    """A directory of encrypted keystores.
 
-    `kdf` is used for new files; existing ones open whatever they were made with.
+    Args:
+        directory: Location of the NAME.json files (mode 0600). Created with mode 0700 if missing.
+        kdf: Key derivation cost for new keystores. Existing ones keep their own.
     """
 
     def __init__(self, directory: Path, *, kdf: Kdf = Kdf.STANDARD) -> None:
@@ -145,12 +156,12 @@ class WalletStore:
         self._kdf = kdf
 
     def new(self, name: str, password: str) -> Wallet:
-        """Make and store a wallet with a fresh key. Raises `WalletExistsError`."""
+        """Create, store and return a wallet with a random key. Raises `WalletExistsError`."""
         password = Password(password)
         return self._store(name, Wallet.create(), password)
 
     def import_key(self, name: str, key: bytes | str, password: str) -> Wallet:
-        """Store the wallet of a raw private key. Raises `InvalidWalletError`, `WalletExistsError`."""
+        """Store a raw private key and return its wallet. Raises `InvalidWalletError`, `WalletExistsError`."""
         account, password = _account(key), Password(password)
         del key
         if account is None:
@@ -158,13 +169,21 @@ class WalletStore:
         return self._store(name, Wallet._of(account), password)
 
     def import_mnemonic(self, name: str, mnemonic: str, password: str, *, index: int = 0) -> Wallet:
-        """Store the wallet of account `index`, counted from 0, of a BIP-39 recovery phrase without passphrase.
+        """Derive, store and return a wallet from a recovery phrase.
 
-        The path is m/44'/60'/0'/0/index, as in MetaMask, Anvil and Ganache. Raises `InvalidWalletError`, `WalletExistsError`.
+        Args:
+            name: Name of the new wallet.
+            mnemonic: BIP-39 phrase without a passphrase. Case and extra whitespace are ignored.
+            password: Password that encrypts the keystore.
+            index: Last component of the path m/44'/60'/0'/0/index, as in MetaMask, Anvil and Ganache.
+
+        Raises:
+            InvalidWalletError: An argument is invalid.
+            WalletExistsError: The name is in use.
         """
         if not 0 <= index <= MAX_INDEX:
             raise InvalidWalletError(f"a recovery phrase has no account {index}", expected=f"0 to {MAX_INDEX}")
-        key, password = key_of(mnemonic, index), Password(password)
+        key, password = _derive_key(mnemonic, index), Password(password)
         del mnemonic
         if key is None:
             raise InvalidWalletError(
@@ -179,20 +198,23 @@ class WalletStore:
         return self._store(name, Wallet._of(account), password)
 
     def import_keystore(self, name: str, file: Path, password: str) -> Wallet:
-        """Store the wallet of another program's keystore (version 3), which keeps its password.
-
-        Raises `WalletNotFoundError`, `WrongPasswordError`, `InvalidWalletError`, `WalletExistsError`.
-        """
+        """Import a version 3 keystore, keeping its password. Raises `WalletExistsError` and the errors of `load`."""
         password = Password(password)
-        return self._store(name, _open(file, password), password)
+        return self._store(name, _decrypt(file, password), password)
 
     def load(self, name: str, password: str) -> Wallet:
-        """Open a wallet. Raises `WalletNotFoundError`, `WrongPasswordError`, `InvalidWalletError` when the file is damaged."""
+        """Decrypt and return the wallet `name`.
+
+        Raises:
+            WalletNotFoundError: The keystore does not exist.
+            WrongPasswordError: The password is wrong.
+            InvalidWalletError: The name is invalid or the keystore is corrupt.
+        """
         password = Password(password)
-        return _open(self._path(name), password)
+        return _decrypt(self._path(name), password)
 
     def require(self, name: str) -> WalletEntry:
-        """What is known of a wallet without its password. Raises `WalletNotFoundError`, `InvalidWalletError`."""
+        """Return a wallet's metadata without decrypting it. Raises `WalletNotFoundError`, `InvalidWalletError`."""
         path = self._path(name)
         try:
             keystore = _read_keystore(path)
@@ -204,23 +226,23 @@ class WalletStore:
         return WalletEntry(name=name, address=_address_in(keystore, path), path=path)
 
     def check_free(self, name: str) -> None:
-        """Raises `WalletExistsError` when the name is taken, `InvalidWalletError` when it can be none."""
+        """Raise `WalletExistsError` if the name is in use, or `InvalidWalletError` if it is invalid."""
         path = self._path(name)
         if path.exists():
-            raise _taken(name, path)
+            raise _exists_error(name, path)
 
     def list(self) -> list[WalletEntry]:
-        """The wallets of the directory by name; files that are no keystores are left out: see `damaged`."""
+        """Return the valid keystores, sorted by name."""
         entries = []
         for path in self._files():
             with contextlib.suppress(InvalidWalletError):
                 entries.append(WalletEntry(name=path.stem, address=_address_in(_read_keystore(path), path), path=path))
         return entries
 
-    def damaged(self) -> Sequence[Path]:
-        """The files of the directory that should be keystores and are not."""
-        whole = {entry.path for entry in self.list()}
-        return [path for path in self._files() if path not in whole]
+    def list_corrupt(self) -> Sequence[Path]:
+        """Return the JSON files in the directory that are not valid keystores."""
+        valid = {entry.path for entry in self.list()}
+        return [path for path in self._files() if path not in valid]
 
     def _files(self) -> Sequence[Path]:
         return sorted(self._directory.glob("*.json"))
@@ -228,7 +250,7 @@ class WalletStore:
     def _path(self, name: str) -> Path:
         if not _NAME.fullmatch(name):
             raise InvalidWalletError(
-                f"{name[:80]!r} cannot name a wallet", expected="letters, digits, and . _ - inside"
+                f"{name[:80]!r} is not a valid wallet name", expected="a letter or digit, then letters, digits or . _ -"
             )
         return self._directory / f"{name}.json"
 
@@ -237,17 +259,17 @@ class WalletStore:
         self.check_free(name)
         if not password:
             raise InvalidWalletError("a wallet needs a password", expected="at least one character")
-        kdf, work = _WORK[self._kdf]
+        kdf, work = _KDF_PARAMS[self._kdf]
         keystore = wallet._account.encrypt(password, kdf=kdf, iterations=work)
         private_directory(self._directory)
         try:
             create_private(path, json.dumps(keystore).encode())
         except FileExistsError:
-            raise _taken(name, path) from None
+            raise _exists_error(name, path) from None
         return wallet
 
 
-def _open(path: Path, password: Password) -> Wallet:
+def _decrypt(path: Path, password: Password) -> Wallet:
     keystore = _read_keystore(path)
     try:
         account = Account.from_key(Account.decrypt(keystore, password))
@@ -255,28 +277,25 @@ def _open(path: Path, password: Password) -> Wallet:
         # eth-keyfile reports a wrong password as a MAC mismatch, a ValueError like any other.
         failure: HydraError = (
             WrongPasswordError(
-                f"the password does not open {path}",
-                remedy="try again; --password-file, HYDRA_PASSWORD_FILE and HYDRA_PASSWORD come before a question",
+                f"wrong password for {path}",
+                remedy="try again; --password-file, HYDRA_PASSWORD_FILE and HYDRA_PASSWORD override the prompt",
             )
             if "MAC" in str(error)
-            else InvalidWalletError(f"the keystore {path} is damaged")
+            else InvalidWalletError(f"the keystore {path} is corrupt")
         )
-    except Exception as error:  # noqa: BLE001  any shape of damage, and no frame of the library's
-        failure = InvalidWalletError(f"the keystore {path} is damaged ({type(error).__name__})")
+    except Exception as error:  # noqa: BLE001  corruption raises many types, whose frames hold secrets
+        failure = InvalidWalletError(f"the keystore {path} is corrupt ({type(error).__name__})")
     else:
         return Wallet._of(account, path.stem)
     raise failure
 
 
-def _taken(name: str, path: Path) -> WalletExistsError:
+def _exists_error(name: str, path: Path) -> WalletExistsError:
     return WalletExistsError(f"the wallet {name!r} exists", remedy=f"choose another name, or move {path} away")
 
 
 def read_secret(path: Path) -> str:
-    """The text of a file with a private key or a recovery phrase, without the white space around it.
-
-    Raises `InvalidWalletError`, which names the file and nothing of what is in it.
-    """
+    """Read a private key or recovery phrase. Raises `InvalidWalletError`, which never quotes the content."""
     try:
         with path.open("rb") as file:
             raw = file.read(MAX_SECRET_FILE + 1)
@@ -291,8 +310,17 @@ def read_secret(path: Path) -> str:
     return text.strip()
 
 
+def _derive_key(mnemonic: str, index: int) -> bytes | None:
+    """Return the BIP-44 key of an account, or None if the BIP-39 phrase is invalid."""
+    words = " ".join(mnemonic.lower().split())
+    try:
+        return bytes(key_from_seed(seed_from_mnemonic(words, ""), f"m/44'/60'/0'/0/{index}"))
+    except Exception:  # noqa: BLE001  the library raises several types, whose messages and frames hold the phrase
+        return None
+
+
 def _account(key: bytes | str) -> LocalAccount | None:
-    """The account of a raw key, or None: no error of the library's leaves here, since its frames hold the key."""
+    """Return the account for a key, or None. Library exceptions are dropped because their frames hold the key."""
     try:
         account: LocalAccount = Account.from_key(key)
     except Exception:  # noqa: BLE001  the library raises many kinds for a bad key
@@ -307,7 +335,7 @@ def _read_keystore(path: Path) -> dict[str, Any]:
     except (FileNotFoundError, NotADirectoryError):
         raise WalletNotFoundError(
             f"there is no wallet {path.stem!r} in {path.parent}",
-            remedy=f"make one with: hydra-node wallet new {path.stem}",
+            remedy=f"create one with: hydra-node wallet new {path.stem}",
         ) from None
     except OSError as error:
         raise InvalidWalletError(f"the keystore {path} cannot be read ({error.strerror})") from None
@@ -318,7 +346,7 @@ def _read_keystore(path: Path) -> dict[str, Any]:
     except ValueError:
         keystore = None
     if not isinstance(keystore, dict) or keystore.get("version") != 3:
-        raise InvalidWalletError(f"{path} is not a keystore, or damaged", expected="a version 3 keystore in JSON")
+        raise InvalidWalletError(f"{path} is corrupt or not a keystore", expected="a version 3 keystore in JSON")
     return keystore
 
 
@@ -327,6 +355,6 @@ def _address_in(keystore: Mapping[str, Any], path: Path) -> str:
         return to_checksum_address("0x" + str(keystore.get("address")).removeprefix("0x"))
     except ValueError:
         raise InvalidWalletError(
-            f"{path} names no address",
-            remedy="import it anew: hydra-node wallet import NAME --key-file FILE",
+            f"{path} has no valid address",
+            remedy="import it again: hydra-node wallet import NAME --key-file FILE",
         ) from None

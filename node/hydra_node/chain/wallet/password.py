@@ -1,4 +1,4 @@
-"""Where the password of a keystore comes from: a file, the environment, or a prompt. Never the command line."""
+"""Keystore passwords from a file, the environment or a prompt, but never from the command line."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ MAX_PASSWORD = 1024
 
 
 class PasswordMissingError(HydraError):
-    """No source gave a password."""
+    """No source provided a valid password."""
 
 
 class Password(str):
-    """A password usable as a text, but shown by no `repr` (so by no traceback with locals) and held by no pickle."""
+    """A string that cannot be pickled and is hidden from `repr`, and thus from tracebacks that show locals."""
 
     __slots__ = ()
 
@@ -29,7 +29,7 @@ class Password(str):
         return "Password(hidden)"
 
     def __reduce_ex__(self, protocol: Any) -> NoReturn:
-        raise TypeError("a password is not to be stored")
+        raise TypeError("cannot pickle a password")
 
 
 def read_password(
@@ -40,10 +40,10 @@ def read_password(
     environment: Mapping[str, str] | None = None,
     ask: Callable[[str], str] | None = None,
 ) -> Password:
-    """The password from the first source that has one: `file`, HYDRA_PASSWORD_FILE, HYDRA_PASSWORD, a prompt.
+    """Return the password from the first of `file`, HYDRA_PASSWORD_FILE, HYDRA_PASSWORD and a prompt.
 
-    `ask` shows the prompt and reads without echo (`getpass` when a terminal is attached and none is given); with
-    `confirm` it asks twice. A file's one trailing line break is not part of the password. Raises `PasswordMissingError`.
+    `ask` prompts without echo (default: `getpass`, if there is a terminal), twice with `confirm`. One trailing newline
+    is stripped from a file. Raises `PasswordMissingError`.
     """
     environment = os.environ if environment is None else environment
     if file is None and environment.get(PASSWORD_FILE_VARIABLE):
@@ -56,7 +56,7 @@ def read_password(
         ask = getpass.getpass
     if ask is None:
         raise PasswordMissingError(
-            "no password for the wallet and no terminal to ask at",
+            "no wallet password was provided and there is no terminal to prompt on",
             remedy=f"set {PASSWORD_FILE_VARIABLE} to a file that holds it, or {PASSWORD_VARIABLE}",
         )
     return _from_prompt(ask, prompt, confirm)
@@ -77,12 +77,14 @@ def _from_file(path: Path) -> Password:
 
 def _from_prompt(ask: Callable[[str], str], prompt: str, confirm: bool) -> Password:
     password = _checked(Password(ask(prompt)), "the prompt")
-    if confirm and Password(ask("The same again: ")) != password:
-        raise PasswordMissingError("the two passwords differ", remedy="try again")
+    if confirm and Password(ask("Confirm password: ")) != password:
+        raise PasswordMissingError("the passwords do not match", remedy="try again")
     return password
 
 
 def _checked(password: Password, source: str) -> Password:
     if not 0 < len(password) <= MAX_PASSWORD:
-        raise PasswordMissingError(f"{source} gives no usable password", expected=f"1 to {MAX_PASSWORD} characters")
+        raise PasswordMissingError(
+            f"{source} did not provide a valid password", expected=f"1 to {MAX_PASSWORD} characters"
+        )
     return password

@@ -1,7 +1,7 @@
-"""Salts and pending reveals on disk, so that who crashes between commit and reveal still reveals.
+"""Durable storage of commit-reveal salts, so that a process can still reveal after a crash.
 
-A record is written and fsynced before the commitment is sent, and deleted once the reveal is mined. Each record is
-one file of mode 0600 in a directory of mode 0700.
+A record is fsynced before the commitment is sent and deleted once the reveal is mined. Each record is one file with
+mode 0600 in a directory with mode 0700.
 """
 
 from __future__ import annotations
@@ -23,29 +23,25 @@ _SUFFIX = ".secret"
 
 
 class InvalidSecretError(HydraError):
-    """A record that cannot be stored or read back."""
+    """A record cannot be stored or read."""
 
 
 class SecretExistsError(HydraError):
-    """Another record is stored under that key; losing it could cost the reveal, so it is never overwritten."""
+    """The key holds a different record. Overwriting it could make a reveal impossible."""
 
 
 class SecretStore:
-    """The records of one participant; keys are names such as `round-12` or `job-3-submission`."""
+    """One participant's secrets, under keys such as `round-12` or `job-3-submission`."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     @staticmethod
     def new_salt() -> bytes:
-        """32 bytes from the operating system."""
         return os.urandom(SALT_BYTES)
 
     def put(self, key: str, record: Mapping[str, Value]) -> None:
-        """Store `record`; when this returns it survives a crash. The same record again is no error.
-
-        Raises `SecretExistsError` when a different one is stored, `InvalidSecretError` for keys and values it cannot hold.
-        """
+        """Store a record durably and idempotently. Raises `SecretExistsError`, `InvalidSecretError`."""
         data = json.dumps({name: _pack(name, value) for name, value in record.items()}).encode()
         if len(data) > MAX_RECORD:
             raise InvalidSecretError(f"the secret {key!r} is too large", expected=f"at most {MAX_RECORD} bytes")
@@ -59,7 +55,7 @@ class SecretStore:
                 ) from None
 
     def get(self, key: str) -> dict[str, Value] | None:
-        """The record stored under `key`, or None. Raises `InvalidSecretError` when the file is damaged."""
+        """Return a record, or None. Raises `InvalidSecretError` if its file is corrupt."""
         path = self._path(key)
         try:
             with path.open("rb") as file:
@@ -69,16 +65,16 @@ class SecretStore:
         try:
             return {str(name): _unpack(value) for name, value in json.loads(raw).items()}
         except (ValueError, AttributeError, TypeError, KeyError):
-            raise InvalidSecretError(f"the secret file {path} is damaged", remedy="restore it from a copy") from None
+            raise InvalidSecretError(f"the secret file {path} is corrupt", remedy="restore it from a backup") from None
 
     def delete(self, key: str) -> None:
-        """Forget a record, once its reveal is mined; a key that is not there is no error."""
+        """Delete a record if it exists. Call this only after the reveal is mined."""
         self._path(key).unlink(missing_ok=True)
         if self._directory.is_dir():
             sync_directory(self._directory)
 
     def pending(self, prefix: str = "") -> dict[str, dict[str, Value]]:
-        """All records whose key begins with `prefix`, by key: what is still to be revealed after a restart."""
+        """Return the unrevealed records whose keys start with `prefix`."""
         keys = sorted(path.name.removesuffix(_SUFFIX) for path in self._directory.glob(f"*{_SUFFIX}"))
         records = {key: self.get(key) for key in keys if key.startswith(prefix) and _KEY.fullmatch(key)}
         return {key: record for key, record in records.items() if record is not None}
@@ -86,7 +82,7 @@ class SecretStore:
     def _path(self, key: str) -> Path:
         if not _KEY.fullmatch(key):
             raise InvalidSecretError(
-                f"{key[:140]!r} cannot name a secret", expected="letters, digits, and . _ - inside"
+                f"{key[:140]!r} is not a valid secret name", expected="a letter or digit, then letters, digits or . _ -"
             )
         return self._directory / f"{key}{_SUFFIX}"
 

@@ -1,4 +1,4 @@
-"""Who signed a personal message (EIP-191) or typed data (EIP-712): the other half of what a `Wallet` signs."""
+"""Signer recovery for personal messages (EIP-191) and typed data (EIP-712)."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from eth_utils.exceptions import ValidationError
 SIGNATURE_BYTES = 65
 
 
-def signer_of(message: bytes, signature: bytes) -> str | None:
-    """The checksummed address whose wallet signed `message`; None for bytes that are no signature."""
+def recover_signer(message: bytes, signature: bytes) -> str | None:
+    """Return the checksummed signer of a personal message, or None if the signature is malformed."""
     return _signer(encode_defunct(primitive=message), signature)
 
 
-def signer_of_typed_data(typed: Mapping[str, Any], signature: bytes) -> str | None:
-    """The same for an EIP-712 message, given as the full JSON form."""
+def recover_typed_data_signer(typed: Mapping[str, Any], signature: bytes) -> str | None:
+    """Return the checksummed signer of a full EIP-712 message, or None if the signature is malformed."""
     return _signer(encode_typed_data(full_message=dict(typed)), signature)
 
 

@@ -37,22 +37,22 @@ def token_returning(data: bytes) -> HydraToken:
 
 @settings(deadline=None)  # the first example imports web3.py
 @given(st.builds(CampaignTerms, uint32, uint32, uint32, uint32, uint256, uint32, uint256, uint256, uint256, uint256))
-def test_a_struct_comes_back_as_it_was_given(terms: CampaignTerms) -> None:
+def test_struct_round_trip(terms: CampaignTerms) -> None:
     assert round_trip("SubmissionRegistry", "openCampaign", [7, terms]) == [7, terms]
 
 
-def test_selectors_are_those_of_the_token_standard() -> None:
+def test_selectors_match_erc20() -> None:
     assert encode_call("HydraToken", "transfer", [ACCOUNT, 1])[:4].hex() == "a9059cbb"
     assert encode_call("HydraToken", "balanceOf", [ACCOUNT.lower()])[:4].hex() == "70a08231"
 
 
-def test_enums_come_back_as_enums() -> None:
+def test_enum_round_trip() -> None:
     role, amount = round_trip("StakeManager", "stake", [Role.TRAINER, 5])
     assert role is Role.TRAINER
     assert amount == 5
 
 
-def test_an_enum_value_of_a_later_contract_is_a_plain_number() -> None:
+def test_unknown_enum_value_stays_an_int() -> None:
     param = {"type": "uint8", "internalType": "enum State"}
     assert from_abi(param, 200) == 200
     assert from_abi(param, 5) is State.SETTLED
@@ -74,7 +74,7 @@ def test_an_enum_value_of_a_later_contract_is_a_plain_number() -> None:
         ("uint8[2]", [1]),
     ],
 )
-def test_a_value_that_does_not_fit_is_refused_by_name(kind: str, value: object) -> None:
+def test_invalid_argument_is_rejected(kind: str, value: object) -> None:
     with pytest.raises(InvalidArgumentError, match="the call"):
         to_abi([{"name": "value", "type": kind}], [value], "the call")
 
@@ -84,13 +84,13 @@ def test_the_number_of_values_is_checked() -> None:
         encode_call("HydraToken", "transfer", [ACCOUNT])
 
 
-def test_an_answer_of_something_else_is_named() -> None:
+def test_invalid_return_data_raises() -> None:
     with pytest.raises(InvalidReturnDataError, match="balanceOf"):
         token_returning(b"\x01").balance_of(ACCOUNT)
 
 
-def test_a_text_that_is_not_utf8_can_be_read_past() -> None:
-    """Solidity stores any bytes as a string; one malformed CID in a log must not blind everybody who reads it."""
+def test_invalid_utf8_is_decoded_leniently() -> None:
+    """Solidity accepts any bytes as a string, so one malformed CID must not break every reader."""
     data = encode(["bytes", "uint256"], [b"\xff\xfe cid", 7])
     text, number = offline_web3().codec.decode(["string", "uint256"], data)
     assert token_returning(data).name() == text
@@ -98,7 +98,7 @@ def test_a_text_that_is_not_utf8_can_be_read_past() -> None:
     assert number == 7
 
 
-def test_what_is_not_there_is_named() -> None:
+def test_unknown_contract_or_function_raises() -> None:
     with pytest.raises(UnknownContractError, match="HydraToken"):
         load("../../etc/passwd")
     with pytest.raises(UnknownFunctionError, match="no function 'steal'"):

@@ -4,9 +4,9 @@ import pytest
 from eth_abi.abi import encode
 from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types
 
-from hydra_node.chain.abi.reverts import _SENTENCES, all_errors, revert_data, reverted, words
+from hydra_node.chain.abi.reverts import _TEMPLATES, all_errors, decode_revert, revert_data, split_words
 from hydra_node.chain.enums import Role
-from hydra_node.chain.rpc.clock import moment
+from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError
 
 ACCOUNT = "0x2c7536E3605D9C16a7a3D7b1898e529396a65c23"
@@ -18,44 +18,44 @@ def data_of(name: str, *args: object) -> bytes:
 
 
 def test_a_custom_error_keeps_its_name_and_arguments() -> None:
-    error = reverted("StakeManager.stake", data_of("ERC20InsufficientBalance", ACCOUNT, 5 * 10**17, 10**18))
+    error = decode_revert("StakeManager.stake", data_of("ERC20InsufficientBalance", ACCOUNT, 5 * 10**17, 10**18))
     assert error.error_name == "ERC20InsufficientBalance"
     assert error.error_args == {"sender": ACCOUNT, "balance": 5 * 10**17, "needed": 10**18}
-    assert str(error) == f"StakeManager.stake was refused: {ACCOUNT} has 0.5 HYDRA and 1 HYDRA are needed"
+    assert str(error) == f"StakeManager.stake reverted: {ACCOUNT} has 0.5 HYDRA and 1 HYDRA are needed"
 
 
 @pytest.mark.parametrize("error", all_errors().values(), ids=lambda error: error["name"])
-def test_every_error_of_the_contracts_makes_a_sentence(error) -> None:
+def test_every_custom_error_has_a_message(error) -> None:
     samples = {"address": ACCOUNT, "string": "text", "bool": True}
     values = [samples.get(param["type"], bytes(32) if param["type"] == "bytes32" else 1) for param in error["inputs"]]
-    shown = reverted("X.y", function_abi_to_4byte_selector(error) + encode(get_abi_input_types(error), values))
+    shown = decode_revert("X.y", function_abi_to_4byte_selector(error) + encode(get_abi_input_types(error), values))
     assert shown.error_name == error["name"]
     assert list(shown.error_args) == [param["name"] for param in error["inputs"]]
     assert "\n" not in str(shown)
     assert "{" not in str(shown)
 
 
-def test_roles_amounts_and_times_are_shown_as_people_write_them() -> None:
-    error = reverted("StakeManager.withdraw", data_of("StillThawing", 1, ACCOUNT, 1_800_000_000))
+def test_roles_amounts_and_times_are_formatted() -> None:
+    error = decode_revert("StakeManager.withdraw", data_of("StillThawing", 1, ACCOUNT, 1_800_000_000))
     assert error.error_args["role"] is Role.TRAINER
-    assert str(error).endswith(f"the trainer stake can be withdrawn from {moment(1_800_000_000)}")
-    short = reverted("StakeManager.requestWithdraw", data_of("InsufficientStake", 0, ACCOUNT, 10**18, 2 * 10**18))
+    assert str(error).endswith(f"the trainer stake can be withdrawn from {format_timestamp(1_800_000_000)}")
+    short = decode_revert("StakeManager.requestWithdraw", data_of("InsufficientStake", 0, ACCOUNT, 10**18, 2 * 10**18))
     assert str(short).endswith("the active validator stake is 1 HYDRA and 2 HYDRA are asked for")
 
 
-def test_texts_and_panics_are_decoded_too() -> None:
+def test_error_strings_and_panics_are_decoded() -> None:
     text = bytes.fromhex("08c379a0") + encode(["string"], ["too late"])
-    assert reverted("X.y", text).error_args == {"message": "too late"}
-    assert str(reverted("X.y", text)) == "X.y was refused: too late"
-    overflow = reverted("X.y", bytes.fromhex("4e487b71") + encode(["uint256"], [0x11]))
+    assert decode_revert("X.y", text).error_args == {"message": "too late"}
+    assert str(decode_revert("X.y", text)) == "X.y reverted: too late"
+    overflow = decode_revert("X.y", bytes.fromhex("4e487b71") + encode(["uint256"], [0x11]))
     assert (overflow.error_name, overflow.error_args) == ("Panic", {"code": 0x11})
     assert "overflows" in str(overflow)
 
 
 @pytest.mark.parametrize("data", [b"", b"\x01\x02", b"\xde\xad\xbe\xef" * 9, bytes.fromhex("08c379a0") + b"\xff" * 40])
-def test_data_that_says_nothing_is_still_one_line(data: bytes) -> None:
-    shown = str(reverted("X.y", data, "execution\nreverted"))
-    assert shown.startswith("X.y was refused: ")
+def test_undecodable_data_gives_a_one_line_error(data: bytes) -> None:
+    shown = str(decode_revert("X.y", data, "execution\nreverted"))
+    assert shown.startswith("X.y reverted: ")
     assert "\n" not in shown
 
 
@@ -67,27 +67,27 @@ def test_data_that_says_nothing_is_still_one_line(data: bytes) -> None:
         {"code": -32000, "message": "revert", "data": {"hash": "0x", "result": "0x12345678", "reason": None}},
     ],
 )
-def test_the_data_is_found_where_each_node_puts_it(answer: dict[str, object]) -> None:
+def test_revert_data_is_found_in_every_node_format(answer: dict[str, object]) -> None:
     assert revert_data(RpcError("eth_call", answer)) == bytes.fromhex("12345678")
 
 
-def test_other_errors_of_a_node_are_no_reverts() -> None:
+def test_other_rpc_errors_are_not_reverts() -> None:
     assert revert_data(RpcError("eth_call", {"code": -32000, "message": "insufficient funds"})) is None
     assert revert_data(RpcError("eth_call", {"code": 3, "message": "execution reverted"})) == b""
 
 
-def test_every_sentence_fits_an_error_of_the_contracts() -> None:
-    """A renamed error or argument must not leave its sentence behind unused."""
+def test_every_template_matches_a_custom_error() -> None:
+    """Renaming an error or argument must not leave an unused template."""
     args = {}
     for error in all_errors().values():
         args.setdefault(error["name"], []).append({param["name"] for param in error["inputs"]})
-    for name, text in _SENTENCES.items():
+    for name, text in _TEMPLATES.items():
         used = {field for _, field, _, _ in Formatter().parse(text) if field}
         assert any(used <= each for each in args[name]), name
 
 
 def test_names_become_words() -> None:
-    assert words("StakeLocked") == "stake locked"
-    assert words("BadCidLength") == "bad cid length"
-    assert words("readyAt") == "ready at"
-    assert words("ERC20InvalidCap") == "ERC20 invalid cap"
+    assert split_words("StakeLocked") == "stake locked"
+    assert split_words("BadCidLength") == "bad cid length"
+    assert split_words("readyAt") == "ready at"
+    assert split_words("ERC20InvalidCap") == "ERC20 invalid cap"

@@ -1,4 +1,4 @@
-"""The store of events against simulated chains that grow, are replaced, shrink, and lag behind."""
+"""The event store against simulated chains that grow, reorg, roll back and lag."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ FIRST = 3
 
 @dataclass
 class Chain:
-    """Blocks by their number; each is what it was made from, and holds some logs."""
+    """A simulated chain of blocks with logs."""
 
     blocks: list[tuple[int, int]] = field(default_factory=lambda: [(0, 0)] * (FIRST + 1))
     visible: int | None = None
-    """The newest block that the node shows, None for all."""
+    """The highest block that the node exposes, or None for all."""
     made: int = 0
     chunk: int = 5
     dies_after: int | None = None
-    """How many more chunks it answers."""
+    """The number of batches served before failing."""
 
     def grow(self, count: int, logs: int) -> None:
         for _ in range(count):
@@ -42,7 +42,7 @@ class Chain:
         self.grow(depth + longer, logs)
 
     def events(self, last: int | None = None) -> list[bytes]:
-        """What a perfect reader knows: the hash of each event."""
+        """Return the expected hash of each event."""
         return [record_hash(record) for record in self.records(FIRST, self.head() if last is None else last)]
 
     def records(self, first: int, last: int) -> list[LogRecord]:
@@ -58,7 +58,7 @@ class Chain:
         places = {"blockNumber": hex(number), "blockHash": f"0x{made:064x}", "logIndex": hex(position)}
         return LogRecord(fields | places, timestamp=made)
 
-    # --- as the store sees it ----------------------------------------------------------------------------------------
+    # The EventLog interface.
 
     @property
     def first(self) -> int:
@@ -120,10 +120,10 @@ move = st.one_of(
 
 @given(moves=st.lists(move, max_size=30))
 @settings(max_examples=300, deadline=None)
-def test_two_processes_hold_what_a_chain_of_one_machine_holds(
+def test_two_processes_track_a_development_chain(
     moves: list[tuple[str, int, int]], tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    """However it grows, is replaced or is turned back, however deep, and whoever of them reads it."""
+    """The stores match the chain after any sequence of growth, reorgs and rollbacks."""
     path = tmp_path_factory.mktemp("events") / "events.sqlite"
     chain = Chain()
     stores = [opened(chain, path), opened(chain, path)]
@@ -148,7 +148,7 @@ def test_two_processes_hold_what_a_chain_of_one_machine_holds(
 
 @given(steps=st.lists(st.tuples(st.integers(0, 9), st.integers(0, 9), st.booleans()), max_size=20))
 @settings(max_examples=200, deadline=None)
-def test_a_node_that_lags_behind_takes_nothing_back(steps: list[tuple[int, int, bool]]) -> None:
+def test_lagging_node_removes_no_events(steps: list[tuple[int, int, bool]]) -> None:
     chain = Chain()
     store = opened(chain, finality=3)
     seen = 0
@@ -166,7 +166,7 @@ def test_a_node_that_lags_behind_takes_nothing_back(steps: list[tuple[int, int, 
 @given(depth=st.integers(1, 40), longer=st.integers(1, 5))
 @settings(max_examples=60, deadline=None)
 def test_a_longer_chain_replaces_the_events_of_the_shorter(depth: int, longer: int) -> None:
-    """On a public chain, also deeper than anything counts as final there."""
+    """This holds on a public chain even for a reorg deeper than the finality depth."""
     chain = Chain()
     store = opened(chain, finality=3)
     for _ in range(6):
@@ -177,7 +177,7 @@ def test_a_longer_chain_replaces_the_events_of_the_shorter(depth: int, longer: i
     assert held(store) == chain.events()
 
 
-def test_final_events_have_enough_blocks_above_them() -> None:
+def test_final_events_require_confirmations() -> None:
     chain = Chain()
     chain.grow(10, 1)
     store = opened(chain, finality=3)
@@ -188,7 +188,7 @@ def test_final_events_have_enough_blocks_above_them() -> None:
     assert store.find("Happened", final=True, made=8) == []
 
 
-def test_a_reading_that_is_cut_off_goes_on_where_it_stopped(tmp_path: Path) -> None:
+def test_interrupted_sync_resumes(tmp_path: Path) -> None:
     chain = Chain(dies_after=7)
     chain.grow(100, 1)
     with pytest.raises(ConnectionError):
@@ -199,7 +199,7 @@ def test_a_reading_that_is_cut_off_goes_on_where_it_stopped(tmp_path: Path) -> N
     assert held(store) == chain.events()
 
 
-def test_a_file_that_is_damaged_is_read_anew(tmp_path: Path) -> None:
+def test_corrupt_file_is_rebuilt(tmp_path: Path) -> None:
     chain = Chain()
     chain.grow(10, 1)
     path = tmp_path / "events.sqlite"

@@ -1,4 +1,4 @@
-"""Claiming from a root that has just become active, on a chain that replaces its newest block."""
+"""Claiming from a newly active root during a reorg."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -15,7 +15,7 @@ ACTIVE_AT = 100
 
 
 class Chain:
-    """Shows time `ACTIVE_AT` and one second more each time it is asked; refuses the first `refusals` claims."""
+    """A fake client whose time advances one second per query and whose first `refusals` claims revert."""
 
     def __init__(self, refusals: int, error: str = "InvalidProof") -> None:
         self.now = ACTIVE_AT - 1
@@ -39,14 +39,14 @@ class Chain:
         return SimpleNamespace(event=lambda _name: SimpleNamespace(args={"amount": 500}))
 
 
-async def test_a_claim_that_met_an_earlier_block_is_made_again_on_a_later_one() -> None:
+async def test_claim_is_retried_on_a_later_block() -> None:
     chain = Chain(refusals=1)
     assert await claim_when_active(cast(ChainClient, chain), TREE) == 500
     assert chain.claimed_at == [ACTIVE_AT, ACTIVE_AT + 1]
 
 
 @pytest.mark.parametrize(("error", "attempts"), [("InvalidProof", CLAIM_ATTEMPTS), ("ExceedsTotal", 1)])
-async def test_what_the_contract_goes_on_refusing_is_said(error: str, attempts: int) -> None:
+async def test_persistent_revert_is_raised(error: str, attempts: int) -> None:
     chain = Chain(refusals=10, error=error)
     with pytest.raises(RevertedError):
         await claim_when_active(cast(ChainClient, chain), TREE)

@@ -61,16 +61,16 @@ def leaves(count: int = len(REWARDS)) -> list[bytes]:
     ]
 
 
-def test_leaves_are_those_of_the_library_that_wallets_and_auditors_use() -> None:
+def test_leaves_match_openzeppelin() -> None:
     assert [each.hex() for each in leaves()] == LEAVES
 
 
 @pytest.mark.parametrize("count", ROOTS)
-def test_roots_are_those_of_that_library(count: int) -> None:
+def test_roots_match_openzeppelin(count: int) -> None:
     assert MerkleTree(leaves(count)).root.hex() == ROOTS[count]
 
 
-def test_proofs_are_those_of_that_library() -> None:
+def test_proofs_match_openzeppelin() -> None:
     tree = MerkleTree(leaves())
     assert [tuple(node.hex() for node in tree.proof(i)) for i in range(5)] == PROOFS_OF_FIVE
 
@@ -92,7 +92,7 @@ def test_every_leaf_has_a_proof(given_leaves: list[bytes]) -> None:
 
 
 @given(hashes, st.data())
-def test_nothing_tampered_is_proven(given_leaves: list[bytes], data: st.DataObject) -> None:
+def test_tampering_fails_verification(given_leaves: list[bytes], data: st.DataObject) -> None:
     tree = MerkleTree(given_leaves)
     index = data.draw(st.integers(0, len(given_leaves) - 1))
     chain = [given_leaves[index], *tree.proof(index)]
@@ -110,14 +110,14 @@ def test_the_root_does_not_depend_on_the_order_of_the_leaves(given_leaves: list[
     assert MerkleTree(given_leaves).root == MerkleTree(shuffled).root
 
 
-def test_proofs_of_the_wrong_shape_are_false_not_errors() -> None:
+def test_malformed_proof_returns_false() -> None:
     tree = MerkleTree(leaves())
     assert not verify(tree.root, leaves()[0], [b"short"])
     assert not verify(tree.root, b"short", [])
     assert not verify(tree.root, leaves()[0], [bytes(32)] * 65)
 
 
-def test_what_solidity_could_not_hold_is_refused() -> None:
+def test_values_outside_solidity_types_are_rejected() -> None:
     good = "0x" + "11" * 20
     for job, account, amount, evidence in [
         (-1, good, 1, bytes(32)),

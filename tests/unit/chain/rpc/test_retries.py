@@ -1,4 +1,4 @@
-"""How a request is repeated to a chain that does not answer in time."""
+"""Retry timing against an unresponsive node."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from hydra_node.chain.rpc.provider import HttpEndpoint, NoResponseError
 
 
 class Clock:
-    """Time that passes only where somebody waits."""
+    """A fake clock that advances only during waits."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -23,8 +23,8 @@ class Clock:
         self.now += seconds
 
 
-def test_a_slow_chain_is_not_buried_under_copies_of_a_request(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It works through all of them, one after the other: the last copy must have time for those before it."""
+def test_slow_node_is_not_flooded_with_retries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node processes duplicates serially, so the last timeout must cover the earlier attempts too."""
     clock = Clock()
     sent: list[float] = []
     waited: list[float] = []

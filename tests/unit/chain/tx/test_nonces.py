@@ -1,4 +1,4 @@
-"""Which nonce is next, whatever the node has counted and the outbox holds."""
+"""Nonce allocation when the node and the outbox disagree."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import pytest
 
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.fees import Fees
-from hydra_node.chain.tx.nonces import NonceKeeper
-from hydra_node.chain.tx.outbox import Offer, Outbox
+from hydra_node.chain.tx.nonces import NonceManager
+from hydra_node.chain.tx.outbox import Outbox, TxAttempt
 from hydra_node.chain.tx.transactions import ContractCall
 from tests.support.chain.rpc import InterceptedRpc
 
@@ -20,7 +20,7 @@ ADDRESS = "0x" + "11" * 20
 
 @dataclass
 class Node(InterceptedRpc):
-    """What a node says of one account."""
+    """A fake node with one account's transaction count and receipts."""
 
     counted: int = 0
     mined: set[str] = field(default_factory=set)
@@ -40,49 +40,49 @@ def outbox(tmp_path: Path) -> Outbox:
     return Outbox(tmp_path / "outbox" / "account.sqlite")
 
 
-def keeper(node: Node, outbox: Outbox, tmp_path: Path) -> NonceKeeper:
-    return NonceKeeper(cast(Rpc, node), ADDRESS, outbox, tmp_path / "account.lock")
+def nonce_manager(node: Node, outbox: Outbox, tmp_path: Path) -> NonceManager:
+    return NonceManager(cast(Rpc, node), ADDRESS, outbox, tmp_path / "account.lock")
 
 
 def sent(outbox: Outbox, nonce: int) -> tuple[int, str]:
-    """A transaction on its way: its number, and its hash."""
+    """Add a pending transaction and return its entry number and hash."""
     tx_hash = bytes([nonce]) * 32
     number = outbox.prepare(ContractCall("payment", ADDRESS, b"", value=1, gas=21_000)).number
-    outbox.sign(number, nonce, Offer(tx_hash, b"raw", Fees(1, None)))
+    outbox.record_attempt(number, nonce, TxAttempt(tx_hash, b"raw", Fees(1, None)))
     return number, f"0x{tx_hash.hex()}"
 
 
-def test_what_is_on_its_way_takes_its_nonce(outbox: Outbox, tmp_path: Path) -> None:
+def test_pending_nonce_is_skipped(outbox: Outbox, tmp_path: Path) -> None:
     sent(outbox, 0)
     sent(outbox, 1)
-    assert keeper(Node(), outbox, tmp_path).next() == 2
+    assert nonce_manager(Node(), outbox, tmp_path).next() == 2
 
 
-def test_what_is_mined_takes_its_nonce_though_the_node_lags_behind(outbox: Outbox, tmp_path: Path) -> None:
+def test_mined_nonce_is_skipped_when_the_node_lags(outbox: Outbox, tmp_path: Path) -> None:
     number, _ = sent(outbox, 0)
-    outbox.mined(number, 7, b"\x07" * 32, final=False)
-    assert keeper(Node(), outbox, tmp_path).next() == 1
+    outbox.mark_mined(number, 7, b"\x07" * 32, final=False)
+    assert nonce_manager(Node(), outbox, tmp_path).next() == 1
 
 
-def test_what_became_final_while_the_node_was_asked_takes_its_nonce(outbox: Outbox, tmp_path: Path) -> None:
-    """The same bytes under the same nonce would pass for a second transaction that is there already."""
+def test_nonce_finalized_during_the_query_is_skipped(outbox: Outbox, tmp_path: Path) -> None:
+    """Reusing it would produce identical bytes, and the second transaction would appear to be mined already."""
     number, tx_hash = sent(outbox, 0)
-    outbox.mined(number, 7, b"\x07" * 32, final=True)
-    assert keeper(Node(counted=0, mined={tx_hash}), outbox, tmp_path).next() == 1
+    outbox.mark_mined(number, 7, b"\x07" * 32, final=True)
+    assert nonce_manager(Node(counted=0, mined={tx_hash}), outbox, tmp_path).next() == 1
 
 
-def test_a_mined_failure_takes_its_nonce(outbox: Outbox, tmp_path: Path) -> None:
+def test_reverted_transaction_uses_its_nonce(outbox: Outbox, tmp_path: Path) -> None:
     number, tx_hash = sent(outbox, 0)
-    outbox.failed(number, "it ran out of gas", block=7)
-    assert keeper(Node(counted=0, mined={tx_hash}), outbox, tmp_path).next() == 1
+    outbox.mark_failed(number, "it ran out of gas", block=7)
+    assert nonce_manager(Node(counted=0, mined={tx_hash}), outbox, tmp_path).next() == 1
 
 
-def test_what_the_chain_has_taken_back_takes_no_nonce(outbox: Outbox, tmp_path: Path) -> None:
+def test_rolled_back_nonce_is_reused(outbox: Outbox, tmp_path: Path) -> None:
     number, _ = sent(outbox, 0)
-    outbox.mined(number, 7, b"\x07" * 32, final=True)
-    assert keeper(Node(), outbox, tmp_path).next() == 0
+    outbox.mark_mined(number, 7, b"\x07" * 32, final=True)
+    assert nonce_manager(Node(), outbox, tmp_path).next() == 0
 
 
-def test_others_who_send_from_the_account_are_counted(outbox: Outbox, tmp_path: Path) -> None:
+def test_external_transactions_are_counted(outbox: Outbox, tmp_path: Path) -> None:
     sent(outbox, 0)
-    assert keeper(Node(counted=5), outbox, tmp_path).next() == 5
+    assert nonce_manager(Node(counted=5), outbox, tmp_path).next() == 5

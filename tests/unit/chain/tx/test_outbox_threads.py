@@ -1,4 +1,4 @@
-"""The first transactions of several threads."""
+"""Concurrent first use of an outbox."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -10,7 +10,7 @@ from hydra_node.chain.tx.transactions import ContractCall
 THREADS = 8
 
 
-def test_threads_that_begin_together_do_not_wait_for_each_other_for_good(tmp_path: Path) -> None:
+def test_concurrent_first_transactions_do_not_deadlock(tmp_path: Path) -> None:
     call = ContractCall("payment", "0x" + "11" * 20, b"", value=1, gas=21_000)
     for number in range(10):
         outbox, together = Outbox(tmp_path / str(number) / "account.sqlite"), threading.Barrier(THREADS)

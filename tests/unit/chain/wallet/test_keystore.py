@@ -31,8 +31,8 @@ def store(tmp_path: Path) -> WalletStore:
     return WalletStore(tmp_path / "keystore", kdf=Kdf.LIGHT)
 
 
-def everything_said(error: BaseException) -> str:
-    """What a debugger, a rich traceback or a log could print of an error: its whole chain with all locals."""
+def format_with_locals(error: BaseException) -> str:
+    """Format the whole exception chain with locals, as a debugger or rich traceback would."""
     return "".join(traceback.TracebackException.from_exception(error, capture_locals=True).format()) + repr(error)
 
 
@@ -49,7 +49,7 @@ def test_a_stored_wallet_opens_with_its_password_and_signs(store: WalletStore) -
     assert Account.recover_message(encode_defunct(text="hello"), signature=message) == made.address
 
 
-def test_keystores_are_those_that_other_wallets_read(store: WalletStore, tmp_path: Path) -> None:
+def test_keystore_format_is_standard(store: WalletStore, tmp_path: Path) -> None:
     wallet = store.import_key("ada", KEY, PASSWORD)
     assert wallet.address == ADDRESS
     keystore = json.loads((tmp_path / "keystore" / "ada.json").read_text())
@@ -79,16 +79,16 @@ def test_only_the_owner_can_read_the_files(store: WalletStore, tmp_path: Path) -
     assert stat.S_IMODE((tmp_path / "keystore").stat().st_mode) == 0o700
 
 
-def test_a_wrong_password_is_named_and_shows_neither_password_nor_key(store: WalletStore) -> None:
+def test_wrong_password_error_leaks_no_secret(store: WalletStore) -> None:
     store.import_key("ada", KEY, PASSWORD)
-    with pytest.raises(WrongPasswordError, match=r"does not open .*ada\.json") as caught:
+    with pytest.raises(WrongPasswordError, match=r"wrong password for .*ada\.json") as caught:
         store.load("ada", "wrong" + "-guess")
-    said = everything_said(caught.value)
+    said = format_with_locals(caught.value)
     assert "wrong-guess" not in said
     assert not shows_key(said)
 
 
-def test_the_key_is_in_no_text_about_the_wallet(caplog: pytest.LogCaptureFixture) -> None:
+def test_wallet_repr_hides_the_key(caplog: pytest.LogCaptureFixture) -> None:
     wallet = Wallet.from_key(KEY)
     with caplog.at_level(logging.DEBUG):
         logging.getLogger("test").debug("%s %r %s", wallet, wallet, [wallet])
@@ -102,11 +102,11 @@ def test_a_failed_signature_does_not_show_the_key() -> None:
     wallet = Wallet.from_key(KEY)
     with pytest.raises(SigningFailedError) as caught:
         wallet.sign_transaction({"nonce": "not a number", "chainId": 1})
-    assert not shows_key(everything_said(caught.value))
+    assert not shows_key(format_with_locals(caught.value))
 
 
 @pytest.mark.parametrize("how", ["from_key", "import_key"])
-def test_a_bad_key_is_refused_without_being_repeated(store: WalletStore, how: str) -> None:
+def test_invalid_key_is_rejected_without_leaking(store: WalletStore, how: str) -> None:
     truncated = KEY[:-2]
     with pytest.raises(InvalidWalletError, match="not a private key") as caught:
         if how == "from_key":
@@ -135,15 +135,13 @@ PHRASE = "test test test test test test test test test test test junk"
         (9, "0xa0Ee7A142d267C1f36714E4a8F75612F20a79720"),
     ],
 )
-def test_a_recovery_phrase_gives_the_accounts_that_other_wallets_show(
-    store: WalletStore, index: int, address: str
-) -> None:
+def test_recovery_phrase_derives_the_standard_accounts(store: WalletStore, index: int, address: str) -> None:
     assert store.import_mnemonic("ada", PHRASE, PASSWORD, index=index).address == address
     assert store.load("ada", PASSWORD).address == address
 
 
 @pytest.mark.parametrize("typed", [f"  {PHRASE.replace(' ', '   ')}\n", PHRASE.title(), PHRASE.replace(" ", "\n")])
-def test_white_space_and_capitals_of_a_phrase_do_not_matter(store: WalletStore, typed: str) -> None:
+def test_phrase_ignores_case_and_whitespace(store: WalletStore, typed: str) -> None:
     assert store.import_mnemonic("ada", typed, PASSWORD).address == "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
 
 
@@ -161,7 +159,7 @@ def test_white_space_and_capitals_of_a_phrase_do_not_matter(store: WalletStore, 
         "\0" * 12,
     ],
 )
-def test_a_wrong_phrase_is_refused_without_being_repeated(store: WalletStore, wrong: str) -> None:
+def test_invalid_phrase_is_rejected_without_leaking(store: WalletStore, wrong: str) -> None:
     with pytest.raises(InvalidWalletError, match="not a recovery phrase") as caught:
         store.import_mnemonic("ada", wrong, PASSWORD)
     said = "".join(str(frame.locals) for frame in frames_below_this_test(caught.value)) + str(caught.value)
@@ -172,7 +170,7 @@ def test_a_wrong_phrase_is_refused_without_being_repeated(store: WalletStore, wr
 
 
 @pytest.mark.parametrize("index", [-1, 2**31])
-def test_an_account_that_no_phrase_has_is_refused(store: WalletStore, index: int) -> None:
+def test_account_index_out_of_range_is_rejected(store: WalletStore, index: int) -> None:
     with pytest.raises(InvalidWalletError, match="no account") as caught:
         store.import_mnemonic("ada", PHRASE, PASSWORD, index=index)
     assert "0 to 2147483647" in str(caught.value)
@@ -194,7 +192,7 @@ def test_a_wallet_is_never_overwritten(store: WalletStore) -> None:
     assert store.load("ada", PASSWORD) == first
 
 
-def test_of_many_that_make_the_same_wallet_at_once_one_succeeds(store: WalletStore) -> None:
+def test_one_concurrent_creation_succeeds(store: WalletStore) -> None:
     def make(_: int) -> str | None:
         try:
             return store.new("ada", PASSWORD).address
@@ -206,7 +204,7 @@ def test_of_many_that_make_the_same_wallet_at_once_one_succeeds(store: WalletSto
     assert store.load("ada", PASSWORD).address == made
 
 
-def test_a_wallet_that_is_not_there_is_named(store: WalletStore) -> None:
+def test_missing_wallet_raises(store: WalletStore) -> None:
     with pytest.raises(WalletNotFoundError, match="'nobody'"):
         store.load("nobody", PASSWORD)
     with pytest.raises(WalletNotFoundError):
@@ -215,12 +213,12 @@ def test_a_wallet_that_is_not_there_is_named(store: WalletStore) -> None:
 
 @pytest.mark.parametrize("name", ["", "../ada", "a/b", ".hidden", "a" * 65, "ada\n"])
 def test_names_cannot_leave_the_directory(store: WalletStore, name: str) -> None:
-    with pytest.raises(InvalidWalletError, match="cannot name a wallet"):
+    with pytest.raises(InvalidWalletError, match="not a valid wallet name"):
         store.new(name, PASSWORD)
 
 
 @pytest.mark.parametrize("content", [b"", b"{}", b"[1]", b'{"version": 3}', b"\xff" * 10, b"x" * 100_000])
-def test_a_damaged_keystore_is_named(store: WalletStore, tmp_path: Path, content: bytes) -> None:
+def test_corrupt_keystore_raises(store: WalletStore, tmp_path: Path, content: bytes) -> None:
     (tmp_path / "keystore").mkdir()
     (tmp_path / "keystore" / "ada.json").write_bytes(content)
     with pytest.raises(InvalidWalletError):
@@ -235,5 +233,5 @@ def test_wallets_are_listed_without_their_passwords(store: WalletStore) -> None:
 
 
 def test_a_wallet_cannot_be_pickled() -> None:
-    with pytest.raises(TypeError, match="holds a key"):
+    with pytest.raises(TypeError, match="holds a private key"):
         pickle.dumps(Wallet.create())

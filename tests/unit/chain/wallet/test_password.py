@@ -12,7 +12,7 @@ def test_a_file_wins_over_the_environment(tmp_path: Path) -> None:
     assert read_password(environment={"HYDRA_PASSWORD_FILE": str(file), "HYDRA_PASSWORD": "other"}) == "from the file"
 
 
-def test_only_the_line_break_at_the_end_is_left_out(tmp_path: Path) -> None:
+def test_only_the_trailing_newline_is_stripped(tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_bytes(b" two words \r\n")
     assert read_password(file, environment={}) == " two words "
@@ -25,21 +25,21 @@ def test_the_environment_wins_over_the_prompt() -> None:
     assert read_password(environment={"HYDRA_PASSWORD": "variable"}, ask=ask) == "variable"
 
 
-def test_a_new_password_is_asked_for_twice() -> None:
+def test_new_password_is_confirmed() -> None:
     answers = iter(["one", "one", "one", "two"])
     assert read_password(environment={}, ask=lambda prompt: next(answers), confirm=True) == "one"
-    with pytest.raises(PasswordMissingError, match="differ"):
+    with pytest.raises(PasswordMissingError, match="do not match"):
         read_password(environment={}, ask=lambda prompt: next(answers), confirm=True)
 
 
-def test_without_any_source_the_error_says_where_to_put_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_password_error_has_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", None)
     with pytest.raises(PasswordMissingError, match="HYDRA_PASSWORD_FILE"):
         read_password(environment={})
 
 
 @pytest.mark.parametrize("content", [b"", b"\n", b"\xff\xfe", b"x" * 5000])
-def test_a_file_without_a_usable_password_is_named(tmp_path: Path, content: bytes) -> None:
+def test_invalid_password_file_is_reported(tmp_path: Path, content: bytes) -> None:
     file = tmp_path / "password"
     file.write_bytes(content)
     with pytest.raises(PasswordMissingError, match="password"):
@@ -48,7 +48,7 @@ def test_a_file_without_a_usable_password_is_named(tmp_path: Path, content: byte
         read_password(tmp_path / "nowhere", environment={})
 
 
-def test_a_password_is_hidden_where_values_are_shown() -> None:
+def test_password_is_hidden_from_repr() -> None:
     assert "hunter2" not in repr(Password("hunter2"))
     assert "hunter2" not in repr({"password": Password("hunter2")})
     assert Password("hunter2").encode() == b"hunter2"

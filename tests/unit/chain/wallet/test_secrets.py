@@ -12,7 +12,7 @@ from hydra_node.chain.wallet.secrets import InvalidSecretError, SecretExistsErro
 REVEAL = {"round": 12, "root": bytes(range(32)), "total": 10**30, "evidence": "bafy", "salt": b"\xff" * 32}
 
 
-def test_a_pending_reveal_is_there_after_a_restart(tmp_path: Path) -> None:
+def test_pending_reveal_survives_a_restart(tmp_path: Path) -> None:
     SecretStore(tmp_path / "secrets").put("round-12", REVEAL)
     again = SecretStore(tmp_path / "secrets")
     assert again.get("round-12") == REVEAL
@@ -45,7 +45,7 @@ def test_an_interrupted_write_leaves_the_store_as_it_was(tmp_path: Path, monkeyp
     assert list(tmp_path.iterdir()) == []
 
 
-def test_only_the_owner_can_read_them(tmp_path: Path) -> None:
+def test_files_are_private(tmp_path: Path) -> None:
     SecretStore(tmp_path / "secrets").put("round-12", REVEAL)
     assert stat.S_IMODE((tmp_path / "secrets").stat().st_mode) == 0o700
     for file in (tmp_path / "secrets").iterdir():
@@ -61,7 +61,7 @@ def test_a_salt_in_use_is_never_overwritten(tmp_path: Path) -> None:
     assert store.get("round-12") == REVEAL
 
 
-def test_a_revealed_secret_is_forgotten(tmp_path: Path) -> None:
+def test_revealed_secret_is_deleted(tmp_path: Path) -> None:
     store = SecretStore(tmp_path / "secrets")
     store.delete("round-12")
     store.put("round-12", REVEAL)
@@ -72,15 +72,15 @@ def test_a_revealed_secret_is_forgotten(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("key", ["", "../round", "a/b", ".x", "k" * 129])
 def test_keys_cannot_leave_the_directory(tmp_path: Path, key: str) -> None:
-    with pytest.raises(InvalidSecretError, match="cannot name a secret"):
+    with pytest.raises(InvalidSecretError, match="not a valid secret name"):
         SecretStore(tmp_path).put(key, REVEAL)
 
 
-def test_damage_is_named_not_taken_for_absence(tmp_path: Path) -> None:
+def test_corrupt_record_raises(tmp_path: Path) -> None:
     store = SecretStore(tmp_path)
     store.put("round-12", REVEAL)
     next(tmp_path.iterdir()).write_bytes(b'{"salt": {"hex": "zz"}}')
-    with pytest.raises(InvalidSecretError, match="damaged"):
+    with pytest.raises(InvalidSecretError, match="corrupt"):
         store.get("round-12")
 
 
