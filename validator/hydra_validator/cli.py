@@ -1,10 +1,9 @@
-"""`hydra-validator`: score data campaigns and audit training jobs, for fees, with a stake that lies would cost."""
+"""The `hydra-validator` command line."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -26,10 +25,7 @@ from hydra_node.console.options import (
 )
 
 if TYPE_CHECKING:
-    from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.console.node_options import NodeOptions
     from hydra_node.console.output import Output
-    from hydra_validator.validator import ValidatorOptions
     from hydra_validator.watch import Report
 
 app = typer.Typer(
@@ -37,38 +33,24 @@ app = typer.Typer(
     add_completion=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
-    help="Score data campaigns and audit training jobs, for fees.",
     epilog=entry.EXIT_STATUS,
 )
 
 
-class Adversary(StrEnum):
-    """Ways to misbehave on a devnet."""
-
-    COPY_COMMITMENT = "copy-commitment"
-    BELIEVE_TRAINERS = "believe-trainers"
-    FALSE_VERDICT = "false-verdict"
-    SIGN_ANYTHING = "sign-anything"
-
-
 @app.callback()
 def top(*, version: entry.VersionOption = False) -> None:
-    """Score data campaigns and audit training jobs, for fees."""
+    """Score data campaigns and audit training jobs to earn fees."""
 
 
 @app.command()
 def run(
     *,
-    stake: Annotated[str, typer.Option("--stake", help="Stake this much first, unless it is staked already.")] = "",
-    campaign: Annotated[
-        list[int], typer.Option("--campaign", help="Score only this campaign; may be given several times.")
-    ] = [],  # noqa: B006  typer reads the default and never changes it
+    stake: Annotated[str, typer.Option("--stake", help="Top up the validator stake to this amount first.")] = "",
+    campaign: Annotated[list[int], typer.Option("--campaign", help="Score only this campaign. Repeatable.")] = [],  # noqa: B006  typer reads the default and never changes it
     ray: Annotated[
-        str, typer.Option("--ray", metavar="ADDRESS", help='Score on this Ray cluster, such as "auto"; needs ray.')
+        str, typer.Option("--ray", metavar="ADDRESS", help='Score on this Ray cluster, such as "auto". Requires ray.')
     ] = "",
-    adversary: Annotated[
-        Adversary | None, typer.Option("--adversary", hidden=True, help="Misbehave (devnets only).")
-    ] = None,
+    adversary: Annotated[str, typer.Option("--adversary", hidden=True, help="Attack to run (devnets only).")] = "",
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
@@ -81,7 +63,7 @@ def run(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Score every campaign and audit every training job until stopped. May be stopped and started at any time.
+    """Score every campaign and audit every training job until stopped. Safe to restart at any time.
 
     Example: hydra-validator run --wallet me --stake "300 HYDRA"
     """
@@ -94,7 +76,6 @@ def run(
     from hydra_node.console.output import Output
 
     wei = positive_amount(stake) if stake else 0
-    behaviour = adversary.value if adversary else ""
     node = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, announce=announce
     )
@@ -104,47 +85,55 @@ def run(
     if wei:
         require_tokens(client, wei - client.stakes.stake_of(Role.VALIDATOR, client.address))
         confirm(f"Stake up to {format_hydra(wei)} from {client.address}?", yes=yes, as_json=as_json)
-    # scikit-learn takes seconds to load: what is wrong with wallet or chain is said before
-    from hydra_validator.validator import ValidatorOptions
+    # scikit-learn takes seconds to import, so wallet and chain errors are reported first.
+    from hydra_validator.validator import Validator, ValidatorOptions
 
-    options = ValidatorOptions(wei, frozenset(campaign), behaviour, ray)
-    session.run(_serve(node, client, options, _reporter(Output(as_json))))
+    validator_class = session.load_adversary("validator", adversary) if adversary else Validator
+    options, report = ValidatorOptions(wei, frozenset(campaign), ray), _reporter(Output(as_json))
+
+    async def main() -> None:
+        async with node.host(client) as host:
+            facts = {"address": client.address, "peer": str(host.peer_id), "listen": str(host.address)}
+            report("validator_started", f"validator {client.address} at {host.address}", facts)
+            await validator_class(host, client, node.secrets(), options, report).run()
+
+    session.run(main())
 
 
 @app.command()
 def explain(
     *,
-    campaign: Annotated[int, typer.Argument(min=1, help="Number of the campaign.")],
-    submission: Annotated[int, typer.Argument(min=0, help="Number of the submission.")],
-    item: Annotated[int, typer.Argument(min=0, help="Place of the item in the submission, from 0.")],
+    campaign: Annotated[int, typer.Argument(min=1, help="Campaign ID.")],
+    submission: Annotated[int, typer.Argument(min=0, help="Submission ID.")],
+    item: Annotated[int, typer.Argument(min=0, help="Zero-based index of the item in the submission.")],
     file: Annotated[
-        Path | None, typer.Option("--file", help="The file you submitted: measures the item again and shows it.")
+        Path | None, typer.Option("--file", help="The submitted file, to recompute the item's signals and display it.")
     ] = None,
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
     bootstrap: BootstrapOption = [],  # noqa: B006  as above
     as_json: JsonOption = False,
 ) -> None:
-    """Say why an item got its score, once the scores are final.
+    """Explain an item's score, once the campaign's scores are final.
 
     Example: hydra-validator explain 1 3 17 --file my-digits.npz
     """
     from hydra_node.console import session
-    from hydra_node.console.jobs import visiting_host
+    from hydra_node.console.jobs import ephemeral_host
     from hydra_node.console.output import Output
     from hydra_validator import published
     from hydra_validator.explanation import measures, verdict
 
-    client = session.chain(rpc, deployment)
+    client = session.open_chain(rpc, deployment)
 
     async def main() -> None:
-        async with visiting_host(bootstrap, client) as host:
+        async with ephemeral_host(bootstrap, client) as host:
             found = await published.fetch(client, host, campaign)
             facts = verdict(found, submission, item)
             if file is not None:
                 reference = await published.fetch_reference(host, found.policy)
                 facts |= measures(found, reference, submission, item, file)
-        Output(as_json).facts("item", facts)
+        Output(as_json).details("item", facts)
 
     session.run(main())
 
@@ -152,25 +141,25 @@ def explain(
 @app.command()
 def report(
     *,
-    campaign: Annotated[int, typer.Argument(min=1, help="Number of the campaign.")],
-    html: Annotated[Path | None, typer.Option("--html", help="Write a page with the plots here.")] = None,
+    campaign: Annotated[int, typer.Argument(min=1, help="Campaign ID.")],
+    html: Annotated[Path | None, typer.Option("--html", help="Write an HTML report with plots to this file.")] = None,
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
     bootstrap: BootstrapOption = [],  # noqa: B006  as above
 ) -> None:
-    """Print what was accepted and why the rest was not, by submission and by class, as JSON.
+    """Print accepted items and rejection reasons per submission and per class, as JSON.
 
     Example: hydra-validator report 1 --html campaign-1.html
     """
     from hydra_node.console import session
-    from hydra_node.console.jobs import visiting_host
+    from hydra_node.console.jobs import ephemeral_host
     from hydra_validator import published
     from hydra_validator.scoring.page import page, summary
 
-    client = session.chain(rpc, deployment)
+    client = session.open_chain(rpc, deployment)
 
     async def main() -> None:
-        async with visiting_host(bootstrap, client) as host:
+        async with ephemeral_host(bootstrap, client) as host:
             found = await published.fetch(client, host, campaign)
         facts = summary(found.report)
         if html is not None:
@@ -183,9 +172,9 @@ def report(
 @app.command()
 def verify(
     *,
-    job: Annotated[int, typer.Argument(min=1, help="Number of a training job.")],
+    job: Annotated[int, typer.Argument(min=1, help="Training job ID.")],
     dispute: Annotated[
-        bool, typer.Option("--dispute", help="If it does not hold, have a jury decide, for a bond from --wallet.")
+        bool, typer.Option("--dispute", help="Dispute an invalid settlement, posting a bond from --wallet.")
     ] = False,
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -196,7 +185,7 @@ def verify(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Rebuild a job's newest settlement from chain and store, and compare: needs no stake, and no wallet either.
+    """Recompute a job's latest settlement and compare it with the attested one. Requires no stake or wallet.
 
     Example: hydra-validator verify 2
     """
@@ -204,24 +193,24 @@ def verify(
     from hydra_node.chain.contracts import actions
     from hydra_node.console import session
     from hydra_node.console.confirm import confirm
-    from hydra_node.console.jobs import visiting_host
+    from hydra_node.console.jobs import ephemeral_host
     from hydra_node.console.output import Output
     from hydra_validator.audit import verify as audit
 
     signer = wallet if dispute else ""
-    client = session.chain(rpc, deployment, keystore=keystore, wallet=signer, password_file=password_file)
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=signer, password_file=password_file)
     if dispute:
         bond = format_hydra(client.disputes.bond())
-        confirm(f"Put down {bond} if the settlement does not hold?", yes=yes, as_json=as_json)
+        confirm(f"Post a bond of {bond} if the settlement is invalid?", yes=yes, as_json=as_json)
     output = Output(as_json)
 
     async def main() -> None:
-        async with visiting_host(bootstrap, client) as host:
+        async with ephemeral_host(bootstrap, client) as host:
             found = await audit.verify(client, host.ipfs, job, _reporter(output))
             if dispute and not found.holds and not found.missing:
                 evidence = str(await asyncio.to_thread(host.ipfs.put_node, dict(found.document)))
                 number = await asyncio.to_thread(actions.dispute, client, job, found.attested_root, evidence)
-                output.event("disputed", f"a jury decides: dispute {number}", job=job, dispute=number)
+                output.event("disputed", f"opened dispute {number}", job=job, dispute=number)
         facts = {
             "job": job,
             "round": found.round_number,
@@ -234,7 +223,7 @@ def verify(
             "offences": dict(found.offences),
             "missing": found.missing,
         }
-        output.facts("settlement", facts)
+        output.details("settlement", facts)
         if not found.holds:
             raise typer.Exit(1)
 
@@ -242,19 +231,9 @@ def verify(
 
 
 def _reporter(output: Output) -> Report:
-    """Programs get the sentence too: it is where a failure says its reason."""
+    """Return a reporter whose JSON events include the message, which carries the reason for a failure."""
     return lambda kind, text, fields: output.event(kind, text, **{"message": text, **fields})
 
 
-async def _serve(node: NodeOptions, client: ChainClient, options: ValidatorOptions, report: Report) -> None:
-    from hydra_validator.validator import Validator
-
-    async with node.host(client) as host:
-        facts = {"address": client.address, "peer": str(host.peer_id), "listen": str(host.address)}
-        report("validator_started", f"validator {client.address} at {host.address}", facts)
-        await Validator(host, client, node.secrets(), options, report).run()
-
-
 def main() -> None:
-    """Run the command line."""
     entry.run(app, "hydra-validator")

@@ -1,4 +1,4 @@
-"""The facts that `hydra-validator explain` tells about one item."""
+"""Per-item score explanations for `hydra-validator explain`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def verdict(found: Published, submission: int, item: int) -> dict[str, Any]:
     """What the validators agreed on about the item. Raises NoSuchItemError."""
     entry = _entry(found, submission)
     if entry.fault:
-        raise NoSuchItemError(f"nothing of submission {submission} was scored: {entry.fault}")
+        raise NoSuchItemError(f"submission {submission} was not scored: {entry.fault}")
     if item >= len(entry.buckets):
         raise NoSuchItemError(f"submission {submission} has no item {item}", expected=f"0 to {len(entry.buckets) - 1}")
     reason = found.report.reasons[entry.reasons[item]]
@@ -49,7 +49,7 @@ def measures(
     own = items.from_table(items.Schema.of(schema), tables.read_file(file, shape=schema.shape), file)
     if items.root([items.item_hash(each) for each in own]) != _entry(found, submission).items_root:
         raise NoSuchItemError(
-            f"{file} is not what submission {submission} held", remedy="give the file as it was submitted"
+            f"{file} does not match submission {submission}", remedy="pass the file that was submitted"
         )
     measured = explain(own[item], reference, schema, seed=seed_of(found.report.seed, found.job))
     facts: dict[str, Any] = {
@@ -63,7 +63,7 @@ def measures(
     }
     shown = [picture(each, schema) for each in (own[item], *(reference[n.place] for n in measured.neighbours))]
     if shown[0]:
-        facts["picture"] = "the item, then its nearest\n" + "\n".join(
+        facts["picture"] = "the item and its nearest neighbors\n" + "\n".join(
             " | ".join(line) for line in zip(*shown, strict=True)
         )
     return facts

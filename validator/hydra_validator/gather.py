@@ -1,4 +1,4 @@
-"""What a validator needs to score a campaign, fetched from chain and store within bounds."""
+"""Fetch a campaign's scoring inputs from the chain and the block store, within size and time limits."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy
 from hydra_node.chain.events.logs import Event
 from hydra_node.datasets import items, sealing
+from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.errors import HydraError
-from hydra_node.storage.errors import KeyMissingError, StorageError, TooLargeError
+from hydra_node.storage.errors import StorageError, TooLargeError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.scoring.report import Payload
@@ -171,7 +172,7 @@ async def _unseal(
     """The items of a sealed payload, with keys from its contributor or from another judge."""
     sealed = await asyncio.to_thread(sealing.unpack, packed, schema=policy.item_schema)
     cid = Cid.parse(str(event.args["cid"]))
-    held = await asyncio.to_thread(exchange.ring.keys_to, cid)
+    held = await asyncio.to_thread(exchange.ring.get_keys, cid)
     keys = held or await exchange.obtain(int(event.args["jobId"]), cid, deadline - time.monotonic(), sealed.open)
     return await asyncio.to_thread(sealed.open, keys)
 

@@ -1,7 +1,7 @@
-"""The agent for disputes: it takes part where this validator is on the jury, and brings each dispute to its end.
+"""The dispute agent: votes when this validator is on the jury and drives every dispute to resolution.
 
-A juror trusts nobody's evidence: it computes the disputed result again. As long as it lacks something for that, it
-waits; in the end a result counts as right unless it is shown to be wrong.
+A juror recomputes the disputed result instead of trusting submitted evidence. It waits while data is missing; close
+to the deadline it upholds any result that it could not disprove.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.enums import DisputeState
 from hydra_node.chain.events.logs import Event
 from hydra_node.errors import HydraError
-from hydra_node.logs import about
+from hydra_node.logs import bind_context
 from hydra_validator.watch import Report, Watch
 
 RETRY_SECONDS = 2.0
@@ -52,7 +52,7 @@ class Juror:
         return next((event for event in events if int(event.args["disputeId"]) not in seen), None)
 
     async def _follow(self, dispute_id: int, job_id: int) -> None:
-        about(job=job_id, dispute=dispute_id)
+        bind_context(job=job_id, dispute=dispute_id)
         while self._watch.first("Resolved", "DisputeManager", disputeId=dispute_id) is None:
             try:
                 await self._advance(dispute_id, job_id)
@@ -79,7 +79,7 @@ class Juror:
                     return
                 uphold = holds is not False
                 await asyncio.to_thread(disputes.vote, dispute_id, uphold)
-                shown = "not shown to be wrong" if holds is None else "right" if holds else "wrong"
+                shown = "not disproved" if holds is None else "valid" if holds else "invalid"
                 fields = {"job": job_id, "dispute": dispute_id, "uphold": uphold}
                 self._report("voted", f"job {job_id}: the disputed result is {shown}", fields)
 

@@ -1,4 +1,4 @@
-"""What the validators have published of a campaign: the report behind its root, and what it was made from."""
+"""Fetch a campaign's published scoring report and its inputs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.campaigns.submit import fetch_policy
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rpc.clock import chain_time, moment
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
@@ -43,7 +43,7 @@ async def fetch(client: ChainClient, host: Host, job: int) -> Published:
     root, total, active_at = await asyncio.to_thread(client.rewards.current, job)
     if await asyncio.to_thread(chain_time, client.rpc) < active_at:
         raise NotFinalError(
-            f"the scores of campaign {job} can be disputed until {moment(active_at)}", remedy="ask then"
+            f"the scores of campaign {job} can be disputed until {format_timestamp(active_at)}", remedy="retry after that time"
         )
     document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(evidence_of(history, tallied[-1])))
     return Published(job, policy, verify(document, root, total))

@@ -1,6 +1,4 @@
-"""How a sum is divided."""
-
-from __future__ import annotations
+"""Pro-rata reward splitting."""
 
 from collections.abc import Sequence
 

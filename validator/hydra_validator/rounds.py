@@ -1,7 +1,7 @@
-"""The scoring agent: from a campaign's opening to the tally of its round.
+"""The scoring agent: runs a campaign's commit-reveal round from opening to tally.
 
-Every step looks at the chain first, so the agent may be restarted at any point. What a reveal needs is on disk
-before the commit is sent.
+Every step reads the chain first, so the agent can restart at any point. The vote and its salt are persisted before
+the commitment is sent.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from dataclasses import dataclass
 
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.amounts import counted
+from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.structs import Campaign
 from hydra_node.chain.enums import RoundState
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import RewardTree
 from hydra_node.chain.wallet.secrets import SecretStore, Value
 from hydra_node.errors import HydraError
-from hydra_node.logs import about
+from hydra_node.logs import bind_context
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.gather import NO_KEYS, UNAVAILABLE, Gathered, gather
 from hydra_validator.scoring.pieces import using
@@ -30,7 +30,6 @@ from hydra_validator.watch import DeadlinePassedError, Report, Watch
 FETCH_SHARE = 0.4  # of the commit window, for payloads to arrive; the rest is for scoring and committing
 RETRY_SECONDS = 2.0
 LONGEST_RETRY_SECONDS = 30.0
-COPY_COMMITMENT = "copy-commitment"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +54,6 @@ class ScoringAgent:
         report: Report,
         *,
         campaigns: Collection[int] = (),
-        adversary: str = "",
         cluster: str = "",
     ) -> None:
         self._watch = watch
@@ -65,7 +63,6 @@ class ScoringAgent:
         self._secrets = secrets
         self._report = report
         self._only = frozenset(campaigns)
-        self._copies = adversary == COPY_COMMITMENT
         self._cluster = cluster
 
     async def run(self) -> None:
@@ -85,7 +82,7 @@ class ScoringAgent:
         return None
 
     async def _follow(self, job: int) -> None:
-        about(job=job)
+        bind_context(job=job)
         pause = RETRY_SECONDS
         while True:
             try:
@@ -129,12 +126,12 @@ class ScoringAgent:
 
     async def _take_part(self, job: int, campaign: Campaign, opened: Event) -> None:
         round_id = int(opened.args["roundId"])
-        about(round=round_id)
+        bind_context(round=round_id)
         try:
             if self._client.address.lower() not in _lower(opened.args["committee"]):
-                self._report("not_on_committee", f"campaign {job}: others score it", {"job": job, "round": round_id})
-            elif self._copies:
-                await self._copy(job, round_id, opened)
+                self._report(
+                    "not_on_committee", f"campaign {job}: not on the committee", {"job": job, "round": round_id}
+                )
             else:
                 await self._vote(job, campaign, round_id, opened)
         except DeadlinePassedError as error:
@@ -184,7 +181,7 @@ class ScoringAgent:
         vote = self._remembered(key)
         if vote is None:
             if ballot.commitment != bytes(32):
-                raise DeadlinePassedError(f"round {round_id} was committed to, but its secret is not on this disk")
+                raise DeadlinePassedError(f"round {round_id} has a commitment, but its salt is not stored locally")
             vote = await self._prepare(job, campaign, round_id, opened)
             record: dict[str, Value] = {
                 "root": vote.root,
@@ -203,10 +200,10 @@ class ScoringAgent:
         document, tree = await self._evaluate(job, campaign, round_id, opened)
         cid = await asyncio.to_thread(self._ipfs.put_node, document)
         accepted = sum(1 for entry in document["submissions"] for bucket in entry["buckets"] if bucket)
-        submissions = counted(len(document["submissions"]), "submission")
+        submissions = pluralize(len(document["submissions"]), "submission")
         self._report(
             "scored",
-            f"campaign {job}: {counted(accepted, 'item')} accepted in {submissions}",
+            f"campaign {job}: {pluralize(accepted, 'item')} accepted in {submissions}",
             {"job": job, "round": round_id, "root": tree.root.hex(), "total_wei": tree.total, "report": str(cid)},
         )
         return Vote(tree.root, tree.total, str(cid), SecretStore.new_salt())
@@ -227,7 +224,7 @@ class ScoringAgent:
             if entry.fault:
                 fields = {"job": job, "submission": entry.submission_id, "reason": entry.fault}
                 self._report("submission_refused", f"submission {entry.submission_id}: {entry.fault}", fields)
-        about = Round(
+        bind_context = Round(
             chain_id=self._client.deployment.chain_id,
             job_id=job,
             round_id=round_id,
@@ -237,7 +234,7 @@ class ScoringAgent:
             price=gathered.policy.price_wei,
         )
         score = await asyncio.to_thread(self._score, gathered, seed_of(opened.block_hash, job))
-        return build(about, gathered.payloads, score)
+        return build(bind_context, gathered.payloads, score)
 
     def _score(self, gathered: Gathered, seed: int) -> CampaignScore:
         policy = gathered.policy
@@ -286,27 +283,7 @@ class ScoringAgent:
     def _report_end(self, job: int, round_id: int) -> None:
         passed = self._watch.first("Tallied", "QualityRounds", roundId=round_id) is not None
         outcome = "settled" if passed else "failed"
-        self._report(f"round_{outcome}", f"campaign {job}: the round has {outcome}", {"job": job, "round": round_id})
-
-    async def _copy(self, job: int, round_id: int, opened: Event) -> None:
-        """The adversary of devnets: commit another's bytes, then find that they cannot be revealed."""
-        me, quality = self._client.address.lower(), self._client.quality
-
-        def others(name: str) -> Event | None:
-            events = self._watch.find(name, "QualityRounds", roundId=round_id)
-            return next((event for event in events if str(event.args["validator"]).lower() != me), None)
-
-        committed = self._watch.find("Committed", "QualityRounds", roundId=round_id)
-        if not any(str(event.args["validator"]).lower() == me for event in committed):
-            victim = await self._watch.until(lambda: others("Committed"), "a commitment", int(opened.args["commitEnd"]))
-            await asyncio.to_thread(quality.commit, round_id, bytes(victim.args["commitment"]))
-            self._report("committed", f"campaign {job}: copied a commitment", {"job": job, "round": round_id})
-        shown = await self._watch.until(lambda: others("Revealed"), "a reveal", int(opened.args["revealEnd"]))
-        vote = (bytes(shown.args["root"]), int(shown.args["total"]), str(shown.args["evidenceCid"]))
-        try:
-            await asyncio.to_thread(quality.reveal, round_id, *vote, SecretStore.new_salt())
-        except RevertedError as error:
-            self._report("reveal_refused", str(error), {"job": job, "round": round_id, "error": error.error_name})
+        self._report(f"round_{outcome}", f"campaign {job}: round {outcome}", {"job": job, "round": round_id})
 
     async def _until_state(self, round_id: int, state: RoundState, by: int) -> None:
         while (await asyncio.to_thread(self._client.quality.round, round_id)).state < state:
@@ -315,7 +292,7 @@ class ScoringAgent:
 
     def _in_time(self, by: int, what: str) -> None:
         if self._watch.now >= by:
-            raise DeadlinePassedError(f"chain time is {self._watch.now}: too late for {what}", expected=f"before {by}")
+            raise DeadlinePassedError(f"too late for {what} at chain time {self._watch.now}", expected=f"before {by}")
 
     def _is_over(self, job: int) -> bool:
         return any(self._watch.first(name, "QualityRounds", jobId=job) for name in ("Tallied", "Failed"))

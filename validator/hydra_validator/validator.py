@@ -1,6 +1,4 @@
-"""One validator: its stake, its view of the chain, and its agents."""
-
-from __future__ import annotations
+"""The validator service: staking plus the scoring, audit and dispute agents."""
 
 import asyncio
 from dataclasses import dataclass
@@ -13,7 +11,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_validator.audit.agent import AuditAgent
+from hydra_validator.audit.agent import AuditAgent, JobAudit
 from hydra_validator.audit.verify import verify
 from hydra_validator.juror import Juror
 from hydra_validator.rounds import ScoringAgent
@@ -21,23 +19,37 @@ from hydra_validator.watch import Report, Watch
 
 
 class CannotValidateError(HydraError):
-    """This wallet cannot be a validator."""
+    """The wallet has no validator stake, or too few tokens to stake."""
 
 
 @dataclass(frozen=True, slots=True)
 class ValidatorOptions:
-    """What one validator does: `stake` is what shall be staked in all (wei; 0 leaves it as it is), `campaigns` those
-    to score (none given: all), `adversary` a way to misbehave on a devnet, `cluster` the address of a Ray cluster to
-    score on ("": this machine's cores)."""
+    """Configuration of a `Validator`.
+
+    Attributes:
+        stake: Target total stake in wei; 0 leaves the stake unchanged.
+        campaigns: IDs of the campaigns to score; empty means all.
+        cluster: Address of the Ray cluster to score on; empty uses the local CPU cores.
+    """
 
     stake: int = 0
     campaigns: frozenset[int] = frozenset()
-    adversary: str = ""
     cluster: str = ""
 
 
 class Validator:
-    """Scores and audits until cancelled."""
+    """A service that scores campaigns, audits training jobs and votes in disputes.
+
+    Args:
+        host: Running peer and block store.
+        client: Chain client with the validator's wallet.
+        secrets: Persistent store for votes between commit and reveal.
+        options: Stake and scoring configuration.
+        report: Called with `(event name, message, fields)` for every event.
+    """
+
+    _scoring_class: type[ScoringAgent] = ScoringAgent
+    _audit_class: type[JobAudit] = JobAudit
 
     def __init__(
         self, host: Host, client: ChainClient, secrets: SecretStore, options: ValidatorOptions, report: Report
@@ -48,21 +60,25 @@ class Validator:
         self._ipfs = host.ipfs
         self._watch = Watch(client, report)
         self._exchange = KeyExchange(host, client)
-        self._scoring = ScoringAgent(
+        self._scoring = self._scoring_class(
             self._watch,
             host.ipfs,
             self._exchange,
             secrets,
             report,
             campaigns=options.campaigns,
-            adversary=options.adversary,
             cluster=options.cluster,
         )
-        self._audit = AuditAgent(self._watch, host.ipfs, report, adversary=options.adversary)
-        self._juror = Juror(self._watch, self._holds, report)
+        self._audit = AuditAgent(self._watch, host.ipfs, report, self._audit_class)
+        self._juror = Juror(self._watch, self._verify_result, report)
 
     async def run(self) -> None:
-        """Stake, then follow the chain. Raises CannotValidateError, and the errors of a chain that is not ours."""
+        """Top up the stake, then run all agents until canceled.
+
+        Raises:
+            CannotValidateError: The wallet has no stake, or cannot afford the requested one.
+            HydraError: An unrecoverable chain error, such as a deployment mismatch.
+        """
         await asyncio.to_thread(self._stake)
         try:
             async with asyncio.TaskGroup() as group:
@@ -72,8 +88,8 @@ class Validator:
         except* HydraError as failed:
             raise failed.exceptions[0] from None
 
-    async def _holds(self, job_id: int) -> bool | None:
-        """Whether the newest result of a job is what this validator finds; None if too much is missing to tell."""
+    async def _verify_result(self, job_id: int) -> bool | None:
+        """Return whether a job's latest result is reproducible, or None if the data is unavailable."""
         if self._watch.first("CampaignOpened", "SubmissionRegistry", jobId=job_id):
             return await self._scoring.holds(job_id)
         found = await verify(self._client, self._ipfs, job_id, self._report)
@@ -89,12 +105,12 @@ class Validator:
                 raise CannotValidateError(
                     f"the wallet {client.address} holds {format_hydra(tokens)}",
                     expected=f"{format_hydra(missing)} to stake",
-                    remedy="stake less, or ask whoever runs the network to send it more",
+                    remedy="lower --stake or fund the wallet",
                 )
             actions.stake(client, Role.VALIDATOR, missing)
             present = client.stakes.stake_of(Role.VALIDATOR, client.address)
-            self._report("staked", f"{format_hydra(present)} at stake", {"stake_wei": present})
+            self._report("staked", f"total stake: {format_hydra(present)}", {"stake_wei": present})
         if present == 0:
             raise CannotValidateError(
-                f"{client.address} has nothing at stake as a validator", remedy='give --stake, such as "300 HYDRA"'
+                f"{client.address} has no validator stake", remedy='pass --stake, such as "300 HYDRA"'
             )

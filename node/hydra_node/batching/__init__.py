@@ -1,1 +1,4 @@
-"""How large a share of each step's batch every machine takes."""
+"""Adaptive local batch sizes for heterogeneous workers.
+
+The last axis of every array indexes workers. Leading axes, if any, index independent swarms.
+"""

@@ -1,137 +1,132 @@
-"""Each worker's cost as a line, followed from step to step: seconds = overhead + seconds per sample x samples.
-
-All arrays end in the workers' axis; axes before it, if any, are swarms that are followed side by side.
-"""
+"""Online estimation of each worker's linear cost model: seconds = overhead + seconds per sample x samples."""
 
 import numpy as np
-import numpy.typing as npt
 
-from hydra_node.batching.water_filling import Floats, Truths, Whole
-from hydra_node.batching.worker_index import Columns
+from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray
+from hydra_node.batching.worker_index import WorkerIndexed
 
-WINDOW = 60
-"""How many of the newest overheads are remembered."""
+WINDOW = 60  # steps of overhead history
 
-_FASTEST = 1e-8
-_LEAST_GAIN = 0.3
+_MIN_COST = 1e-8
+_MIN_GAIN = 0.3
 _NOISE = 0.08
 _THRASHING = np.log(3.9)
-_FORGETTING = 1.0002
-_FIRST_DOUBT = 8
-"""Steps for which a first sign of a full memory counts, times the factor below; then larger shares are tried again."""
-_DOUBT_GROWS = 3.0
-_MOST_SIGNS = 10
+_LIMIT_RELAXATION = 1.0002
+_LIMIT_TTL_STEPS = 8  # base lifetime of an inferred memory limit; afterwards larger batches are probed again
+_LIMIT_TTL_GROWTH = 3.0
+_MAX_STRIKES = 10
 _PRECISION = 0.06
-_CAUTION = 0.3
-_FORGIVING = 0.02
+_PROBE_FRACTION = 0.3
+_IDLE_DECAY = 0.02
 
 
-class CostEstimator(Columns):
-    """What is known of each worker's cost; NaN for a worker that was never seen.
+class CostEstimator(WorkerIndexed):
+    """Per-worker cost estimates; NaN for a worker that has not been observed.
 
-    `log_cost` is the logarithm of the seconds per sample, `measured` the newest single measurement of it, `surprise`
-    how far that was from what was expected, `limit` the largest share that seems to fit into the worker's memory.
+    `log_cost` is the smoothed log of seconds per sample, `measured` its latest measurement, `innovation` the difference
+    between measurement and prediction, and `limit` the largest local batch that appears to fit in memory.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
         self.log_cost = np.full(shape, np.nan)
         self.measured = np.full(shape, np.nan)
-        self.surprise = np.zeros(shape)
+        self.innovation = np.zeros(shape)
         self.limit = np.full(shape, np.inf)
         self._fitted = np.zeros(shape)
         self._too_large = np.full(shape, np.inf)
-        self._newest = np.zeros(shape)
-        self._signs = np.zeros(shape)
-        self._doubted_until = np.zeros(shape)
+        self._last_size = np.zeros(shape)
+        self._strikes = np.zeros(shape)
+        self._limit_expiry = np.zeros(shape)
         self._overheads = np.full((*shape[:-1], WINDOW, shape[-1]), np.nan)
         self._steps = 0
-        self._expected: tuple[Floats, Floats, Floats] | None = None
+        self._expected: tuple[FloatArray, FloatArray, FloatArray] | None = None
 
-    def observe(self, samples: Whole, compute_seconds: Floats, overhead_seconds: Floats) -> None:
-        """Takes what the workers measured in a step; NaN where one measured nothing."""
+    def observe(self, samples: IntArray, compute_seconds: FloatArray, overhead_seconds: FloatArray) -> None:
+        """Update the estimates from one step; NaN marks a missing measurement."""
         worked = (samples > 0) & (compute_seconds > 0)
         per_sample = np.where(worked, compute_seconds, 1.0) / np.maximum(samples, 1)
-        measured = np.log(np.maximum(per_sample, _FASTEST))
+        measured = np.log(np.maximum(per_sample, _MIN_COST))
         known = ~np.isnan(self.log_cost)
-        self.surprise = surprise = np.where(worked & known, measured - self.log_cost, 0.0)
-        thrashes = (surprise > _THRASHING) & (samples > self._fitted)
-        self._note_memory(samples, worked, thrashes, surprise < -_THRASHING)
+        self.innovation = innovation = np.where(worked & known, measured - self.log_cost, 0.0)
+        thrashes = (innovation > _THRASHING) & (samples > self._fitted)
+        self._update_limit(samples, worked, thrashes, innovation < -_THRASHING)
 
-        # Small differences are noise and averaged; large ones are a change and believed at once.
+        # Adaptive gain: smooth small deviations as noise, but track large ones immediately.
         learns = worked & ~thrashes
-        gain = np.maximum(_LEAST_GAIN, surprise**2 / (surprise**2 + _NOISE**2))
-        self.log_cost = np.where(learns, np.where(known, self.log_cost + gain * surprise, measured), self.log_cost)
+        gain = np.maximum(_MIN_GAIN, innovation**2 / (innovation**2 + _NOISE**2))
+        self.log_cost = np.where(learns, np.where(known, self.log_cost + gain * innovation, measured), self.log_cost)
         self.measured = np.where(learns, measured, self.measured)
-        self._forgive(worked)
+        self._decay_idle(worked)
         self._overheads[..., self._steps % WINDOW, :] = overhead_seconds
         self._steps += 1
         self._expected = None
 
-    def _note_memory(self, samples: Whole, worked: Truths, thrashes: Truths, recovers: Truths) -> None:
-        """A share larger than any that went well, and many times slower, did not fit into the memory.
+    def _update_limit(self, samples: IntArray, worked: BoolArray, thrashes: BoolArray, recovers: BoolArray) -> None:
+        """Infer memory limits: a batch larger than any that fit, and several times slower per sample, thrashed.
 
-        The limit lies between the largest share that fitted and the smallest that did not; it is searched from below,
-        because a share that is too large costs far more than one that is too small. Other programs slow a machine just
-        as much for a moment, so a sign that stays alone is forgotten soon, and each further one counts three times as
-        long.
+        The limit lies between the largest batch that fit and the smallest that did not. It is probed from below,
+        because overshooting costs far more than undershooting. Transient contention looks the same, so a single
+        strike expires quickly and each further strike triples the limit's lifetime.
         """
         fits = worked & ~thrashes
-        recovered = fits & recovers & (self._newest > samples)
-        did_not = np.where(thrashes, samples, np.where(recovered, self._newest, np.inf))
-        self._too_large = np.minimum(self._too_large * _FORGETTING, did_not)
+        recovered = fits & recovers & (self._last_size > samples)
+        oversized = np.where(thrashes, samples, np.where(recovered, self._last_size, np.inf))
+        self._too_large = np.minimum(self._too_large * _LIMIT_RELAXATION, oversized)
         self._fitted = np.where(fits, np.where(recovers, samples, np.maximum(self._fitted, samples)), self._fitted)
-        signs = np.isfinite(did_not)
-        self._signs = np.minimum(self._signs + signs, _MOST_SIGNS)
-        lasts = self._steps + _FIRST_DOUBT * _DOUBT_GROWS**self._signs
-        self._doubted_until = np.where(signs, lasts, self._doubted_until)
+        strikes = np.isfinite(oversized)
+        self._strikes = np.minimum(self._strikes + strikes, _MAX_STRIKES)
+        expiry = self._steps + _LIMIT_TTL_STEPS * _LIMIT_TTL_GROWTH**self._strikes
+        self._limit_expiry = np.where(strikes, expiry, self._limit_expiry)
         disproved = self._too_large <= self._fitted
-        self._signs = np.where(disproved, 0.0, self._signs)
-        over = disproved | (self._steps >= self._doubted_until)
-        self._too_large = np.where(over, np.inf, self._too_large)
+        self._strikes = np.where(disproved, 0.0, self._strikes)
+        expired = disproved | (self._steps >= self._limit_expiry)
+        self._too_large = np.where(expired, np.inf, self._too_large)
         between = self._too_large - self._fitted
-        self.limit = np.where(between > _PRECISION * self._fitted + 1, self._fitted + between * _CAUTION, self._fitted)
-        self._newest = np.where(worked, samples, self._newest)
+        self.limit = np.where(
+            between > _PRECISION * self._fitted + 1, self._fitted + between * _PROBE_FRACTION, self._fitted
+        )
+        self._last_size = np.where(worked, samples, self._last_size)
 
-    def _forgive(self, worked: Truths) -> None:
-        """Who had nothing to do for long, because it was slow, counts as average in the end and is tried again."""
+    def _decay_idle(self, worked: BoolArray) -> None:
+        """Decay the cost of slow, idle workers toward the mean, so that they are eventually tried again."""
         known = ~np.isnan(self.log_cost)
         counts = known.sum(axis=-1, keepdims=True)
         average = np.where(known, self.log_cost, 0.0).sum(axis=-1, keepdims=True) / np.maximum(counts, 1)
         slow = known & ~worked & (self.log_cost > average)
-        self.log_cost = np.where(slow, self.log_cost + _FORGIVING * (average - self.log_cost), self.log_cost)
+        self.log_cost = np.where(slow, self.log_cost + _IDLE_DECAY * (average - self.log_cost), self.log_cost)
 
-    def expected(self) -> tuple[Floats, Floats, Floats]:
-        """Log cost of a sample, mean overhead and the newest overheads (..., steps, workers), without gaps.
+    def expected(self) -> tuple[FloatArray, FloatArray, FloatArray]:
+        """Return the log cost per sample, the mean overhead and the recent overheads (..., steps, workers).
 
-        A worker that was never seen counts as the median of those that were.
+        Missing values are imputed; an unobserved worker gets the median of the others.
         """
         if self._expected is None:
-            newest, mean = self._recent()
-            mean = _filled(mean)
-            gapless = np.where(np.isnan(newest), mean[..., None, :], newest)
-            self._expected = _filled(self.log_cost), mean, gapless
+            recent, mean = self._recent()
+            mean = _impute(mean)
+            gapless = np.where(np.isnan(recent), mean[..., None, :], recent)
+            self._expected = _impute(self.log_cost), mean, gapless
         return self._expected
 
-    def _choose(self, places: npt.NDArray[np.int64], fresh: Columns) -> None:
-        super()._choose(places, fresh)
+    def _reindex(self, indices: IntArray, fresh: WorkerIndexed) -> None:
+        super()._reindex(indices, fresh)
         self._expected = None
 
-    def _recent(self) -> tuple[Floats, Floats]:
-        """The newest overheads (..., steps, workers) and their means; NaN for workers never seen."""
-        newest = self._overheads[..., : min(max(self._steps, 1), WINDOW), :]
-        seen = ~np.isnan(newest)
+    def _recent(self) -> tuple[FloatArray, FloatArray]:
+        """Return the recent overheads (..., steps, workers) and their means; NaN for unobserved workers."""
+        recent = self._overheads[..., : min(max(self._steps, 1), WINDOW), :]
+        seen = ~np.isnan(recent)
         if seen.all():
-            return newest, newest.mean(axis=-2)
+            return recent, recent.mean(axis=-2)
         counts = seen.sum(axis=-2)
-        means = np.where(seen, newest, 0.0).sum(axis=-2) / np.where(counts, counts, np.nan)
-        return np.where(seen, newest, means[..., None, :]), means
+        means = np.where(seen, recent, 0.0).sum(axis=-2) / np.where(counts, counts, np.nan)
+        return np.where(seen, recent, means[..., None, :]), means
 
 
-def _filled(values: Floats) -> Floats:
+def _impute(values: FloatArray) -> FloatArray:
     unknown = np.isnan(values)
     if not unknown.any():
         return values
-    # Where nobody is known, all are alike.
+    # Without any observation, assume identical workers.
     known = np.where(unknown.all(axis=-1, keepdims=True), 0.0, values)
     return np.where(unknown, np.nanmedian(known, axis=-1, keepdims=True), values)

@@ -1,44 +1,39 @@
-"""Falls back to water-filling when the learned policy does worse."""
+"""Fallback to water-filling when the learned policy underperforms."""
 
 import numpy as np
 
-from hydra_node.batching.water_filling import Floats, Truths, Whole
+from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray
 
-STEPS = 50
-"""The comparison looks back over about so many steps."""
-
-_TOO_SLOW = 0.01
-_SHORTEST = 1e-9
-_MOST = 0.5
+STEPS = 50  # horizon of the moving average
+_MAX_REGRET = 0.01
+_MIN_SECONDS = 1e-9
+_MAX_LOG_RATIO = 0.5
 
 
-class Guard:
-    """Compares two plans for the same steps, for each of many swarms.
+class Fallback:
+    """Compares the learned plan with water-filling, per swarm.
 
-    Whichever plan was followed, what the workers measured tells how long the other would have taken, so a policy that
-    was dropped can show that it is better again.
+    Measured costs also give the counterfactual step time of the unused plan, so a disabled policy can recover.
     """
 
     def __init__(self, swarms: tuple[int, ...]) -> None:
-        self.loss: Floats = np.zeros(swarms)
-        """How much longer steps take with the learned plan: the mean of the logarithm of the ratio."""
-        self.fallen: Truths = np.zeros(swarms, dtype=bool)
-        self._plans: tuple[Whole, Whole] | None = None
+        self.regret: FloatArray = np.zeros(swarms)  # moving average of log(learned step time / baseline step time)
+        self.active: BoolArray = np.zeros(swarms, dtype=bool)
+        self._plans: tuple[IntArray, IntArray] | None = None
 
-    def choose(self, learned: Whole, plain: Whole) -> Whole:
-        """The plan to follow."""
-        self._plans = learned, plain
-        return np.where(self.fallen[..., None], plain, learned)
+    def choose(self, learned: IntArray, baseline: IntArray) -> IntArray:
+        self._plans = learned, baseline
+        return np.where(self.active[..., None], baseline, learned)
 
-    def judge(self, per_sample: Floats, overhead: Floats) -> None:
-        """Takes what the step cost each worker, in seconds per sample and seconds."""
+    def update(self, per_sample: FloatArray, overhead: FloatArray) -> None:
+        """Score both plans on the measured cost per sample and overhead, in seconds."""
         if self._plans is None:
             return
-        learned, plain = (
-            np.maximum(np.where(plan > 0, overhead + per_sample * plan, 0.0).max(axis=-1), _SHORTEST)
+        learned, baseline = (
+            np.maximum(np.where(plan > 0, overhead + per_sample * plan, 0.0).max(axis=-1), _MIN_SECONDS)
             for plan in self._plans
         )
-        # One absurd report must not decide about the policy.
-        ratio = np.clip(np.log(learned / plain), -_MOST, _MOST)
-        self.loss = self.loss + (ratio - self.loss) / STEPS
-        self.fallen = self.loss > np.where(self.fallen, 0.0, _TOO_SLOW)
+        # Clip to limit the influence of a single outlier.
+        ratio = np.clip(np.log(learned / baseline), -_MAX_LOG_RATIO, _MAX_LOG_RATIO)
+        self.regret = self.regret + (ratio - self.regret) / STEPS
+        self.active = self.regret > np.where(self.active, 0.0, _MAX_REGRET)

@@ -1,4 +1,4 @@
-"""The leader's side: from what the members report to the shares of the next step."""
+"""The leader's batch planner: turns worker telemetry into local batch sizes for the next step."""
 
 import math
 import operator
@@ -7,90 +7,109 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from hydra_node.batching.policy import Equal, SharePolicy, Throughput, WaterFill
+from hydra_node.batching.policy import BatchPolicy, Equal, Throughput, WaterFill
 from hydra_node.batching.residual import Residual
 from hydra_node.batching.telemetry import MAX_SAMPLES, MAX_SECONDS, Telemetry
 from hydra_node.batching.telemetry_check import TelemetryCheck, median
-from hydra_node.batching.water_filling import Floats, Whole
+from hydra_node.batching.water_filling import FloatArray, IntArray
 from hydra_node.errors import HydraError
 
-POLICIES: dict[str, Callable[[tuple[int, ...]], SharePolicy]] = {
+POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {
     "equal": Equal,
     "throughput": Throughput,
     "waterfill": WaterFill,
     "rl": Residual,
 }
 
-MOST_FASTER = 64.0
-"""A worker's claimed speed counts up to this many times that of the median worker."""
+MAX_SPEEDUP = 64.0
 
 
 class UnknownPolicyError(HydraError):
-    """A share policy of that name does not exist."""
+    """No batch policy has the given name."""
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
-    """Samples of each member in the next step, and the seconds that each is expected to take."""
+class BatchPlan:
+    """Each member's local batch size and predicted duration in seconds for the next step."""
 
-    shares: dict[str, int]
+    sizes: dict[str, int]
     seconds: dict[str, float]
 
 
-class SharePlanner:
-    """Plans the steps of one swarm, whose members come and go."""
+class BatchPlanner:
+    """A planner of local batch sizes for one swarm with changing membership.
+
+    Args:
+        name: The policy: `equal`, `throughput`, `waterfill` or `rl`.
+
+    Raises:
+        UnknownPolicyError: `name` is none of these.
+    """
 
     def __init__(self, name: str) -> None:
         if name not in POLICIES:
-            raise UnknownPolicyError(f"no share policy is called {name!r}", expected=f"one of {', '.join(POLICIES)}")
+            raise UnknownPolicyError(f"unknown batch policy {name!r}", expected=f"one of {', '.join(POLICIES)}")
         self._policy = POLICIES[name]((0,))
         self._members: tuple[str, ...] = ()
-        self._newest: dict[str, Telemetry] = {}
-        self._accounts = TelemetryCheck((0,))
+        self._latest: dict[str, Telemetry] = {}
+        self._check = TelemetryCheck((0,))
 
-    def plan(self, total: int, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> Plan:
-        """Shares `total` samples, given each member's newest report; who has none counts as the median."""
-        self._learn(telemetry)
+    def plan(self, total: int, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> BatchPlan:
+        """Split the next global batch among the members.
+
+        Args:
+            total: Global batch size, in samples.
+            members: Peer IDs of the current members.
+            telemetry: Latest untrusted report by peer ID. A member that never reported gets the median cost.
+
+        Returns:
+            Local batch sizes that sum to `total`, and their predicted durations.
+        """
+        self._observe(telemetry)
         members = tuple(members)
         if members != self._members:
-            known = {member: place for place, member in enumerate(self._members)}
-            places = np.array([known.get(member, -1) for member in members])
-            self._policy.choose(places)
-            self._accounts.choose(places)
-            self._newest = {member: self._newest[member] for member in members if member in self._newest}
+            known = {member: index for index, member in enumerate(self._members)}
+            indices = np.array([known.get(member, -1) for member in members])
+            self._policy.reindex(indices)
+            self._check.reindex(indices)
+            self._latest = {member: self._latest[member] for member in members if member in self._latest}
             self._members = members
-        shares = self._policy.plan(total, np.ones(len(members), dtype=bool))
+        sizes = self._policy.plan(total, np.ones(len(members), dtype=bool))
         log_cost, overhead, _ = self._policy.costs.expected()
-        seconds = np.where(shares > 0, overhead + np.exp(log_cost) * shares, 0.0)
-        return Plan(dict(zip(members, shares.tolist(), strict=True)), dict(zip(members, seconds.tolist(), strict=True)))
+        seconds = np.where(sizes > 0, overhead + np.exp(log_cost) * sizes, 0.0)
+        return BatchPlan(
+            dict(zip(members, sizes.tolist(), strict=True)), dict(zip(members, seconds.tolist(), strict=True))
+        )
 
-    def _learn(self, telemetry: Mapping[str, Telemetry]) -> None:
-        """Takes the reports that are new; the others stay what they were."""
+    def _observe(self, telemetry: Mapping[str, Telemetry]) -> None:
+        """Sanitize the reports not seen before and pass them to the policy."""
         new = {
             member: telemetry[member]
             for member in self._members
-            if member in telemetry and telemetry[member] is not self._newest.get(member)
+            if member in telemetry and telemetry[member] is not self._latest.get(member)
         }
         if not new:
             return
-        self._newest.update(new)
-        told = np.array([_NUMBERS(new.get(member, _SILENCE)) for member in self._members], dtype=np.float64)
-        compute, overhead, wait = np.where((told[:, 1:] >= 0) & (told[:, 1:] <= MAX_SECONDS), told[:, 1:], np.nan).T
-        usable = (told[:, 0] > 0) & (told[:, 0] <= MAX_SAMPLES) & (compute > 0)
-        samples = np.where(usable, told[:, 0], 0.0).astype(np.int64)
-        exposed = self._accounts.check(samples, compute, overhead, wait)
-        if exposed.any():
-            # What it said before is worth nothing.
-            self._policy.choose(np.where(exposed, -1, np.arange(len(exposed))))
-        self._policy.observe(samples, _credible(samples, compute * self._accounts.factor), overhead)
+        self._latest.update(new)
+        reported = np.array([_FIELDS(new.get(member, _NO_REPORT)) for member in self._members], dtype=np.float64)
+        compute, overhead, wait = np.where(
+            (reported[:, 1:] >= 0) & (reported[:, 1:] <= MAX_SECONDS), reported[:, 1:], np.nan
+        ).T
+        usable = (reported[:, 0] > 0) & (reported[:, 0] <= MAX_SAMPLES) & (compute > 0)
+        samples = np.where(usable, reported[:, 0], 0.0).astype(np.int64)
+        flagged = self._check.check(samples, compute, overhead, wait)
+        if flagged.any():
+            # Discard the history of workers caught misreporting.
+            self._policy.reindex(np.where(flagged, -1, np.arange(len(flagged))))
+        self._policy.observe(samples, _clamp_speed(samples, compute * self._check.factor), overhead)
 
 
-_NUMBERS = operator.attrgetter("samples", "compute_seconds", "overhead_seconds", "wait_seconds")
-_SILENCE = Telemetry(0, math.nan, math.nan, math.nan)
+_FIELDS = operator.attrgetter("samples", "compute_seconds", "overhead_seconds", "wait_seconds")
+_NO_REPORT = Telemetry(0, math.nan, math.nan, math.nan)
 
 
-def _credible(samples: Whole, compute: Floats) -> Floats:
-    """Nobody computes more than `MOST_FASTER` times as fast as the median worker."""
+def _clamp_speed(samples: IntArray, compute: FloatArray) -> FloatArray:
+    """Clamp compute times so that no worker is more than `MAX_SPEEDUP` times as fast as the median."""
     per_sample = np.where(samples > 0, compute, np.nan) / np.maximum(samples, 1)
-    credible: Floats = np.maximum(compute, samples * (median(per_sample) / MOST_FASTER))
-    return credible
+    clamped: FloatArray = np.maximum(compute, samples * (median(per_sample) / MAX_SPEEDUP))
+    return clamped

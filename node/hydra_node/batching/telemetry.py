@@ -1,19 +1,20 @@
-"""What a worker says about the step it just did."""
+"""Per-step timing reports from workers."""
 
 from dataclasses import dataclass
 
 MAX_SAMPLES = 2**31 - 1
-MAX_SECONDS = 86_400.0
-"""Reports of more than that are not believed."""
+MAX_SECONDS = 86_400.0  # larger reported values are ignored
 
 
 @dataclass(frozen=True, slots=True)
 class Telemetry:
-    """One worker's account of one step; sent to the leader, so never trusted.
+    """A worker's untrusted report on one step, sent to the leader.
 
-    `samples` were computed in `compute_seconds` of wall time (any deliberate pause that keeps the machine
-    usable included), `overhead_seconds` went into work that a larger share would not have made longer, and
-    `wait_seconds` were spent waiting for the others in the step before.
+    Attributes:
+        samples: Local batch size.
+        compute_seconds: Wall time spent on those samples, including CPU throttling.
+        wait_seconds: Time spent waiting for other workers in the previous step.
+        overhead_seconds: Time that does not depend on the batch size.
     """
 
     samples: int

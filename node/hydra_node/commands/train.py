@@ -1,4 +1,4 @@
-"""`hydra-node stake-and-train`: lend a machine to a training job and be paid for what was verified."""
+"""`hydra-node stake-and-train`: join a training job as a trainer."""
 
 from __future__ import annotations
 
@@ -7,11 +7,17 @@ from typing import Annotated
 
 import typer
 
+from hydra_node.chain.amounts import format_hydra
+from hydra_node.console import session
+from hydra_node.console.confirm import confirm
+from hydra_node.console.jobs import require_job
+from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     AnnounceOption,
     BootstrapOption,
     DataDirOption,
     DeploymentOption,
+    InvalidOptionError,
     JsonOption,
     KeystoreOption,
     ListenOption,
@@ -20,27 +26,29 @@ from hydra_node.console.options import (
     UploadLimitOption,
     WalletOption,
     YesOption,
+    positive_amount,
+    require_tokens,
 )
 from hydra_node.console.output import Output
 
 
 def stake_and_train(
-    job: Annotated[str, typer.Option("--job", help="Number of the job, or auto: the next one that is open.")] = "auto",
-    stake: Annotated[str, typer.Option("--stake", help="Stake this much first, unless it is staked already.")] = "",
+    job: Annotated[str, typer.Option("--job", help="Job ID, or auto for the next open job.")] = "auto",
+    stake: Annotated[str, typer.Option("--stake", help="Top up your stake to this amount before joining.")] = "",
     cpu_limit: Annotated[
-        float, typer.Option("--cpu-limit", min=0.01, max=1.0, help="Busy at most this share of the time.")
+        float, typer.Option("--cpu-limit", min=0.01, max=1.0, help="Maximum fraction of time spent computing.")
     ] = 1.0,
     memory_limit: Annotated[
-        float | None, typer.Option("--memory-limit", min=1, help="Most megabytes of memory; default: no limit.")
+        float | None, typer.Option("--memory-limit", min=1, help="Memory limit in MB. Default: unlimited.")
     ] = None,
-    device: Annotated[str, typer.Option("--device", help="Where to compute: auto, cpu, cuda, cuda:1, mps.")] = "cpu",
-    hours: Annotated[str, typer.Option("--hours", help="Train between these hours only, such as 22:00-07:30.")] = "",
+    device: Annotated[str, typer.Option("--device", help="Compute device: auto, cpu, cuda, cuda:N or mps.")] = "cpu",
+    hours: Annotated[str, typer.Option("--hours", help="Train only during these hours, such as 22:00-07:30.")] = "",
     on_battery: Annotated[
-        bool, typer.Option("--on-battery/--not-on-battery", help="Go on when a laptop runs on its battery.")
+        bool, typer.Option("--on-battery/--not-on-battery", help="Keep training on battery power.")
     ] = False,
-    claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim once the job is settled.")] = True,
+    claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim rewards once the job is settled.")] = True,
     adversary: Annotated[
-        str, typer.Option("--adversary", hidden=True, help="Misbehave (devnets only), such as sign-flip@75.")
+        str, typer.Option("--adversary", hidden=True, help="Simulate an attack, such as sign-flip@75 (devnets only).")
     ] = "",
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -55,29 +63,24 @@ def stake_and_train(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Stake, join a training job, train with the others, be audited, claim. Stop and come back at any time.
+    """Stake, join a training job and earn rewards.
 
-    Ctrl-C or SIGTERM ends the step and hands over to the others; the same command goes on where it was.
+    Trains with the job's other trainers and claims the rewards for audited work. On Ctrl-C or SIGTERM, finishes the
+    current step and leaves gracefully. Rerun the same command to resume.
 
     Example: hydra-node stake-and-train --job auto --stake "100 HYDRA"
     """
     if int(os.environ.get("RANK", "0")) > 0:
-        from hydra_node.training.engine.data_parallel import follow
+        from hydra_node.training.engine.data_parallel import run_worker
 
-        follow(device)
+        run_worker(device)
         return
-    from hydra_node.chain.amounts import format_hydra
     from hydra_node.chain.enums import Kind, Role
-    from hydra_node.console import session
-    from hydra_node.console.confirm import confirm
-    from hydra_node.console.jobs import require_job
-    from hydra_node.console.node_options import NodeOptions
-    from hydra_node.console.options import InvalidOptionError, positive_amount, require_tokens
     from hydra_node.console.training_screen import TrainingScreen
     from hydra_node.jobs.registration import require_open
 
     if job != "auto" and not (job.isdecimal() and int(job) > 0):
-        raise InvalidOptionError(f"{job!r} is no job", expected="a number or auto", remedy="see: hydra-node job list")
+        raise InvalidOptionError(f"invalid job {job!r}", expected="a job ID or auto", remedy="see: hydra-node job list")
     wei = positive_amount(stake) if stake else 0
     node = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit, announce
@@ -91,26 +94,25 @@ def stake_and_train(
     if wei:
         require_tokens(client, wei - client.stakes.stake_of(Role.TRAINER, client.address))
         confirm(f"Stake up to {format_hydra(wei)} from {client.address}?", yes=yes, as_json=as_json)
-    # torch takes seconds to load: what is wrong with wallet or chain is said before
-    from hydra_node.testing.adversaries.gradients import Adversary
+    # Importing torch takes seconds, so wallet and chain errors are reported first.
     from hydra_node.trainer.agent import Trainer, TrainerOptions
-    from hydra_node.trainer.availability import Hours, Limits
-    from hydra_node.training.engine.compute import usable
-    from hydra_node.training.engine.data_parallel import led
+    from hydra_node.trainer.availability import Availability, TimeRange
+    from hydra_node.training.engine.compute import resolve_device
+    from hydra_node.training.engine.data_parallel import process_group
     from hydra_node.training.engine.workload import WorkerOptions
 
-    usable(device)
+    resolve_device(device)
     options = TrainerOptions(
         folder=node.folder / "training",
         job_id=None if job == "auto" else int(job),
         stake=wei,
-        manner=WorkerOptions(
+        worker=WorkerOptions(
             cpu_limit=cpu_limit,
             device=device,
             memory_limit=None if memory_limit is None else int(memory_limit * 1e6),
-            adversary=Adversary.parse(adversary) if adversary else None,
+            adversary=session.load_adversary("trainer", adversary) if adversary else None,
         ),
-        limits=Limits(Hours.parse(hours) if hours else None, on_battery),
+        availability=Availability(TimeRange.parse(hours) if hours else None, on_battery),
         claim=claim,
     )
     output = Output(as_json)
@@ -122,5 +124,5 @@ def stake_and_train(
                 outcome = await Trainer(host, client, options, screen.report).run()
             output.event("done", "", job=outcome.job_id, steps=outcome.steps, claimed_wei=outcome.claimed)
 
-    with led():
+    with process_group():
         session.run(main())

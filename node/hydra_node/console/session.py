@@ -1,4 +1,4 @@
-"""What a command works with: the chain it talks to and the host it runs, from options and the devnet's defaults."""
+"""Command runtime: chain connection, devnet defaults, event loop and signal handling."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from collections.abc import Coroutine, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from hydra_node.chain.amounts import parse_gas_price
 from hydra_node.console.options import default_devnet, home, load_wallet
 from hydra_node.errors import HydraError
 
@@ -26,27 +27,27 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 INTERRUPTED = 130
-THREADS_SECONDS = 3.0
-# Loops on Windows take no signal handlers: there Ctrl-C raises KeyboardInterrupt in run().
+EXIT_GRACE_SECONDS = 3.0
+# Windows event loops do not support signal handlers; there, Ctrl-C raises KeyboardInterrupt in run().
 _LOOP_SIGNALS = () if sys.platform == "win32" else (signal.SIGTERM, signal.SIGINT)
 
 
 class NoNetworkError(HydraError):
-    """Neither options nor a running devnet say which chain to use."""
+    """No network is configured and no devnet is running."""
 
 
 class NotADevnetError(HydraError):
-    """Something that only development networks are for."""
+    """A devnet-only feature was used on another chain."""
 
 
-def network() -> Network | None:
-    """The devnet, or None when there is none."""
+def read_devnet() -> Network | None:
+    """Return the local devnet, if there is one."""
     from hydra_node.devnet import network_file
 
     return network_file.read(default_devnet())
 
 
-def chain(
+def open_chain(
     rpc: str,
     deployment: Path | None,
     *,
@@ -54,36 +55,43 @@ def chain(
     wallet: str = "",
     password_file: Path | None = None,
 ) -> ChainClient:
-    """A checked client; with `wallet`, one that can send. Raises HydraError naming what is missing."""
+    """Connect to the chain and verify the deployment. Without `wallet`, the client is read-only. Raises HydraError."""
     from hydra_node.chain.contracts.client import connect
 
     url = endpoint(rpc)
     file = deployment or default_devnet() / "deployment.json"
     signer = load_wallet(keystore, wallet, password_file) if wallet else None
-    client = connect(url, file, signer, accounts(), max_fee=max_fee())
+    client = connect(url, file, signer, accounts_dir(), max_fee=max_fee())
     if client.sender is not None:
-        _tell_of_untold(client.sender)
+        _warn_unreported(client.sender)
     return client
 
 
+def load_adversary(role: str, name: str) -> Any:
+    """Return the implementation of `--adversary name` from the plug-in that pyproject.toml declares for `role`."""
+    from importlib.metadata import entry_points
+
+    return entry_points(group="hydra_node.adversaries")[role].load()(name)
+
+
 def require_devnet(client: ChainClient, option: str) -> None:
-    """Raises NotADevnetError on a chain that others than its owner use."""
+    """Raise NotADevnetError unless the client is connected to a local development chain."""
     from hydra_node.chain.finality import LOCAL_CHAINS
 
     if client.deployment.chain_id not in LOCAL_CHAINS:
         raise NotADevnetError(
-            f"{option} is for development networks",
-            expected=f"a chain with id {' or '.join(map(str, sorted(LOCAL_CHAINS)))}",
+            f"{option} is only allowed on development networks",
+            expected=f"chain ID {' or '.join(map(str, sorted(LOCAL_CHAINS)))}",
         )
 
 
-def _tell_of_untold(sender: Sender) -> None:
-    """Somebody who repeats a command because the first one broke off must know what became of that."""
-    sender.look()
-    for entry in sender.outbox.untold():
+def _warn_unreported(sender: Sender) -> None:
+    """Warn about transactions of interrupted commands, so that a user who retries knows their outcome."""
+    sender.refresh()
+    for entry in sender.outbox.unacknowledged():
         log.warning(
-            "%s was sent by a command that ended before it saw the result, and is %s now: see hydra-node tx show %d; "
-            "the very same command goes on with it",
+            "%s was sent by an interrupted command and is now %s: see hydra-node tx show %d; "
+            "rerunning the same command resumes it",
             entry.call.title,
             entry.state,
             entry.number,
@@ -91,40 +99,38 @@ def _tell_of_untold(sender: Sender) -> None:
 
 
 def endpoint(given: str) -> str:
-    """The chain's URL: the one given, else the devnet's. Raises NoNetworkError."""
-    known = network()
+    """Return the given RPC URL, falling back to the devnet's. Raises NoNetworkError."""
+    known = read_devnet()
     url = given or (known.rpc if known else "")
     if not url:
         raise NoNetworkError(
-            "no chain is named",
-            remedy="to join a network: hydra-node config set rpc URL, and: hydra-node config set deployment FILE; "
-            "to start your own: hydra-node devnet up",
+            "no RPC endpoint configured",
+            remedy="to join a network: hydra-node config set rpc URL, then: hydra-node config set deployment FILE; "
+            "to start a local one: hydra-node devnet up",
         )
     return url
 
 
-def accounts() -> Path:
-    """Where what each account has sent is kept."""
+def accounts_dir() -> Path:
+    """Return the directory of the per-account transaction outboxes."""
     return home() / "accounts"
 
 
 def max_fee() -> int | None:
-    """The most to offer for a unit of gas, from HYDRA_MAX_FEE; None without it. Raises InvalidGasPriceError."""
-    from hydra_node.chain.amounts import parse_gas_price
-
+    """Return HYDRA_MAX_FEE in wei per gas, or None if it is unset. Raises InvalidGasPriceError."""
     given = os.environ.get("HYDRA_MAX_FEE")
     return parse_gas_price(given) if given else None
 
 
 def bootstrap(given: list[str]) -> list[str]:
-    """The peers to start from: those given, else the devnet's."""
-    known = network()
+    """Return the given bootstrap peers, falling back to the devnet's."""
+    known = read_devnet()
     return given or (list(known.bootstrap) if known else [])
 
 
 @contextlib.contextmanager
 def default_signals() -> Iterator[None]:
-    """Within it Ctrl-C and SIGTERM end the program at once, as at a question that waits for an answer on the loop."""
+    """Restore the default SIGINT and SIGTERM handlers, so that a prompt that blocks the loop can be interrupted."""
     loop = asyncio.get_running_loop()
     task = asyncio.current_task()
     assert task is not None
@@ -141,25 +147,25 @@ def _cancel_on_signals(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any])
         loop.add_signal_handler(number, task.cancel)
 
 
-def _leave_soon() -> None:
-    """End the process even if a thread still waits, patiently, for a chain that does not answer.
+def _schedule_exit() -> None:
+    """Force an exit after a grace period, even if a thread is blocked on an unresponsive RPC endpoint.
 
-    The interpreter would wait for it. What threads do here may be killed at any time.
+    The interpreter would otherwise join that thread. All work done in threads is crash-safe.
     """
 
-    def leave() -> None:
+    def force_exit() -> None:
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(INTERRUPTED)
 
-    timer = threading.Timer(THREADS_SECONDS, leave)
+    timer = threading.Timer(EXIT_GRACE_SECONDS, force_exit)
     timer.daemon = True
     timer.start()
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
-    """The result of a command's coroutine; SIGTERM and Ctrl-C cancel it, so that it closes what it opened."""
-    from hydra_node.p2p import event_loop as loop
+    """Run a command's coroutine and return its result. SIGINT and SIGTERM cancel it so that it can clean up."""
+    from hydra_node.p2p import event_loop
 
     async def cancellable() -> T:
         task = asyncio.create_task(main)
@@ -167,7 +173,7 @@ def run(main: Coroutine[Any, Any, T]) -> T:
         try:
             return await task
         except asyncio.CancelledError:
-            _leave_soon()
+            _schedule_exit()
             raise SystemExit(INTERRUPTED) from None
 
-    return loop.run(cancellable())
+    return event_loop.run(cancellable())

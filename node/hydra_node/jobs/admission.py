@@ -1,4 +1,4 @@
-"""Who may train in a job: peers whose key and wallet vouch for each other on chain, and who are not banned."""
+"""Admission control: a trainer needs a mutual on-chain binding of peer key and wallet, and must not be banned."""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -11,33 +11,33 @@ _DOMAIN = "peer-binding"
 
 
 def binding_message(chain_id: int, registry: str, wallet: str) -> bytes:
-    """What a peer key signs to belong to a wallet: the deployment and the wallet, in lower-case hexadecimal."""
+    """Return the message that a peer key signs to bind itself to a wallet in one deployment."""
     return f"hydra-peer:{chain_id}:{registry.lower()}:{wallet.lower()}".encode()
 
 
 def sign_binding(identity: Identity, chain_id: int, registry: str, wallet: str) -> bytes:
-    """The peer's half of the binding; the wallet's half is the transaction that carries it."""
+    """Sign the peer's half of a binding; the wallet's half is the transaction that carries it."""
     return identity.sign(binding_message(chain_id, registry, wallet), domain=_DOMAIN)
 
 
-def binding_holds(peer_key: bytes, signature: bytes, chain_id: int, registry: str, wallet: str) -> bool:
-    """Whether `peer_key` (32 bytes, raw Ed25519) really signed that it belongs to `wallet`."""
+def verify_binding(peer_key: bytes, signature: bytes, chain_id: int, registry: str, wallet: str) -> bool:
+    """Return whether `peer_key` (raw Ed25519, 32 bytes) signed a binding to `wallet`."""
     message = binding_message(chain_id, registry, wallet)
     return len(peer_key) == 32 and verify(peer_id_of(peer_key), message, signature, domain=_DOMAIN)
 
 
 def bound_peers(bindings: Iterable[Event], chain_id: int, registry: str) -> dict[str, PeerId]:
-    """Each wallet's newest peer whose key vouches for the wallet, from `PeerBound` events in their order."""
+    """Return each wallet's latest validly bound peer, given `PeerBound` events in chain order."""
     return {
         event.args["wallet"]: peer_id_of(event.args["peerKey"])
         for event in bindings
-        if binding_holds(event.args["peerKey"], event.args["signature"], chain_id, registry, event.args["wallet"])
+        if verify_binding(event.args["peerKey"], event.args["signature"], chain_id, registry, event.args["wallet"])
     }
 
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The trainers of a job by peer id, each with the wallet that is paid; the banned ones apart."""
+    """A job's active and banned trainers, each mapping peer IDs to payout wallets."""
 
     trainers: dict[PeerId, str]
     banned: dict[PeerId, str]
@@ -45,21 +45,21 @@ class Roster:
 
 @dataclass(frozen=True, slots=True)
 class Reputation:
-    """In how many training jobs a peer took part, and from how many it was banned for false work."""
+    """The number of jobs that a peer joined, and the number that it was banned from."""
 
     jobs: int = 0
     banned: int = 0
 
 
 def reputations(events: Iterable[Event], chain_id: int, registry: str) -> dict[PeerId, Reputation]:
-    """The reputation of everybody who ever joined a job, from the registry's events in their order."""
+    """Return the reputation of every peer that ever joined a job, given registry events in chain order."""
     bound: set[tuple[str, bytes]] = set()
     joined: dict[tuple[int, str], PeerId] = {}
     banned: set[tuple[int, str]] = set()
     for event in events:
         args = event.args
         if event.name == "PeerBound":
-            if binding_holds(args["peerKey"], args["signature"], chain_id, registry, args["wallet"]):
+            if verify_binding(args["peerKey"], args["signature"], chain_id, registry, args["wallet"]):
                 bound.add((args["wallet"], args["peerKey"]))
         elif event.name == "TrainerJoined" and (args["trainer"], args["peerKey"]) in bound:
             joined[args["jobId"], args["trainer"]] = peer_id_of(args["peerKey"])
@@ -71,10 +71,10 @@ def reputations(events: Iterable[Event], chain_id: int, registry: str) -> dict[P
 
 
 def roster(events: Iterable[Event], job_id: int, chain_id: int, registry: str) -> Roster:
-    """Reads the roster from the chain's events in their order.
+    """Build a job's roster from events in chain order.
 
-    The contract cannot check an Ed25519 signature, so anybody may claim a key: a trainer counts only when a
-    binding by its own wallet for the very key it joined with holds.
+    The contract cannot verify Ed25519 signatures, so anyone can claim any key. A trainer is admitted only if its
+    wallet has a valid binding to the key it joined with.
     """
     bound: set[tuple[str, bytes]] = set()
     joined: dict[PeerId, str] = {}
@@ -84,7 +84,7 @@ def roster(events: Iterable[Event], job_id: int, chain_id: int, registry: str) -
         if event.contract != "TrainingRegistry":
             continue
         if event.name == "PeerBound":
-            if binding_holds(args["peerKey"], args["signature"], chain_id, registry, args["wallet"]):
+            if verify_binding(args["peerKey"], args["signature"], chain_id, registry, args["wallet"]):
                 bound.add((args["wallet"], args["peerKey"]))
         elif event.name == "TrainerJoined" and args["jobId"] == job_id:
             if (args["trainer"], args["peerKey"]) in bound:

@@ -1,4 +1,4 @@
-"""The model that a finished job leaves: the checkpoint that its trainers posted with their last segment."""
+"""Retrieve a finished job's model: the checkpoint that its trainers posted with their last segment."""
 
 import asyncio
 from collections import Counter
@@ -15,34 +15,36 @@ MAX_CHECKPOINT = 1 << 30
 
 
 class NoModelError(HydraError):
-    """A job that has no model, or none that its trainers agree on."""
+    """No final checkpoint was posted, or none has a majority."""
 
 
 async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[Cid, bytes]:
-    """The checkpoint (safetensors) that more than half of the trainers who posted one agree on, and its CID.
+    """Return the CID and safetensors bytes of the checkpoint that a majority of the posting trainers agree on.
 
-    Every honest trainer ends with the same bytes. Those who were banned have no say. Raises NoModelError, StorageError.
+    Honest trainers end with identical bytes. Banned trainers are ignored. Raises NoModelError, StorageError.
     """
     history = client.history
     await asyncio.to_thread(history.refresh)
-    # The model is named in a trainer's last record. Who has left may take long not to answer: all are asked at once.
+    # Fetch each trainer's last record concurrently, because requests to offline trainers are slow to time out.
     last = {str(event.args["trainer"]): event for event in history.find("RecordPosted", jobId=job_id)}
-    found = await asyncio.gather(*(asyncio.to_thread(_named, client, ipfs, job_id, event) for event in last.values()))
-    named = [checkpoint for checkpoint in found if checkpoint]
-    if not named:
+    found = await asyncio.gather(
+        *(asyncio.to_thread(_posted_cid, client, ipfs, job_id, event) for event in last.values())
+    )
+    cids = [checkpoint for checkpoint in found if checkpoint]
+    if not cids:
         raise NoModelError(
             f"no trainer has posted the model of job {job_id}",
-            expected="a job that is trained to its end, and a peer that serves it",
+            expected="a completed job and an online peer that serves its model",
             remedy=f"see: hydra-node job show {job_id}",
         )
-    cid, votes = Counter(named).most_common(1)[0]
-    if 2 * votes <= len(named):
-        raise NoModelError(f"the trainers of job {job_id} name {len(set(named))} different models")
+    cid, votes = Counter(cids).most_common(1)[0]
+    if 2 * votes <= len(cids):
+        raise NoModelError(f"no majority among the {len(set(cids))} different models posted for job {job_id}")
     return Cid.parse(cid), await asyncio.to_thread(ipfs.cat, Cid.parse(cid), MAX_CHECKPOINT)
 
 
-def _named(client: ChainClient, ipfs: IpfsClient, job_id: int, posted: Event) -> str:
-    """The model's CID in a trainer's record; empty if it names none, nobody serves it, or the trainer was banned."""
+def _posted_cid(client: ChainClient, ipfs: IpfsClient, job_id: int, posted: Event) -> str:
+    """Return a record's checkpoint CID; empty if it has none, is unavailable or is from a banned trainer."""
     try:
         data = ipfs.cat(Cid.parse(str(posted.args["cid"])), MAX_SEGMENT)
         checkpoint = read_segment(data, bytes(posted.args["digest"])).checkpoint

@@ -1,4 +1,4 @@
-"""A training job as the chain and the store describe it, checked before anybody trains on it."""
+"""Load and verify a training job from the chain and the block store."""
 
 import hashlib
 from dataclasses import dataclass
@@ -17,37 +17,33 @@ from hydra_node.training.data.samples import Samples, for_spec
 
 
 class InvalidJobError(HydraError):
-    """A job that is none, or whose terms and spec do not belong together."""
+    """The job does not exist, has no terms, or has a spec that contradicts its terms."""
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """What a trainer or an auditor needs to know of a job; nobody trains on `held_out`."""
+    """A verified job with its training split (`samples`) and validation split."""
 
     job_id: int
     spec: TrainingSpec
     terms: TrainingTerms
     samples: Samples
-    held_out: Samples
+    validation: Samples
 
 
 def load(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Job:
-    """Fetches spec and dataset by the CIDs that the chain names; every hash is verified. Blocking.
+    """Fetch a job's spec and dataset by their on-chain CIDs, verifying every hash. Blocking.
 
-    Both are pinned here, and so served to others: a job does not depend on its sponsor to stay online.
-
-    Raises InvalidJobError, InvalidSpecError, InvalidSamplesError, and the errors of chain and store.
+    Both are pinned and served to peers, so the job does not depend on its sponsor staying online.
+    Raises InvalidJobError, InvalidSpecError, InvalidSamplesError, and chain or storage errors.
     """
     spec, terms = load_spec(client, ipfs, job_id)
-    samples, held_out = load_samples(ipfs, spec).split(spec)
-    return Job(job_id, spec, terms, samples, held_out)
+    samples, validation = load_samples(ipfs, spec).split(spec)
+    return Job(job_id, spec, terms, samples, validation)
 
 
 def load_samples(ipfs: IpfsClient, spec: TrainingSpec) -> Samples:
-    """The dataset of a job, fetched, checked against the spec, and pinned. Blocking.
-
-    Raises InvalidSamplesError, InvalidCidError, MalformedManifestError, ContentNotFoundError.
-    """
+    """Fetch the dataset, check it against the spec and pin it. Blocking; raises InvalidSamplesError, StorageError."""
     cid = Cid.parse(spec.dataset)
     data = dataset.load(ipfs, cid)
     samples = for_spec(spec, data.features, data.labels)
@@ -55,19 +51,19 @@ def load_samples(ipfs: IpfsClient, spec: TrainingSpec) -> Samples:
     return samples
 
 
-def endings(history: EventStore, job_id: int) -> list[Event]:
-    """What says that the job is settled or refunded; nothing is trained for it afterwards."""
+def end_events(history: EventStore, job_id: int) -> list[Event]:
+    """Return the events that end training for a job: its settlement or refund."""
     ends = {State.CHALLENGE, State.REFUNDED}
     return [event for event in history.find("StateChanged", jobId=job_id) if event.args["state"] in ends]
 
 
 def swarm_id(chain_id: int, registry: str, job_id: int) -> bytes:
-    """The 32 bytes that tell this job's swarm from any other: they are in every record and signature of it."""
+    """Return the 32-byte swarm ID that domain-separates all of a job's records and signatures."""
     return hashlib.sha256(f"hydra-swarm:{chain_id}:{registry.lower()}:{job_id}".encode()).digest()
 
 
 def load_spec(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[TrainingSpec, TrainingTerms]:
-    """The job's spec and terms, checked against each other. Blocking."""
+    """Return a job's spec and terms after checking that they match. Blocking."""
     history = client.history
     history.refresh()
     opened = history.find("JobOpened", "JobEscrow", jobId=job_id)

@@ -1,9 +1,9 @@
-"""What a trainer does on chain before it trains: stake, bind its peer to the wallet, join the job. All blocking."""
+"""On-chain trainer registration: stake, bind the peer key to the wallet and join a job. All calls block."""
 
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.phases import phase_now
+from hydra_node.chain.contracts.phases import current_phase
 from hydra_node.chain.enums import Role, State
 from hydra_node.errors import HydraError
 from hydra_node.jobs.admission import sign_binding
@@ -15,7 +15,7 @@ class RegistrationError(HydraError):
 
 
 def stake_up_to(client: ChainClient, amount: int) -> int:
-    """Stakes what is missing to `amount` wei as a trainer; the wei that were added. Raises RegistrationError."""
+    """Top up the trainer stake to `amount` wei and return the amount added. Raises RegistrationError."""
     missing = amount - client.stakes.stake_of(Role.TRAINER, client.address)
     if missing <= 0:
         return 0
@@ -24,14 +24,14 @@ def stake_up_to(client: ChainClient, amount: int) -> int:
         raise RegistrationError(
             f"the wallet {client.address} holds {format_hydra(balance)}",
             expected=f"{format_hydra(missing)} to stake",
-            remedy="stake less, or ask whoever runs the network to send it more",
+            remedy="lower --stake or fund the wallet",
         )
     actions.stake(client, Role.TRAINER, missing)
     return missing
 
 
 def bind_peer(client: ChainClient, identity: Identity) -> bool:
-    """Binds the peer key to the wallet unless it is bound already; whether a transaction was sent."""
+    """Bind the peer key to the wallet if necessary; return whether a transaction was sent."""
     if client.training.peer_of(client.address) == identity.public_key:
         return False
     registry = client.deployment.address("TrainingRegistry")
@@ -41,23 +41,20 @@ def bind_peer(client: ChainClient, identity: Identity) -> bool:
 
 
 def require_open(client: ChainClient, job_id: int) -> None:
-    """Raises RegistrationError if the job takes no trainers, and this wallet is none of those that it has."""
+    """Raise RegistrationError unless the job is open or this wallet has already joined it."""
     is_open = client.escrow.job(job_id).state == State.COLLECTING
     if not is_open and not any(client.training.trainer_peer(job_id, client.address)):
         raise RegistrationError(
-            f"job {job_id}: {phase_now(client, job_id)}",
+            f"job {job_id}: {current_phase(client, job_id)}",
             expected="a job that is open for trainers",
             remedy="see: hydra-node job list",
         )
 
 
 def join(client: ChainClient, identity: Identity, job_id: int) -> bool:
-    """Joins the job unless this wallet joined it before; whether a transaction was sent. Raises RegistrationError."""
+    """Join the job if necessary; return whether a transaction was sent. Raises RegistrationError."""
     if client.training.is_banned(job_id, client.address):
-        raise RegistrationError(
-            f"the wallet {client.address} is banned from job {job_id}",
-            remedy="train in another job",
-        )
+        raise RegistrationError(f"the wallet {client.address} is banned from job {job_id}", remedy="join another job")
     joined_with = client.training.trainer_peer(job_id, client.address)
     if any(joined_with):
         if joined_with != identity.public_key:
@@ -67,21 +64,21 @@ def join(client: ChainClient, identity: Identity, job_id: int) -> bool:
             )
         return False
     require_open(client, job_id)
-    stake, least = client.stakes.stake_of(Role.TRAINER, client.address), client.training.terms(job_id).min_stake
-    if stake < least:
+    stake, min_stake = client.stakes.stake_of(Role.TRAINER, client.address), client.training.terms(job_id).min_stake
+    if stake < min_stake:
         raise RegistrationError(
             f"the wallet {client.address} has staked {format_hydra(stake)} as a trainer",
-            expected=f"at least {format_hydra(least)} for job {job_id}",
-            remedy="run: " + client.command(f"stake '{format_hydra(least - stake)}' --role trainer"),
+            expected=f"at least {format_hydra(min_stake)} for job {job_id}",
+            remedy="run: " + client.command(f"stake '{format_hydra(min_stake - stake)}' --role trainer"),
         )
     client.training.join(job_id)
     return True
 
 
 def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
-    """The jobs that still collect and have not banned this wallet, as its history knows them.
+    """Return the open jobs in the cached event history that have not banned this wallet.
 
-    First those that it has begun: the others may not be able to go on without it. Then the newest.
+    Jobs that this peer has in progress come first, because their quorum may depend on it; then newest first.
     """
     opened = client.history.find("TrainingOpened")
     newest_first = sorted(opened, key=lambda event: (event.block, event.log_index), reverse=True)
@@ -90,11 +87,11 @@ def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
         for job_id in (int(event.args["jobId"]) for event in newest_first)
         if client.escrow.job(job_id).state == State.COLLECTING and not client.training.is_banned(job_id, client.address)
     ]
-    return sorted(open_ones, key=lambda job_id: not _has_begun(client, identity, job_id))
+    return sorted(open_ones, key=lambda job_id: not _is_in_progress(client, identity, job_id))
 
 
-def _has_begun(client: ChainClient, identity: Identity, job_id: int) -> bool:
-    """Whether this peer has joined the job and not posted its last step."""
+def _is_in_progress(client: ChainClient, identity: Identity, job_id: int) -> bool:
+    """Return whether this peer has joined the job but not posted its last step."""
     if client.training.trainer_peer(job_id, client.address) != identity.public_key:
         return False
     last = client.training.terms(job_id).steps - 1

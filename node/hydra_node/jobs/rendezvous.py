@@ -1,7 +1,4 @@
-"""The chain as the place where peers meet that know nobody: those with a stake may say there where they are dialled.
-
-What is written to a chain stays there, so a peer is announced only if its owner asks for it.
-"""
+"""On-chain peer discovery: staked peers publish their addresses, and new nodes bootstrap from them."""
 
 import asyncio
 import contextlib
@@ -16,33 +13,32 @@ from hydra_node.errors import HydraError
 from hydra_node.jobs.admission import bound_peers
 from hydra_node.jobs.registration import bind_peer
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.dualstack import is_one_host
+from hydra_node.p2p.dualstack import is_unicast_ip
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.tasks import TaskOwner
 
 log = logging.getLogger(__name__)
 
-AT_ONCE = 16
-"""How many announced peers are tried together."""
-LONELY_SECONDS = 5.0
-CONNECTED_SECONDS = 600.0
+MAX_BOOTSTRAP_PEERS = 16
+ISOLATED_POLL_SECONDS = 5.0
+CONNECTED_POLL_SECONDS = 600.0
 
 
 def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> bool:
-    """Say on chain where this wallet's peer can be dialled; whether it was not said yet. Blocks; raises HydraError."""
+    """Publish this peer's address if it changed; return whether it did. Blocking. Opt-in: it is permanent."""
     bind_peer(client, identity)
-    host = _packed(address.host)
+    host = _pack_ip(address.host)
     client.history.refresh()
-    said = client.history.find("PeerAnnounced", wallet=client.address)
-    if said and (said[-1].args["host"], said[-1].args["port"]) == (host, address.port):
+    previous = client.history.find("PeerAnnounced", wallet=client.address)
+    if previous and (previous[-1].args["host"], previous[-1].args["port"]) == (host, address.port):
         return False
     client.training.announce_peer(host, address.port)
     return True
 
 
-def announced(client: ChainClient) -> list[PeerAddress]:
-    """Where the peers of wallets with a stake can be dialled, by their own word. Blocks; raises HydraError."""
+def announced_peers(client: ChainClient) -> list[PeerAddress]:
+    """Return the self-reported addresses of the peers of staked wallets. Blocking."""
     history, deployment = client.history, client.deployment
     history.refresh()
     newest = {event.args["wallet"]: event.args for event in history.find("PeerAnnounced")}
@@ -52,58 +48,60 @@ def announced(client: ChainClient) -> list[PeerAddress]:
     bindings = [event for event in history.find("PeerBound") if event.args["wallet"] in staked & newest.keys()]
     bound = bound_peers(bindings, deployment.chain_id, deployment.address("TrainingRegistry"))
     return [
-        PeerAddress(_unpacked(newest[wallet]["host"]), newest[wallet]["port"], peer)
+        PeerAddress(_unpack_ip(newest[wallet]["host"]), newest[wallet]["port"], peer)
         for wallet, peer in bound.items()
         if newest[wallet]["port"]
     ]
 
 
 @contextlib.asynccontextmanager
-async def meeting(node: PeerNode, client: ChainClient) -> AsyncIterator[None]:
-    """Meanwhile the node gets to know announced peers: at once if nobody else answers it, then now and then.
+async def discover_peers(node: PeerNode, client: ChainClient) -> AsyncIterator[None]:
+    """Bootstrap from announced peers in the background: frequently while the node is isolated, then occasionally.
 
-    Now and then, because two networks that know nothing of each other still have the chain in common.
+    The occasional refresh merges disjoint networks that share a chain.
     """
     tasks = TaskOwner()
-    tasks.start(_meet(node, client))
+    tasks.start(_discover(node, client))
     try:
         yield
     finally:
         await tasks.close()
 
 
-async def _meet(node: PeerNode, client: ChainClient) -> None:
-    told = ""
+async def _discover(node: PeerNode, client: ChainClient) -> None:
+    last_warning = ""
     while True:
-        await node.dht.tried()
-        news = ""
+        await node.dht.wait_first_attempt()
+        warning = ""
         try:
-            found = [address for address in await asyncio.to_thread(announced, client) if _in_reach(node, address)]
+            found = [
+                address for address in await asyncio.to_thread(announced_peers, client) if _is_dialable(node, address)
+            ]
         except HydraError as error:
-            news = f"the chain does not say where other peers are: {error}"
+            warning = f"failed to read peer announcements from the chain: {error}"
         else:
-            # drawn, so that whoever fills the list with its own does not hide the others for long
-            node.enter(random.sample(found, min(AT_ONCE, len(found))))
+            # Sample randomly, so that flooding the list with Sybils cannot eclipse honest peers for long.
+            node.set_extra_bootstrap(random.sample(found, min(MAX_BOOTSTRAP_PEERS, len(found))))
             if not found and not node.dht.contacts:
-                news = "no other peer is known, and none is announced on chain: this one waits for the first"
-        if news and news != told:
-            log.warning("%s", news)
-            told = news
-        await asyncio.sleep(CONNECTED_SECONDS if node.dht.contacts else LONELY_SECONDS)
+                warning = "no peers are known or announced on chain; waiting for the first one"
+        if warning and warning != last_warning:
+            log.warning("%s", warning)
+            last_warning = warning
+        await asyncio.sleep(CONNECTED_POLL_SECONDS if node.dht.contacts else ISOLATED_POLL_SECONDS)
 
 
-def _in_reach(node: PeerNode, address: PeerAddress) -> bool:
-    """Whether an address can mean another peer: loopback does among the nodes of one machine only."""
-    same_reach = ip_address(address.host).is_loopback == ip_address(node.host).is_loopback
-    return address.peer_id != node.peer_id and is_one_host(address.host) and same_reach
+def _is_dialable(node: PeerNode, address: PeerAddress) -> bool:
+    """Return whether an address can belong to another peer. Loopback nodes pair only with loopback addresses."""
+    same_scope = ip_address(address.host).is_loopback == ip_address(node.host).is_loopback
+    return address.peer_id != node.peer_id and is_unicast_ip(address.host) and same_scope
 
 
-def _packed(host: str) -> bytes:
-    """An IP literal as the chain has it: 16 bytes, IPv4 in ::ffff:0:0/96."""
+def _pack_ip(host: str) -> bytes:
+    """Encode an IP address in the on-chain format: 16 bytes, with IPv4 mapped into ::ffff:0:0/96."""
     address = ip_address(host)
     return address.packed if isinstance(address, IPv6Address) else bytes(10) + b"\xff\xff" + address.packed
 
 
-def _unpacked(host: bytes) -> str:
+def _unpack_ip(host: bytes) -> str:
     address = IPv6Address(host)
     return str(address.ipv4_mapped or address)

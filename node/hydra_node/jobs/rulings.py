@@ -1,7 +1,7 @@
-"""What the contract ViewArbiter has ruled on the views of a job, read from the chain's events."""
+"""The ViewArbiter contract's state for a job, reconstructed from events."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from hydra_node.chain.events.logs import Event
 from hydra_node.jobs.admission import Roster
@@ -10,8 +10,8 @@ EVENTS = ("ViewRecorded", "TakeoverProposed", "TakeoverCancelled", "TakeoverComp
 
 
 @dataclass(frozen=True, slots=True)
-class Pending:
-    """A takeover that waits: accounts, and the chain time at which it is in effect."""
+class PendingTakeover:
+    """A proposed takeover: wallet addresses, and the chain time at which it takes effect."""
 
     proposer: str
     members: tuple[str, ...]
@@ -19,10 +19,10 @@ class Pending:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
-    """What the chain knows of a job's views. `members` are those of the newest one, None for all who joined the job.
+class ArbiterState:
+    """A job's on-chain view state. `members` is the latest recorded view, or None for all registered trainers.
 
-    `pardoned` says of the newest of the takeovers `cancelled` whether its proposer has the bond back.
+    `cancelled` counts canceled takeovers; `pardoned` is whether the bond of the latest one was refunded.
     """
 
     founders: tuple[str, ...] = ()
@@ -30,32 +30,30 @@ class Verdict:
     members: tuple[str, ...] | None = None
     cancelled: int = 0
     pardoned: bool = False
-    pending: Pending | None = None
+    pending: PendingTakeover | None = None
 
     def founder_peers(self, known: Roster) -> tuple[str, ...]:
-        """The peers of the founders; an empty text for an account that is no trainer's."""
+        """Return the founders' peer IDs, with an empty string for a wallet that is not on the roster."""
         peers = {wallet: str(peer) for peer, wallet in [*known.trainers.items(), *known.banned.items()]}
         return tuple(peers.get(wallet, "") for wallet in self.founders)
 
 
-def verdict(events: Iterable[Event], job_id: int) -> Verdict:
-    """Reads it from the chain's events in their order."""
-    founders: tuple[str, ...] = ()
-    number, cancelled, pardoned = 0, 0, False
-    members: tuple[str, ...] | None = None
-    pending: Pending | None = None
+def arbiter_state(events: Iterable[Event], job_id: int) -> ArbiterState:
+    """Fold events, in chain order, into a job's arbiter state."""
+    state = ArbiterState()
     for event in events:
         args = event.args
         if event.contract != "ViewArbiter" or args.get("jobId") != job_id:
             continue
         match event.name:
             case "ViewRecorded":
-                number, members = args["number"], tuple(args["members"])
+                state = replace(state, number=args["number"], members=tuple(args["members"]))
             case "TakeoverProposed":
-                pending = Pending(args["proposer"], tuple(args["members"]), args["effectiveAt"])
+                pending = PendingTakeover(args["proposer"], tuple(args["members"]), args["effectiveAt"])
+                state = replace(state, pending=pending)
             case "TakeoverCancelled":
-                cancelled, pardoned, pending = cancelled + 1, args["pardoned"], None
-            case "TakeoverCompleted" if pending is not None:
-                founders, number, members = (*founders, pending.proposer), args["number"], pending.members
-                pending = None
-    return Verdict(founders, number, members, cancelled, pardoned, pending)
+                state = replace(state, cancelled=state.cancelled + 1, pardoned=args["pardoned"], pending=None)
+            case "TakeoverCompleted" if state.pending is not None:
+                founders, members = (*state.founders, state.pending.proposer), state.pending.members
+                state = replace(state, founders=founders, number=args["number"], members=members, pending=None)
+    return state

@@ -1,4 +1,4 @@
-"""Who may connect to a node that demands a stake: peers whose key is bound to a wallet that has one."""
+"""Connection gating: admit only peers whose key is bound to a staked wallet."""
 
 import asyncio
 import logging
@@ -11,13 +11,13 @@ from hydra_node.p2p.identity import PeerId
 
 log = logging.getLogger(__name__)
 
-LOOK_SECONDS = 5.0
+POLL_SECONDS = 5.0
 
 
 class StakeGate:
-    """Answers at once from what it last read; `admits` is what `TransportOptions.admit` takes.
+    """A cached allowlist of staked peers. Pass `admits` as `TransportOptions.admit`.
 
-    `minimum` is in wei, of one role's active stake. Until the chain has been read nobody is admitted.
+    `minimum` is the active stake required in any one role, in wei. No peer is admitted before the first refresh.
     """
 
     def __init__(self, client: ChainClient, minimum: int) -> None:
@@ -26,11 +26,10 @@ class StakeGate:
         self._staked: frozenset[PeerId] = frozenset()
 
     def admits(self, peer_id: PeerId) -> bool:
-        """Whether the chain showed enough stake behind this peer."""
         return peer_id in self._staked
 
-    def look(self) -> None:
-        """Read bindings and stakes from the chain. Blocks; raises HydraError."""
+    def refresh(self) -> None:
+        """Reload bindings and stakes from the chain. Blocking."""
         self._client.history.refresh()
         deployment = self._client.deployment
         bindings = self._client.history.find("PeerBound")
@@ -43,10 +42,10 @@ class StakeGate:
         )
 
     async def run(self) -> None:
-        """Look again and again, until cancelled; while the chain does not answer, what was known holds."""
+        """Refresh periodically until canceled, keeping the last allowlist during RPC outages."""
         while True:
             try:
-                await asyncio.to_thread(self.look)
+                await asyncio.to_thread(self.refresh)
             except HydraError as error:
-                log.warning("the stakes of peers cannot be read: %s", error)
-            await asyncio.sleep(LOOK_SECONDS)
+                log.warning("failed to read peer stakes: %s", error)
+            await asyncio.sleep(POLL_SECONDS)

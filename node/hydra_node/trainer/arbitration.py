@@ -1,9 +1,9 @@
-"""A trainer and the contract ViewArbiter: who may go on when a swarm has lost its majority for good.
+"""Client of the ViewArbiter contract, which decides who continues after a swarm permanently loses its quorum.
 
-Those who are left sign a takeover, and the one that has come furthest proposes it with a bond. It is in effect after
-`takeoverSeconds`, unless a majority that is alive objects; one that was lost and came back meanwhile pardons, and the
-bond is not burned. Everybody reads the chain all the while, and takes part only if it has read, within half of that
-time, that no takeover waits.
+The survivors sign a takeover, and the one with the longest log proposes it with a bond. It takes effect after
+`takeoverSeconds` unless a live majority objects, which burns the bond. A majority that has only just recovered
+pardons the takeover instead, which refunds the bond. A trainer takes part only while it holds a lease: it must have
+read from the chain, within the last `takeoverSeconds / 2`, that no takeover is pending.
 """
 
 import asyncio
@@ -16,51 +16,49 @@ import msgspec
 from eth_hash.auto import keccak
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.chain.wallet.signatures import signer_of_typed_data
-from hydra_node.collective.membership.takeover import STRANDED, Standing, enough_back, takers
+from hydra_node.chain.wallet.signatures import recover_typed_data_signer
+from hydra_node.collective.membership.takeover import STRANDED, MemberProgress, rank_candidates, restart_quorum
 from hydra_node.collective.protocol.events import Role
 from hydra_node.collective.protocol.record import View
 from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.jobs.admission import Roster
-from hydra_node.jobs.rulings import Pending, Verdict, verdict
+from hydra_node.jobs.rulings import ArbiterState, PendingTakeover, arbiter_state
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.trainer.posting import Reporter
 
-ASK_SECONDS = 5.0
-KNOWN_PART = 2 / 3
-"""How much of the swarm's view and of the one on chain must be the same; else the newer one is recorded."""
+REQUEST_TIMEOUT = 5.0
+MIN_VIEW_OVERLAP = 2 / 3  # with the view on chain; below it, the current view is recorded
+
+RequestKind = Literal["standing", "takeover", "objection", "pardon", "view"]
 
 
-About = Literal["standing", "takeover", "objection", "pardon", "view"]
+class ArbiterRequest(msgspec.Struct, frozen=True):
+    """A request for a trainer's status, or for its signature on a statement about `members` (wallet addresses).
 
-
-class Consent(msgspec.Struct, frozen=True):
-    """Asks a trainer where it stands, or for its signature under a statement about `members` (accounts).
-
-    `height` is how far a taker's log reaches, `number` that of a view.
+    `height` is the log height of a takeover's proposer; `number` is a view number.
     """
 
-    about: About
+    about: RequestKind
     members: tuple[str, ...] = ()
     height: int = 0
     number: int = 0
 
 
-_consents = msgspec.msgpack.Decoder(Consent)
-_standings = msgspec.msgpack.Decoder(Standing)
+_request_decoder = msgspec.msgpack.Decoder(ArbiterRequest)
+_status_decoder = msgspec.msgpack.Decoder(MemberProgress)
 
 
 class Arbitration:
-    """Of one trainer in one job. `collective` gives the member of the swarm, which in turn needs `ruling`."""
+    """One trainer's arbiter client for one job. `collective` is a getter because the collective needs `ruling`."""
 
     def __init__(
         self, node: PeerNode, client: ChainClient, job_id: int, collective: Callable[[], Collective], report: Reporter
@@ -71,36 +69,36 @@ class Arbitration:
         self._job_id = job_id
         self._collective = collective
         self._report = report
-        self._verdict = Verdict()
+        self._state = ArbiterState()
         self._roster = Roster({}, {})
         self._window = float(client.arbiter.takeover_seconds())
-        self._waits_since: float | None = None
+        self._stalled_since: float | None = None
         self._member_since: float | None = None
         self._protocol = f"arbiter/1/{client.deployment.chain_id}/{client.arbiter.address.lower()}/{job_id}"
 
     @contextlib.contextmanager
-    def answering(self) -> Iterator[None]:
-        """Answers the other trainers meanwhile."""
-        undo = self._node.handle(self._protocol, self._answer)
+    def serving(self) -> Iterator[None]:
+        """Serve other trainers' requests while the context is active."""
+        unregister = self._node.handle(self._protocol, self._handle_request)
         try:
             yield
         finally:
-            undo()
+            unregister()
 
     def read(self, events: Iterable[Event], roster: Roster, read_at: float) -> None:
-        """Takes what the chain said at `read_at`, on the event loop's clock."""
-        before, self._roster, self._verdict = self._verdict, roster, verdict(events, self._job_id)
-        self._tell_proposer(before)
-        # While a takeover waits, nobody's time is made longer: so it is over before the others go on.
-        until = self.ruling.until if self._verdict.pending is not None else read_at + self._window / 2
-        self.ruling = Ruling(self._verdict.founder_peers(roster), until)
+        """Update the ruling from chain events fetched at `read_at` (event loop time)."""
+        before, self._roster, self._state = self._state, roster, arbiter_state(events, self._job_id)
+        self._report_cancellation(before)
+        # Leases are not renewed while a takeover is pending, so all of them expire before it takes effect.
+        until = self.ruling.until if self._state.pending is not None else read_at + self._window / 2
+        self.ruling = Ruling(self._state.founder_peers(roster), until)
 
     async def act(self) -> None:
-        """Does on chain what is due. Raises HydraError."""
-        role, pending = self._standing().role, self._verdict.pending
+        """Send the arbiter transaction that is due, if any."""
+        role, pending = self._standing().role, self._state.pending
         now = asyncio.get_running_loop().time()
         if role not in STRANDED or pending is not None:
-            self._waits_since = None
+            self._stalled_since = None
         if role is not Role.MEMBER:
             self._member_since = None
         elif self._member_since is None:
@@ -112,15 +110,15 @@ class Arbitration:
             elif role is Role.MEMBER:
                 await self._object(pending)
         elif role is Role.MEMBER:
-            await self._keep_known()
+            await self._record_view()
         elif role in STRANDED:
-            self._waits_since = now if self._waits_since is None else self._waits_since
-            # A majority that objected is alive: those cut off from it give it ever more time.
-            if now >= self._waits_since + self._window / 2 * 2**self._verdict.cancelled:
-                await self._take_over(now - self._waits_since)
+            self._stalled_since = now if self._stalled_since is None else self._stalled_since
+            # A canceled takeover proves that a majority is alive, so a partitioned minority backs off exponentially.
+            if now >= self._stalled_since + self._window / 2 * 2**self._state.cancelled:
+                await self._take_over(now - self._stalled_since)
 
     def _complete(self) -> None:
-        """Puts the takeover into effect; the first of its members does so for all."""
+        """Complete the takeover, unless another of its members already did."""
         try:
             self._client.arbiter.complete_takeover(self._job_id)
         except RevertedError as error:
@@ -128,85 +126,82 @@ class Arbitration:
                 raise
 
     async def _take_over(self, waited: float) -> None:
-        """Proposes that those who are left, or back, go on, if this one has come furthest of them."""
+        """Propose a takeover by the surviving or restarted trainers, if this one has the longest log."""
         me = str(self._node.peer_id)
         standings = {me: self._standing()}
-        for peer, answer in (await self._ask(Consent("standing"))).items():
+        for peer, response in (await self._broadcast(ArbiterRequest("standing"))).items():
             with contextlib.suppress(msgspec.DecodeError):
-                standings[peer] = _standings.decode(answer)
-        recorded, trainers = await self._recorded(), self._roster.trainers
-        # Who is still forming may be about to read the state on its disk.
-        told = {trainers.get(PeerId(peer)) for peer, at in standings.items() if at.role is not Role.FORMING}
-        absent = sum(wallet not in told for wallet in recorded)
-        able = takers(standings, enough_back(len(recorded), absent, waited, self._window))
-        going = [peer for peer in able if trainers.get(PeerId(peer)) in recorded]
-        if not going or going[0] != me:
+                standings[peer] = _status_decoder.decode(response)
+        recorded, trainers = await self._recorded_members(), self._roster.trainers
+        # A peer that is still bootstrapping may be about to load its local checkpoint.
+        reported = {trainers.get(PeerId(peer)) for peer, at in standings.items() if at.role is not Role.FORMING}
+        absent = sum(wallet not in reported for wallet in recorded)
+        candidates = rank_candidates(standings, restart_quorum(len(recorded), absent, waited, self._window))
+        survivors = [peer for peer in candidates if trainers.get(PeerId(peer)) in recorded]
+        if not survivors or survivors[0] != me:
             return
-        wallets = {trainers[PeerId(peer)] for peer in going}
-        places = [place for place, wallet in enumerate(recorded) if wallet in wallets]
-        members = tuple(recorded[place] for place in places)
-        signatures = await self._signatures(Consent("takeover", members, self._standing().height))
+        wallets = {trainers[PeerId(peer)] for peer in survivors}
+        indices = [index for index, wallet in enumerate(recorded) if wallet in wallets]
+        members = tuple(recorded[index] for index in indices)
+        signatures = await self._collect_signatures(ArbiterRequest("takeover", members, self._standing().height))
         if not all(wallet in signatures for wallet in members):
             return
         arbiter = self._client.arbiter
-        current = recorded if self._verdict.members is not None else ()
+        current = recorded if self._state.members is not None else ()
 
         def propose() -> int:
             bond = arbiter.bond()
-            with actions.allowed(self._client, arbiter.address, bond):
-                arbiter.propose_takeover(self._job_id, current, places, [signatures[wallet] for wallet in members])
+            with actions.ensure_allowance(self._client, arbiter.address, bond):
+                arbiter.propose_takeover(self._job_id, current, indices, [signatures[wallet] for wallet in members])
             return bond
 
         bond = await asyncio.to_thread(propose)
-        lost = "the swarm lost its majority" if standings[me].role is Role.WAITING else "all trainers were gone at once"
-        those = "this trainer goes" if len(members) == 1 else f"{len(members)} trainers go"
+        cause = "quorum lost" if standings[me].role is Role.WAITING else "all trainers restarted"
         text = (
-            f"{lost}: {those} on in {self._window:.0f} s unless a majority objects;"
-            f" {format_hydra(bond)} are put down for it until then"
+            f"{cause}: proposed a takeover by {pluralize(len(members), 'trainer')} with a bond of {format_hydra(bond)};"
+            f" it takes effect in {self._window:.0f} s unless a majority objects"
         )
         self._report("takeover_proposed", text, {"job": self._job_id, "members": list(members)})
 
-    def _tell_proposer(self, before: Verdict) -> None:
-        """Says what became of this trainer's bond, if its takeover was cancelled since `before`."""
-        pending, after = before.pending, self._verdict
+    def _report_cancellation(self, before: ArbiterState) -> None:
+        """Report what happened to the bond if this trainer's takeover was canceled since `before`."""
+        pending, after = before.pending, self._state
         if pending is None or pending.proposer != self._client.address or after.cancelled == before.cancelled:
             return
-        outcome = (
-            "its bond is back" if after.pardoned else "its bond is burned: a majority had been at work all the time"
-        )
-        text = f"this trainer need not take over: {outcome}"
+        outcome = "refunded" if after.pardoned else "burned because the swarm never lost its quorum"
+        text = f"this trainer's takeover was canceled; its bond was {outcome}"
         self._report("takeover_ended", text, {"job": self._job_id, "pardoned": after.pardoned})
 
-    async def _object(self, pending: Pending) -> None:
-        """Has a majority that is alive cancel a takeover, and pardon it if that majority was away."""
-        recorded = await self._recorded()
-        choices: tuple[About, ...] = ("pardon", "objection") if self._was_away() else ("objection",)
+    async def _object(self, pending: PendingTakeover) -> None:
+        """Cancel a takeover with a majority's signatures, as a pardon if that majority only recently recovered."""
+        recorded = await self._recorded_members()
+        choices: tuple[RequestKind, ...] = ("pardon", "objection") if self._recently_recovered() else ("objection",)
         for about in choices:
-            signatures = await self._signatures(Consent(about, pending.members))
+            signatures = await self._collect_signatures(ArbiterRequest(about, pending.members))
             signed = [signatures.get(wallet, b"") for wallet in recorded]
             if 2 * sum(map(bool, signed)) > len(recorded):
                 break
-        current = recorded if self._verdict.members is not None else ()
+        current = recorded if self._state.members is not None else ()
         await asyncio.to_thread(self._client.arbiter.cancel_takeover, self._job_id, about == "pardon", current, signed)
-        self._report("takeover_cancelled", "a takeover was cancelled: the swarm is alive", {"job": self._job_id})
+        self._report("takeover_cancelled", "canceled a takeover: the swarm has a quorum", {"job": self._job_id})
 
-    def _was_away(self) -> bool:
-        """Whether this trainer, or its majority, was away so lately that a takeover may have been proposed for that."""
+    def _recently_recovered(self) -> bool:
+        """Return whether this trainer was without a quorum recently enough to justify a takeover."""
         since = self._member_since
         return since is None or asyncio.get_running_loop().time() < since + self._window / 2
 
-    async def _keep_known(self) -> None:
-        """Has the leader show the chain a newer view, before too few are left of those who may object or take over."""
+    async def _record_view(self) -> None:
+        """As leader, record the current view before too few recorded members remain to object or take over."""
         view = self._collective().view
-        if view is None or view.members[0] != self._node.peer_id or view.number <= self._verdict.number:
+        if view is None or view.members[0] != self._node.peer_id or view.number <= self._state.number:
             return
-        members, recorded = self._wallets(view), await self._recorded()
-        if KNOWN_PART * max(len(members), len(recorded)) <= len(set(members) & set(recorded)):
+        members, recorded = self._wallets(view), await self._recorded_members()
+        if MIN_VIEW_OVERLAP * max(len(members), len(recorded)) <= len(set(members) & set(recorded)):
             return
-        signatures = await self._signatures(Consent("view", members, number=view.number))
+        signatures = await self._collect_signatures(ArbiterRequest("view", members, number=view.number))
         signed = [signatures.get(wallet, b"") for wallet in recorded]
         if 2 * sum(map(bool, signed)) > len(recorded):
-            current = recorded if self._verdict.members is not None else ()
+            current = recorded if self._state.members is not None else ()
             await asyncio.to_thread(
                 self._client.arbiter.record_view, self._job_id, view.number, members, current, signed
             )
@@ -215,76 +210,76 @@ class Arbitration:
         known = self._roster.trainers
         return tuple(sorted(known[PeerId(peer)] for peer in view.members if peer in known))
 
-    async def _recorded(self) -> tuple[str, ...]:
-        if self._verdict.members is not None:
-            return self._verdict.members
+    async def _recorded_members(self) -> tuple[str, ...]:
+        if self._state.members is not None:
+            return self._state.members
         return tuple(await asyncio.to_thread(self._client.training.trainers, self._job_id))
 
-    def _standing(self) -> Standing:
-        return self._collective().standing
+    def _standing(self) -> MemberProgress:
+        return self._collective().progress
 
-    # asking and answering
-
-    async def _signatures(self, consent: Consent) -> dict[str, bytes]:
-        """By account, this one's too; the contract would refuse all of them for a single false one."""
-        answers, typed = await self._ask(consent), statement(self._client, self._job_id, self._verdict, consent)
-        signed = {self._roster.trainers[peer]: signature for peer, signature in answers.items()}
+    async def _collect_signatures(self, request: ArbiterRequest) -> dict[str, bytes]:
+        """Collect valid signatures by wallet, including our own. One invalid signature would revert the call."""
+        responses, typed = (
+            await self._broadcast(request),
+            build_typed_data(self._client, self._job_id, self._state, request),
+        )
+        signed = {self._roster.trainers[peer]: signature for peer, signature in responses.items()}
         signed = {
-            wallet: each for wallet, each in signed.items() if each and signer_of_typed_data(typed, each) == wallet
+            wallet: each for wallet, each in signed.items() if each and recover_typed_data_signer(typed, each) == wallet
         }
-        return signed | {self._client.address: self._sign(consent)}
+        return signed | {self._client.address: self._sign(request)}
 
-    async def _ask(self, consent: Consent) -> Mapping[PeerId, bytes]:
-        """What the trainers answer who can be reached."""
-        message = Message(msgspec.msgpack.encode(consent))
+    async def _broadcast(self, request: ArbiterRequest) -> Mapping[PeerId, bytes]:
+        """Send a request to all other trainers; unreachable ones map to an empty response."""
+        message = Message(msgspec.msgpack.encode(request))
 
         async def one(peer: PeerId) -> bytes:
             try:
-                return (await self._node.request(peer, self._protocol, message.body, timeout=ASK_SECONDS)).body
+                return (await self._node.request(peer, self._protocol, message.body, timeout=REQUEST_TIMEOUT)).body
             except PeerError:
                 return b""
 
         peers = [peer for peer in self._roster.trainers if peer != self._node.peer_id]
         return dict(zip(peers, await asyncio.gather(*map(one, peers)), strict=True))
 
-    async def _answer(self, peer: PeerId, message: Message) -> Message:
-        """Signs what this trainer agrees to; an empty answer is a refusal."""
+    async def _handle_request(self, peer: PeerId, message: Message) -> Message:
+        """Sign the requested statement if this trainer agrees with it; an empty response is a rejection."""
         try:
-            consent = _consents.decode(message.body)
+            request = _request_decoder.decode(message.body)
         except msgspec.DecodeError as error:
-            raise MalformedFrameError(f"a question of the arbiter's that cannot be read: {error}") from error
+            raise MalformedFrameError(f"malformed arbiter request: {error}") from error
         standing, view = self._standing(), self._collective().view
         if peer not in self._roster.trainers:
             return Message(b"")
-        if consent.about == "standing":
+        if request.about == "standing":
             return Message(msgspec.msgpack.encode(standing))
-        if consent.about == "takeover":
-            agrees = standing.role in STRANDED and standing.height <= consent.height
-        elif consent.about == "view":
-            agrees = view is not None and (consent.number, consent.members) == (view.number, self._wallets(view))
+        if request.about == "takeover":
+            agrees = standing.role in STRANDED and standing.height <= request.height
+        elif request.about == "view":
+            agrees = view is not None and (request.number, request.members) == (view.number, self._wallets(view))
         else:
-            pending = self._verdict.pending
-            agrees = standing.role is Role.MEMBER and pending is not None and pending.members == consent.members
-            agrees = agrees and (consent.about == "objection" or self._was_away())
-        return Message(await asyncio.to_thread(self._sign, consent) if agrees else b"")
+            pending = self._state.pending
+            agrees = standing.role is Role.MEMBER and pending is not None and pending.members == request.members
+            agrees = agrees and (request.about == "objection" or self._recently_recovered())
+        return Message(await asyncio.to_thread(self._sign, request) if agrees else b"")
 
-    def _sign(self, consent: Consent) -> bytes:
-        typed = statement(self._client, self._job_id, self._verdict, consent)
-        return self._client.sign_typed_data(typed)
+    def _sign(self, request: ArbiterRequest) -> bytes:
+        return self._client.sign_typed_data(build_typed_data(self._client, self._job_id, self._state, request))
 
 
-def statement(client: ChainClient, job_id: int, known: Verdict, consent: Consent) -> dict[str, Any]:
-    """What a trainer signs, as the contract checks it (EIP-712)."""
+def build_typed_data(client: ChainClient, job_id: int, known: ArbiterState, request: ArbiterRequest) -> dict[str, Any]:
+    """Build the EIP-712 typed data that a trainer signs and the contract verifies."""
     values: dict[str, tuple[str, Any]] = {
         "jobId": ("uint256", job_id),
         "epoch": ("uint64", len(known.founders)),
-        "number": ("uint64", consent.number or known.number),
+        "number": ("uint64", request.number or known.number),
         "cancelled": ("uint256", known.cancelled),
-        "members": ("address[]", list(consent.members)),
+        "members": ("address[]", list(request.members)),
     }
-    if consent.about == "view":
+    if request.about == "view":
         del values["cancelled"]
-    elif consent.about in {"objection", "pardon"}:
+    elif request.about in {"objection", "pardon"}:
         packed = b"".join(bytes(12) + bytes.fromhex(member[2:]) for member in values.pop("members")[1])
         values["membersHash"] = ("bytes32", keccak(packed))
     domain = {
@@ -293,7 +288,7 @@ def statement(client: ChainClient, job_id: int, known: Verdict, consent: Consent
         "chainId": ("uint256", client.deployment.chain_id),
         "verifyingContract": ("address", client.arbiter.address),
     }
-    kind = consent.about.capitalize()
+    kind = request.about.capitalize()
     return {
         "types": {"EIP712Domain": _fields(domain), kind: _fields(values)},
         "primaryType": kind,

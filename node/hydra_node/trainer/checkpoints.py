@@ -1,4 +1,4 @@
-"""The model while it is trained: into the store on a schedule, evaluated on what was held out, beside the training."""
+"""Periodic model checkpoints, evaluated on the validation split and stored in the background."""
 
 import asyncio
 import contextlib
@@ -8,7 +8,7 @@ import msgspec
 
 from hydra_node.errors import HydraError
 from hydra_node.jobs.job import Job
-from hydra_node.storage.disk import replacing
+from hydra_node.storage.disk import atomic_write
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.trainer.posting import Reporter
@@ -18,14 +18,14 @@ from hydra_node.training.engine.state import TrainState
 from hydra_node.training.engine.workload import TrainingWorkload
 from hydra_node.training.optim.optimizers import Vector
 
-KEPT = 3
+MAX_TO_KEEP = 3
 
 
-class Checkpoints:
-    """Every `round_steps` steps, or later if one is still on its way, the model is copied, evaluated and stored.
+class CheckpointManager:
+    """Snapshots, evaluates and stores the model every `round_steps` steps, or later if a save is in progress.
 
-    The newest `KEPT` stay pinned; `folder`/checkpoints.json names them by step. The training waits for the copy alone.
-    The finished model is named in `folder`/model.
+    Training blocks only for the snapshot. The latest `MAX_TO_KEEP` checkpoints stay pinned and are indexed by step in
+    `folder`/checkpoints.json. The final model's CID is written to `folder`/model.
     """
 
     def __init__(self, ipfs: IpfsClient, job: Job, folder: Path, report: Reporter) -> None:
@@ -36,59 +36,57 @@ class Checkpoints:
         self._report = report
         self._due = asyncio.Event()
 
-    def stepped(self, step: int) -> None:
-        """The step of that number was committed."""
+    def on_step(self, step: int) -> None:
         if (step + 1) % self._job.spec.round_steps == 0:
             self._due.set()
 
     async def run(self, workload: TrainingWorkload) -> None:
-        """Works until it is cancelled; a store that fails costs a checkpoint, not the training."""
+        """Save checkpoints until canceled. A storage failure skips the checkpoint and does not stop training."""
         while True:
             await self._due.wait()
             self._due.clear()
             try:
                 await self.save(workload)
             except (HydraError, OSError) as error:
-                self._report("checkpoint_failed", f"a checkpoint was not stored: {error}", {})
+                self._report("checkpoint_failed", f"failed to store a checkpoint: {error}", {})
 
     async def save(self, workload: TrainingWorkload) -> None:
-        """Takes a checkpoint now; raises what evaluating and storing it raise."""
         step, parameters = await workload.snapshot()
-        await asyncio.to_thread(self._take, step, parameters)
+        await asyncio.to_thread(self._store, step, parameters)
 
-    def _take(self, step: int, parameters: Vector) -> None:
-        spec, held_out = self._job.spec, self._job.held_out
-        facts: dict[str, object] = {"step": step}
-        if len(held_out):
+    def _store(self, step: int, parameters: Vector) -> None:
+        spec, validation = self._job.spec, self._job.validation
+        fields: dict[str, object] = {"step": step}
+        if len(validation):
             single_threaded()
-            quality = evaluate(spec, parameters, held_out)
-            facts |= {"held_out_loss": round(quality.loss, 5), "held_out_accuracy": round(quality.accuracy, 5)}
+            quality = evaluate(spec, parameters, validation)
+            fields |= {"validation_loss": round(quality.loss, 5), "validation_accuracy": round(quality.accuracy, 5)}
         cid = str(self._ipfs.add(checkpoint(spec, parameters, step)))
-        kept = self.kept() | {step: cid}
-        dropped = {kept.pop(old) for old in sorted(kept)[:-KEPT]} - set(kept.values())
-        # First the file: a process killed in between would for ever try to drop what is gone.
-        with replacing(self._file) as file:
-            file.write(msgspec.json.encode({str(number): name for number, name in kept.items()}))
-        self._report("checkpoint", "", facts | {"checkpoint": cid})
+        pinned = self.pinned() | {step: cid}
+        dropped = {pinned.pop(old) for old in sorted(pinned)[:-MAX_TO_KEEP]} - set(pinned.values())
+        # Update the index before unpinning; otherwise a crash in between leaves entries that can never be unpinned.
+        with atomic_write(self._file) as file:
+            file.write(msgspec.json.encode({str(number): name for number, name in pinned.items()}))
+        self._report("checkpoint", "", fields | {"checkpoint": cid})
         for name in dropped:
             self._ipfs.unpin(Cid.parse(name))
 
-    def kept(self) -> dict[int, str]:
-        """The CIDs of the checkpoints in the store by step."""
+    def pinned(self) -> dict[int, str]:
+        """Return the CIDs of the pinned checkpoints by step."""
         with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
             return msgspec.json.decode(self._file.read_bytes(), type=dict[int, str])
         return {}
 
     def finish(self, training: TrainState) -> str:
-        """Stores the finished model; its CID, which later processes still know."""
+        """Store the final model, persist its CID and return it."""
         cid = str(self._ipfs.add(checkpoint(self._job.spec, training.parameters, training.step)))
-        with replacing(self._finished) as file:
+        with atomic_write(self._finished) as file:
             file.write(cid.encode())
         return cid
 
     @property
     def finished(self) -> str:
-        """The finished model's CID; empty as long as it is not stored."""
+        """The final model's CID, or an empty string until it is stored."""
         with contextlib.suppress(FileNotFoundError):
             return self._finished.read_text()
         return ""

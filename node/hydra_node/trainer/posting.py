@@ -1,4 +1,4 @@
-"""Posting the journal: each round's segment into the store, its digest onto the chain, beside the training."""
+"""Background publication of the journal: each round's segment goes to the block store and its digest on chain."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -12,19 +12,18 @@ from hydra_node.training.journal.journal import Journal, Posted
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
 
-_FIRST_PAUSE = 0.5
-_LONGEST_PAUSE = 15.0
-ALONE_SECONDS = 20.0
-"""How long a trainer that comes back looks for the others before it takes them for gone."""
+_INITIAL_BACKOFF = 0.5
+_MAX_BACKOFF = 15.0
+IDLE_SECONDS = 20.0  # without a new step, before checking whether the swarm has left this trainer behind
 _FINAL_REVERTS = frozenset({"NotTrainer", "NotRunning"})
 
 
 class PostRefusedError(HydraError):
-    """The chain takes no more records of this trainer in this job."""
+    """The contract no longer accepts records from this trainer for this job."""
 
 
-class Account(NamedTuple):
-    """In whose name segments are posted: the job and the peer that wrote the journal. `steps` are the job's."""
+class JournalInfo(NamedTuple):
+    """The job and peer that a journal belongs to, and the job's total and per-round step counts."""
 
     job_id: int
     peer: str
@@ -33,98 +32,95 @@ class Account(NamedTuple):
 
 
 class SegmentPoster:
-    """Posts what the journal holds and the chain does not. Leftovers of an earlier process are posted first.
+    """Posts journal segments that are not yet on chain, starting with those left by a previous process.
 
-    Training never waits for it: `wake` says that there may be something new. A store or a chain that does not answer
-    is tried again, with growing pauses.
+    It never blocks training. Storage and RPC failures are retried with exponential backoff.
     """
 
     def __init__(
-        self, ipfs: IpfsClient, client: ChainClient, journal: Journal, account: Account, report: Reporter
+        self, ipfs: IpfsClient, client: ChainClient, journal: Journal, info: JournalInfo, report: Reporter
     ) -> None:
         self._ipfs = ipfs
         self._client = client
         self._journal = journal
-        self._account = account
+        self._info = info
         self._report = report
-        self._news = asyncio.Event()
-        self._over = asyncio.Event()
+        self._wakeup = asyncio.Event()
+        self._trained = asyncio.Event()
 
     def wake(self) -> None:
-        """A step was added to the journal."""
-        self._news.set()
+        """Signal that a step was appended to the journal."""
+        self._wakeup.set()
         if self.ended:
-            self._over.set()
+            self._trained.set()
 
     def end(self) -> None:
-        """The training is over, also if the others took its last steps while this trainer was away."""
-        self._over.set()
-        self._news.set()
+        """Signal that training is complete, even if this trainer missed the last steps."""
+        self._trained.set()
+        self._wakeup.set()
 
-    async def over(self) -> None:
-        """Returns when the training is over, posted or not."""
-        await self._over.wait()
+    async def wait_trained(self) -> None:
+        await self._trained.wait()
 
     @property
     def ended(self) -> bool:
         """Whether the journal holds the job's last step."""
-        return self._journal.last + 1 == self._account.steps
+        return self._journal.last + 1 == self._info.steps
 
     async def run(self, left_behind: Callable[[], bool]) -> None:
-        """Posts each round once it is whole, but the last one; returns when the training is over.
+        """Post each completed round until training ends; `finish` posts the last one with the model's CID.
 
-        The last one is for `finish`, which names the model in it. Who is `left_behind` by the others will not make the
-        round whole that it had begun, and posts what it has of it. Raises PostRefusedError when the chain takes no more.
+        A trainer that is `left_behind` cannot complete its round, so it posts the partial one. Raises PostRefusedError.
         """
         await self._post_rounds()
-        over = False
-        while not over:
+        trained = False
+        while not trained:
             try:
-                async with asyncio.timeout(ALONE_SECONDS):
-                    await self._news.wait()
+                async with asyncio.timeout(IDLE_SECONDS):
+                    await self._wakeup.wait()
             except TimeoutError:
-                await self._post_rounds(begun=left_behind())
+                await self._post_rounds(partial=left_behind())
                 continue
-            self._news.clear()
-            over = self._over.is_set()
+            self._wakeup.clear()
+            trained = self._trained.is_set()
             await self._post_rounds()
 
-    async def _post_rounds(self, *, begun: bool = False) -> None:
-        """Posts whole rounds, and with `begun` also the newest one as far as it has come."""
-        for first, last in self._journal.unposted(self._account.round_steps, ended=begun):
-            if last + 1 < self._account.steps:
-                await self._post_patiently(first, last)
+    async def _post_rounds(self, *, partial: bool = False) -> None:
+        """Post the completed rounds and, with `partial`, the round in progress."""
+        for first, last in self._journal.unposted(self._info.round_steps, ended=partial):
+            if last + 1 < self._info.steps:
+                await self._post_with_retry(first, last)
 
     async def finish(self, checkpoint: str) -> None:
-        """Posts the rest at the end of the training, `checkpoint` (a CID) in the last segment.
+        """Post the remaining segments, with the CID `checkpoint` in the last one.
 
-        However long the chain is away: what is not posted is not paid. Raises PostRefusedError, also once the job has ended.
+        Retries indefinitely, because unposted work is not paid. Raises PostRefusedError, e.g. after the job has ended.
         """
-        left = self._journal.unposted(self._account.round_steps, ended=True)
-        for first, last in left:
-            await self._post_patiently(first, last, checkpoint if (first, last) == left[-1] else "")
+        remaining = self._journal.unposted(self._info.round_steps, ended=True)
+        for first, last in remaining:
+            await self._post_with_retry(first, last, checkpoint if (first, last) == remaining[-1] else "")
 
-    async def _post_patiently(self, first: int, last: int, checkpoint: str = "") -> None:
-        pause = _FIRST_PAUSE
+    async def _post_with_retry(self, first: int, last: int, checkpoint: str = "") -> None:
+        backoff = _INITIAL_BACKOFF
         while True:
             try:
-                return await _whole(asyncio.to_thread(self._post, first, last, checkpoint))
+                return await _run_to_completion(asyncio.to_thread(self._post, first, last, checkpoint))
             except PostRefusedError:
                 raise
             except HydraError as error:
                 self._report("post_delayed", f"steps {first} to {last} not posted yet: {error}", {"first": first})
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+            await asyncio.sleep(backoff)
+            backoff = min(2 * backoff, _MAX_BACKOFF)
 
     def _post(self, first: int, last: int, checkpoint: str) -> None:
-        job_id = self._account.job_id
-        # Its files first: whoever sees the post on chain shall find all of it.
+        job_id = self._info.job_id
+        # Store the files first, so that they are available as soon as the record appears on chain.
         sent = any(self._journal.contributions(first, last))
         segment = self._journal.segment(
             first,
             last,
             job=str(job_id),
-            peer=self._account.peer,
+            peer=self._info.peer,
             results=str(self._ipfs.add(self._journal.results(first, last))),
             contributions=str(self._ipfs.add(self._journal.contributions(first, last))) if sent else "",
             checkpoint=checkpoint,
@@ -135,17 +131,17 @@ class SegmentPoster:
             self._client.training.post_record(job_id, first, last, segment.digest, cid, key=key)
         except RevertedError as error:
             if error.error_name in _FINAL_REVERTS:
-                raise PostRefusedError(f"the chain takes no record of steps {first} to {last}: {error.what}") from error
-            # A crash between the transaction and the note of it: the chain has it.
+                raise PostRefusedError(f"the record of steps {first} to {last} was rejected: {error.what}") from error
+            # A duplicate means that a previous process crashed between the transaction and `mark_posted`.
             if error.error_name != "DuplicateRecord":
                 raise
         self._journal.mark_posted(Posted(first, last, segment.digest, cid))
-        facts = {"first": first, "last": last, "cid": cid, "digest": segment.digest.hex()}
-        self._report("record_posted", f"steps {first} to {last} posted", facts)
+        fields = {"first": first, "last": last, "cid": cid, "digest": segment.digest.hex()}
+        self._report("record_posted", f"steps {first} to {last} posted", fields)
 
 
-async def _whole(work: Coroutine[Any, Any, None]) -> None:
-    """Awaits work in a thread; when cancelled, only once it has ended: nobody writes to a journal that was closed."""
+async def _run_to_completion(work: Coroutine[Any, Any, None]) -> None:
+    """Await `work`, deferring cancellation until it ends so that its thread never writes to a closed journal."""
     task = asyncio.ensure_future(work)
     try:
         await asyncio.shield(task)

@@ -1,6 +1,6 @@
-"""MNIST under chaos: the training never starts again, no sample is counted twice or lost, all end alike.
+"""MNIST under chaos: training never restarts, no sample is duplicated or lost, and all replicas end identical.
 
-`make test-chaos` does 100 things to six trainers; HYDRA_FAULTS=6, six to four. HYDRA_SEED draws others.
+`make test-chaos` injects 100 faults into six trainers; HYDRA_FAULTS=6 injects six into four. HYDRA_SEED sets the seed.
 """
 
 import asyncio
@@ -22,15 +22,16 @@ from hydra_node.training.journal.journal import Journal
 from tests.support.paths import SHARED_DATA
 from tests.support.training.chaos import Trainer, faults
 from tests.support.training.trainers import FIRST_TRAINER, World, is_
+from tests.support.seeds import SEED
 
 DATA = SHARED_DATA
 FAULTS = int(os.environ.get("HYDRA_FAULTS", "6"))
-SEED = int(os.environ.get("HYDRA_SEED", "1"))
 TRAINERS = 6 if FAULTS > 20 else 4
 
 pytestmark = [
     pytest.mark.timeout(1800 + 60 * FAULTS),
-    pytest.mark.skipif("HYDRA_FAULTS" not in os.environ, reason="a run of its own: make test-chaos"),
+    pytest.mark.stress,
+    pytest.mark.skipif("HYDRA_FAULTS" not in os.environ, reason="stress test: make test-chaos"),
     pytest.mark.skipif(not DATA.exists(), reason="the MNIST images of ../shared/data are not here"),
 ]
 
@@ -42,7 +43,7 @@ def mnist() -> tuple[np.ndarray, np.ndarray]:
 
 
 def committed(trainers: list[Trainer]) -> list[records.StepRecord]:
-    """Every step that some trainer has in its journal, from the first on; who has the same one has the same record."""
+    """Return all journaled steps in order, checking that the trainers' records agree."""
     found: dict[int, bytes] = {}
     for trainer in trainers:
         with Journal(trainer.journal) as journal:
@@ -54,7 +55,7 @@ def committed(trainers: list[Trainer]) -> list[records.StepRecord]:
 
 
 def check_samples(spec: TrainingSpec, steps: list[records.StepRecord]) -> None:
-    """Counts each position anew and compares with the ledger: once, or skipped by name."""
+    """Check against the sampler state that each position was trained once or explicitly skipped."""
     ledger = SamplerState()
     counted = np.zeros(2 * len(steps) * spec.global_batch, int)
     for record in steps:
@@ -71,9 +72,9 @@ def check_samples(spec: TrainingSpec, steps: list[records.StepRecord]) -> None:
     print(f"{len(steps)} steps, {ledger.cursor} samples, {named.sum()} of them skipped by name")
 
 
-async def test_chaos_costs_no_step_and_no_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HYDRA_HOME", str(tmp_path / "home"))
-    # Each trainer's folder keeps its errors.log: it shows what became of a run that hangs or fails.
+    # To debug a hang or failure, see errors.log in each trainer's folder.
     monkeypatch.setenv("HYDRA_LOG", "info")
     async with World.start(tmp_path) as world:
         images, labels = mnist()
@@ -82,23 +83,23 @@ async def test_chaos_costs_no_step_and_no_sample(tmp_path: Path, monkeypatch: py
         for trainer in trainers:
             await trainer.start()
         for trainer in trainers:
-            await trainer.processes[0].hear(is_("waiting"), 300)
-        # More steps than there is time for: the test ends when everything has happened.
+            await trainer.processes[0].wait_for(is_("waiting"), 300)
+        # More steps than can finish: the test ends after the last fault.
         spec = digits_spec(dataset, seed=SEED, steps=100_000, round_steps=50, min_trainers=TRAINERS).model_copy(
             update={
                 "shape": (28, 28),
                 "model": CnnSpec(family="cnn", channels=(8, 16), depth=1),
                 "optimizer": AdamWSpec(name="adamw", lr=1e-3),
-                "held_out": 0.2,
+                "validation_split": 0.2,
                 "global_batch": 128,
             }
         )
         job = await asyncio.to_thread(world.open_job, spec)
-        await asyncio.gather(*(trainer.at_work() for trainer in trainers))
+        await asyncio.gather(*(trainer.wait_for_step() for trainer in trainers))
         await faults(trainers, FAULTS, SEED)
         newest = max(event["step"] for trainer in trainers for event in trainer.steps())
         for trainer in trainers:
-            await trainer.processes[-1].hear(lambda event: event["event"] == "step" and event["step"] > newest, 300)
+            await trainer.processes[-1].wait_for(lambda event: event["event"] == "step" and event["step"] > newest, 300)
 
         for trainer in trainers:
             taken = [event["step"] for event in trainer.steps()]
@@ -112,7 +113,7 @@ async def test_chaos_costs_no_step_and_no_sample(tmp_path: Path, monkeypatch: py
         saved = [event for process in world.trainers for event in process.events if event["event"] == "checkpoint"]
         model = max(saved, key=lambda event: int(event["step"]))
         as_long = spec.model_copy(update={"steps": model["step"]})
-        alone = await asyncio.to_thread(train_single, as_long, loaded.samples, loaded.held_out)
-        together = model["held_out_accuracy"]
+        alone = await asyncio.to_thread(train_single, as_long, loaded.samples, loaded.validation)
+        together = model["validation_accuracy"]
         print(f"accuracy after {model['step']} steps {together:.4f}, in one process {alone.test_accuracy:.4f}")
         assert abs(together - alone.test_accuracy) <= 0.02

@@ -1,4 +1,4 @@
-"""`hydra-node doctor` and `hydra-node peers` name what is wrong and what to do; what the chain says of peers."""
+"""`hydra-node doctor`, `hydra-node peers`, and on-chain peer discovery and admission."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def items(text: str) -> list[dict[str, Any]]:
     return found
 
 
-def test_a_machine_with_nothing_on_it_is_told_what_to_do(tmp_path: Path) -> None:
+def test_doctor_suggests_fixes_on_a_fresh_machine(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -42,7 +42,7 @@ def test_a_machine_with_nothing_on_it_is_told_what_to_do(tmp_path: Path) -> None
         done = run_in(tmp_path, "doctor", "--json", "--listen", place, "--data-dir", str(a_file))
     assert done.returncode == 1
     problems = {item["check"]: item["problem"] for item in items(done.stdout)}
-    assert "is no folder" in problems["disk"]
+    assert "is not a directory" in problems["disk"]
     assert "hydra-node wallet new" in problems["keys"]
     assert "hydra-node devnet up" in problems["chain"]
     assert "another port" in problems["port"]
@@ -63,7 +63,7 @@ def test_a_devnet_is_healthy(hydra: Command) -> None:
     ]
 
 
-def test_a_wallet_without_money_is_told_how_to_get_some(hydra: Command) -> None:
+def test_doctor_suggests_funding_an_empty_wallet(hydra: Command) -> None:
     assert hydra("wallet", "new", "poor").returncode == 0
     done = hydra("doctor", "--wallet", "poor", "--json")
     assert done.returncode == 1
@@ -73,7 +73,7 @@ def test_a_wallet_without_money_is_told_how_to_get_some(hydra: Command) -> None:
     assert "hydra-node devnet fund 0x" in problems["money"]
 
 
-async def test_peers_that_answer_and_peers_that_do_not(tmp_path: Path) -> None:
+async def test_peers_reports_reachability(tmp_path: Path) -> None:
     async with PeerNode.start(Identity.generate()) as node:
         assert node.address is not None
         gone = PeerAddress(node.address.host, node.address.port, Identity.generate().peer_id)
@@ -85,7 +85,7 @@ async def test_peers_that_answer_and_peers_that_do_not(tmp_path: Path) -> None:
     assert "another peer answered" in absent["problem"]
 
 
-async def test_old_ports_of_a_peer_that_answers_are_left_out(tmp_path: Path) -> None:
+async def test_peers_omits_stale_ports(tmp_path: Path) -> None:
     file = tmp_path / "nodes" / "me" / "peer" / "peers.json"
     file.parent.mkdir(parents=True)
     async with PeerNode.start(Identity.generate()) as node, PeerNode.start(Identity.generate()) as other:
@@ -100,15 +100,13 @@ async def test_old_ports_of_a_peer_that_answers_are_left_out(tmp_path: Path) -> 
     ]
 
 
-async def test_who_knows_only_the_chain_finds_the_others(
-    home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_peer_discovery_through_the_chain(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     known = network_file.read(home / "devnet")
     assert known is not None
     deployment = home / "devnet" / "deployment.json"
     client = connect(known.rpc, deployment, WalletStore(home / "keystore").load("me", PASSWORD), tmp_path)
     monkeypatch.setenv("HYDRA_HOME", str(tmp_path))
-    monkeypatch.setattr(rendezvous, "LONELY_SECONDS", 0.5)
+    monkeypatch.setattr(rendezvous, "ISOLATED_POLL_SECONDS", 0.5)
     await asyncio.to_thread(stake_up_to, client, parse_hydra("10 HYDRA"))
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -116,19 +114,19 @@ async def test_who_knows_only_the_chain_finds_the_others(
     trainer = Participant("me", data_dir=tmp_path / "trainer", listen=place, announce="127.0.0.1")
     newcomer = Participant("you", data_dir=tmp_path / "newcomer")
     async with newcomer.host(connect(known.rpc, deployment)) as early, trainer.host(client) as host:
-        assert host.address in await asyncio.to_thread(rendezvous.announced, client)
+        assert host.address in await asyncio.to_thread(rendezvous.announced_peers, client)
         assert not await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
         async with asyncio.timeout(30):
-            while not early.node.dht.contacts:  # noqa: ASYNC110  a node does not say when it has joined
+            while not early.node.dht.contacts:  # noqa: ASYNC110  no event signals the DHT join
                 await asyncio.sleep(0.1)
         assert host.address in await early.node.resolve(host.peer_id)
         arguments = ["doctor", "--json", "--rpc", known.rpc, "--deployment", str(deployment)]
         done = await asyncio.to_thread(run_in, tmp_path, *arguments)
         assert done.stdout, done.stderr
-        assert {item["check"]: item["found"] for item in items(done.stdout)}["peers"] == "1 of 1 answer"
+        assert {item["check"]: item["found"] for item in items(done.stdout)}["peers"] == "1 of 1 responded"
 
 
-async def test_a_peer_without_the_demanded_stake_is_refused_at_the_handshake(home: Path, tmp_path: Path) -> None:
+async def test_peer_below_min_stake_is_rejected_at_handshake(home: Path, tmp_path: Path) -> None:
     known = network_file.read(home / "devnet")
     assert known is not None
     wallet = WalletStore(home / "keystore").load("me", PASSWORD)
@@ -138,7 +136,7 @@ async def test_a_peer_without_the_demanded_stake_is_refused_at_the_handshake(hom
     await asyncio.to_thread(bind_peer, client, trainer)
     for minimum, admitted in (("10 HYDRA", True), ("1000000 HYDRA", False)):
         gate = StakeGate(client, parse_hydra(minimum))
-        await asyncio.to_thread(gate.look)
+        await asyncio.to_thread(gate.refresh)
         options = NodeOptions(TransportOptions(admit=gate.admits))
         async with PeerNode.start(Identity.generate(), options=options) as demanding:
             assert demanding.address is not None
@@ -147,9 +145,9 @@ async def test_a_peer_without_the_demanded_stake_is_refused_at_the_handshake(hom
                 PeerNode.start(trainer, bootstrap=[demanding.address]) as staked,
             ):
                 with pytest.raises(PeerUnreachableError, match="not admitted"):
-                    await refused.seen_by(demanding.address)
+                    await refused.request_dial_back(demanding.address)
                 if admitted:
-                    await staked.seen_by(demanding.address)
+                    await staked.request_dial_back(demanding.address)
                 else:
                     with pytest.raises(PeerUnreachableError, match="not admitted"):
-                        await staked.seen_by(demanding.address)
+                        await staked.request_dial_back(demanding.address)

@@ -1,4 +1,4 @@
-"""Trainers as real processes on a real chain: they end alike, survive a kill, are paid, are put out for cheating."""
+"""Trainer processes on a real chain: identical models, crash recovery, rewards and bans."""
 
 import asyncio
 from pathlib import Path
@@ -35,7 +35,7 @@ NOWHERE = "bafyreiepcdjchzpfvsajpm4jiw5f6arhth52ojpxj2onzyzsqttzbqu5t4"
 
 
 def posted(world: World, job: int) -> dict[str, list[SegmentDocument]]:
-    """Every segment on chain, fetched by the sponsor's host, by trainer."""
+    """Fetch every posted segment through the sponsor's host, grouped by trainer."""
     client = world.client(0)
     found: dict[str, list[SegmentDocument]] = {}
     for event in client.events.poll(0):
@@ -46,20 +46,20 @@ def posted(world: World, job: int) -> dict[str, list[SegmentDocument]]:
 
 
 async def trained(trainers: list[TrainerProcess]) -> list[str]:
-    return [(await trainer.hear(is_("trained")))["digest"] for trainer in trainers]
+    return [(await trainer.wait_for(is_("trained")))["digest"] for trainer in trainers]
 
 
-async def test_trainers_end_alike_are_paid_and_match_one_process(tmp_path: Path) -> None:
+async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         spec = await asyncio.to_thread(job_spec, world, 40)
         trainers = [await world.train(account) for account in (A, B, C)]
         for trainer in trainers:
-            await trainer.hear(is_("waiting"))
+            await trainer.wait_for(is_("waiting"))
         job = await asyncio.to_thread(world.open_job, spec)
         digests = await trained(trainers)
         assert len(set(digests)) == 1, "members ended different"
         for trainer in trainers:
-            await trainer.hear(is_("awaiting_settlement"))
+            await trainer.wait_for(is_("awaiting_settlement"))
 
         opened = next(e for e in world.client(0).events.poll(0) if e.name == "JobOpened" and e.args["jobId"] == job)
         for account in (A, B, C):
@@ -74,29 +74,29 @@ async def test_trainers_end_alike_are_paid_and_match_one_process(tmp_path: Path)
         loaded = await asyncio.to_thread(load, world.client(0), world.host.ipfs, job)
         alone = await asyncio.to_thread(train_single, spec, loaded.samples, loaded.samples)
         together = read_checkpoint(spec, model)
-        # Not closer: AdamW divides by the root of squares, so that the last bits of tiny gradients grow.
+        # AdamW's normalization amplifies rounding errors in tiny gradients, so the tolerance cannot be tighter.
         assert np.linalg.norm(together - alone.parameters) <= 2e-2 * np.linalg.norm(alone.parameters)
 
         await asyncio.to_thread(world.settle, job, {A: 3 * HYDRA, B: 2 * HYDRA, C: HYDRA})
         for trainer, wei in zip(trainers, (3 * HYDRA, 2 * HYDRA, HYDRA), strict=True):
-            done = await trainer.hear(is_("done"))
+            done = await trainer.wait_for(is_("done"))
             assert (done["steps"], done["claimed"]) == (40, wei)
             assert await trainer.end() == 0
 
 
-async def test_a_killed_trainer_comes_back_and_posts_what_it_had_left(tmp_path: Path) -> None:
+async def test_killed_trainer_rejoins_and_posts_its_backlog(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
-        # Slow enough that the killed one is back before the end.
+        # Slow enough for the killed trainer to rejoin before the job ends.
         job, trainers = await begin(world, 400, A, B, C, cpu_limit=0.1)
-        await trainers[2].hear(at(30))
+        await trainers[2].wait_for(at(30))
         trainers[2].process.kill()
         await trainers[2].end()
         last = trainers[2].steps()[-1]["step"]
         back = await world.train(C)
-        first = (await back.hear(is_("step")))["step"]
+        first = (await back.wait_for(is_("step")))["step"]
         assert first > last, "the training started anew"
         assert len(set(await trained([trainers[0], trainers[1], back]))) == 1
-        await back.hear(is_("awaiting_settlement"))
+        await back.wait_for(is_("awaiting_settlement"))
 
         mine = (await asyncio.to_thread(posted, world, job))[wallet(C).address]
         steps = [entry.step for segment in mine for entry in segment.entries]
@@ -105,57 +105,57 @@ async def test_a_killed_trainer_comes_back_and_posts_what_it_had_left(tmp_path: 
         assert max(steps) == 399
 
 
-async def test_a_banned_trainer_is_put_out_and_the_others_go_on(tmp_path: Path) -> None:
+async def test_banned_trainer_is_ejected_and_training_continues(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         spec = await asyncio.to_thread(job_spec, world, 300)
         trainers = [await world.train(account, cpu_limit=0.1) for account in (A, B)]
         cheat = await world.train(C, adversary="equivocate@5")
         for trainer in (*trainers, cheat):
-            await trainer.hear(is_("waiting"))
+            await trainer.wait_for(is_("waiting"))
         job = await asyncio.to_thread(world.open_job, spec)
-        await cheat.hear(at(10))
+        await cheat.wait_for(at(10))
         await asyncio.to_thread(world.settle, job, {}, cheats=(C,), last=False)
-        await cheat.hear(is_("banned"))
+        await cheat.wait_for(is_("banned"))
         assert len(set(await trained(trainers))) == 1
         steps = trainers[0].steps()
-        # Where a slow machine leaves only owners who were told the same, there is nothing to see.
+        # On a slow machine all remaining shard owners may receive the same version, which hides the equivocation.
         left_out = [step["step"] for step in steps if (step["peers"], step["contributors"]) == (3, 2)]
         assert left_out and max(left_out) > 5, "who signs two contributions to a step has none"
         assert steps[-1]["peers"] == 2
         await asyncio.to_thread(world.settle, job, {A: HYDRA})
-        assert (await cheat.hear(is_("failed")))["error"] == "Banned"
+        assert (await cheat.wait_for(is_("failed")))["error"] == "BannedError"
         assert await cheat.end() == 2
         assert world.client(0).stakes.stake_of(Role.TRAINER, wallet(C).address) == STAKE - PENALTY
 
 
-async def test_a_newer_job_that_nobody_serves_keeps_no_trainer_away(tmp_path: Path) -> None:
+async def test_unavailable_newer_job_is_skipped(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         spec = await asyncio.to_thread(job_spec, world, 40)
         job = await asyncio.to_thread(world.open_job, spec)
         dead = await asyncio.to_thread(world.open_job, spec, NOWHERE)
         trainers = [await world.train(account) for account in (A, B)]
         for trainer in trainers:
-            assert (await trainer.hear(is_("passed_over")))["job"] == dead
-        assert [(await trainer.hear(is_("joined")))["job"] for trainer in trainers] == [job, job]
+            assert (await trainer.wait_for(is_("passed_over")))["job"] == dead
+        assert [(await trainer.wait_for(is_("joined")))["job"] for trainer in trainers] == [job, job]
         await trained(trainers)
         assert not any(world.client(0).training.trainers(dead))
 
 
-async def test_a_job_that_is_over_takes_no_trainer(tmp_path: Path) -> None:
+async def test_ended_job_rejects_trainers(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         spec = await asyncio.to_thread(job_spec, world, 40)
         job = await asyncio.to_thread(world.open_job, spec)
         await asyncio.to_thread(world.settle, job, {})
         trainer = await world.train(A, job=job)
-        failed = await trainer.hear(is_("failed"))
+        failed = await trainer.wait_for(is_("failed"))
         assert failed["error"] == "RegistrationError"
         assert not world.client(0).training.trainers(job)
 
 
-async def test_a_trainer_that_is_told_to_stop_leaves_and_the_others_go_on_at_once(tmp_path: Path) -> None:
+async def test_graceful_leave_does_not_stall_the_swarm(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         _, trainers = await begin(world, 120, A, B, C, cpu_limit=0.1)
-        await trainers[2].hear(at(10))
+        await trainers[2].wait_for(at(10))
         trainers[2].process.terminate()
         await trainers[2].end()
         assert not (tmp_path / f"trainer-{C}" / "errors.log").read_text().count("was never retrieved")
@@ -163,29 +163,29 @@ async def test_a_trainer_that_is_told_to_stop_leaves_and_the_others_go_on_at_onc
         assert trainers[0].steps()[-1]["peers"] == 2
 
 
-async def test_a_trainer_whose_owner_needed_the_machine_trains_on_afterwards(tmp_path: Path) -> None:
+async def test_paused_trainer_resumes(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         spec = await asyncio.to_thread(job_spec, world, 100_000)
         job = await asyncio.to_thread(world.open_job, spec)
         trainers = [await world.train(account, cpu_limit=0.1, job=job) for account in (A, B)]
-        await asyncio.gather(*(trainer.hear(at(2)) for trainer in trainers))
+        await asyncio.gather(*(trainer.wait_for(at(2)) for trainer in trainers))
         busy = tmp_path / f"trainer-{B}" / "busy"
         busy.touch()
-        await trainers[1].hear(is_("paused"))
+        await trainers[1].wait_for(is_("paused"))
         reached = trainers[1].steps()[-1]["step"]
-        await trainers[0].hear(at(reached + 2))
+        await trainers[0].wait_for(at(reached + 2))
         busy.unlink()
-        await trainers[1].hear(is_("resumed"))
-        await trainers[1].hear(at(reached + 3))
+        await trainers[1].wait_for(is_("resumed"))
+        await trainers[1].wait_for(at(reached + 3))
 
 
-async def test_the_model_of_a_trainer_that_was_killed_before_it_could_post_it_is_found(tmp_path: Path) -> None:
+async def test_final_model_survives_a_crash_before_posting(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         spec = (await asyncio.to_thread(job_spec, world, 40)).model_copy(update={"min_trainers": 1})
         job = await asyncio.to_thread(world.open_job, spec)
         trainer = await world.train(A, job=job)
-        model = (await trainer.hear(is_("trained")))["checkpoint"]
+        model = (await trainer.wait_for(is_("trained")))["checkpoint"]
         trainer.process.kill()
         await trainer.end()
-        await (await world.train(A, job=job)).hear(is_("awaiting_settlement"))
+        await (await world.train(A, job=job)).wait_for(is_("awaiting_settlement"))
         assert str((await final_checkpoint(world.client(0), world.host.ipfs, job))[0]) == model

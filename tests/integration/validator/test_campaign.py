@@ -27,7 +27,7 @@ from hydra_validator.published import fetch
 from hydra_validator.rounds import ScoringAgent
 from hydra_validator.scoring.report import verify
 from hydra_validator.watch import Watch
-from tests.support.chain.projection_check import assert_books_are_the_contracts
+from tests.support.chain.projection_check import assert_projection_matches_contracts
 from tests.support.validator.validators import (
     HYDRA,
     TERMS,
@@ -143,34 +143,6 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
     assert facts["score"] == f"{honest_one.buckets[7]} of 64"
     assert len(facts["nearest_in_the_reference"]) == 5 and facts["picture"]
     assert [validator.stop() for validator in honest] == [130, 130]
-    await asyncio.to_thread(assert_books_are_the_contracts, sponsor_client)
+    await asyncio.to_thread(assert_projection_matches_contracts, sponsor_client)
 
 
-async def test_a_wallet_without_stake_is_told_so_in_one_line(world: World) -> None:
-    world.fund("validator-a")
-    async with Host.start(world.folder / "host") as host:
-        validator = world.validator("validator-a", str(host.address), "--stake", "")
-        status = await asyncio.to_thread(validator.process.wait, 60)  # type: ignore[union-attr]  # just started
-        assert status == 2
-        lines = validator.errors().strip().splitlines()
-        assert len(lines) == 1 and "nothing at stake" in lines[0] and "--stake" in lines[0]
-
-
-async def test_bad_input_is_one_line_and_exit_2(world: World) -> None:
-    world.fund("validator-a")
-    home = world.folder / "validator-a"
-    wrong = world.folder / "wrong"
-    wrong.write_text("not the password")
-    for options, told in (
-        (("--rpc", "http://127.0.0.1:1"), "127.0.0.1:1"),
-        (("--deployment", str(world.folder / "nowhere.json")), "nowhere.json"),
-        (("--password-file", str(wrong)), "password"),
-        (("--stake", "much"), "much"),
-        (("--stake", "0 HYDRA"), "0 HYDRA"),
-        ((), "not a peer id"),
-    ):
-        (home / "errors.txt").unlink(missing_ok=True)
-        validator = world.validator("validator-a", "/ip4/127.0.0.1/tcp/1/p2p/x", *options)
-        assert await asyncio.to_thread(validator.process.wait, 60) == 2, validator.errors()  # type: ignore[union-attr]  # just started
-        lines = validator.errors().strip().splitlines()
-        assert len(lines) == 1 and told in lines[0], lines

@@ -30,6 +30,8 @@ from hydra_node.host import Host
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import TrainingSpec
+from tests.support.chain.snapshots import deployed_chain
+from hydra_node.chain.deployment import Deployment
 
 HYDRA = 10**18
 SPONSOR, VALIDATOR = 1, 2
@@ -127,12 +129,11 @@ class World:
     @classmethod
     @contextlib.asynccontextmanager
     async def start(cls, folder: Path, parameters: Parameters | None = None) -> AsyncIterator[Self]:
-        spec = chains.ChainSpec("embedded", block_time=1)
-        with await asyncio.to_thread(chains.launch, spec, folder / "chain.log") as chain:
+        with deployed_chain(folder, parameters or Parameters()) as chain:
             rpc = Rpc(chain.rpc_url)
             sender = Sender(rpc, wallet(0), folder / "deployer")
             path = folder / "deployment.json"
-            deployment = await asyncio.to_thread(deploy, rpc, sender, path, parameters or Parameters())
+            deployment = Deployment.load(path)
             grants = {wallet(account).address: Funds(tokens=2_000 * HYDRA) for account in range(1, 9)}
             await asyncio.to_thread(fund, sender, deployment, grants)
             async with Host.start(folder / "sponsor") as host:

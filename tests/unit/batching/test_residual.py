@@ -1,4 +1,4 @@
-"""What the learned policy knows beyond water-filling, and that it can be trusted with it."""
+"""The learned policy: gains over water-filling, fallback, estimators and the simulator."""
 
 import numpy as np
 import pytest
@@ -7,70 +7,70 @@ from hydra_node.batching import network
 from hydra_node.batching.estimator import CostEstimator
 from hydra_node.batching.features import FEATURES
 from hydra_node.batching.forecast import Forecast
-from hydra_node.batching.policy import SharePolicy, WaterFill
-from hydra_node.batching.residual import Residual, shipped_weights
+from hydra_node.batching.policy import BatchPolicy, WaterFill
+from hydra_node.batching.residual import Residual, pretrained_weights
 from hydra_node.testing.batching.cluster import SCENARIOS, Cluster
 
 WORKERS, BATCH = 8, 512
 EVERYBODY = np.ones(WORKERS, dtype=bool)
 
 
-def mean_seconds(policy: SharePolicy, scenario: str, seeds: range, steps: int) -> np.ndarray:
+def mean_seconds(policy: BatchPolicy, scenario: str, seeds: range, steps: int) -> np.ndarray:
     cluster = Cluster([SCENARIOS[scenario] for _ in seeds], [*seeds], WORKERS, BATCH)
     total = np.zeros(len(seeds))
     for step in range(steps):
-        shares = policy.plan(BATCH, cluster.costs.present)
-        assert (shares.sum(axis=-1) == BATCH).all()
-        seconds, seen = cluster.work(shares)
-        policy.observe(shares, seen.compute_seconds, seen.overhead_seconds)
+        sizes = policy.plan(BATCH, cluster.costs.present)
+        assert (sizes.sum(axis=-1) == BATCH).all()
+        seconds, seen = cluster.step(sizes)
+        policy.observe(sizes, seen.compute_seconds, seen.overhead_seconds)
         total += seconds if step >= 20 else 0.0
     return total
 
 
 @pytest.mark.parametrize(("scenario", "bar"), [("periodic", 0.85), ("jitter", 0.95), ("mix", 0.96), ("static", 1.01)])
-def test_the_shipped_policy_is_faster_where_something_can_be_known(scenario: str, bar: float) -> None:
+def test_pretrained_policy_beats_water_filling_on_predictable_load(scenario: str, bar: float) -> None:
     seeds = range(500, 510)
     learned = mean_seconds(Residual((len(seeds), WORKERS)), scenario, seeds, 150)
     plain = mean_seconds(WaterFill((len(seeds), WORKERS)), scenario, seeds, 150)
     assert float((learned / plain).mean()) <= bar
 
 
-def test_weights_of_zero_are_water_filling() -> None:
+def test_zero_weights_reproduce_water_filling() -> None:
     seeds = range(5)
     zero = mean_seconds(Residual((len(seeds), WORKERS), network.zeros()), "mix", seeds, 100)
     plain = mean_seconds(WaterFill((len(seeds), WORKERS)), "mix", seeds, 100)
     assert zero == pytest.approx(plain, rel=0.01)
 
 
-def test_the_order_of_the_workers_does_not_matter() -> None:
+def test_network_is_permutation_equivariant() -> None:
     luck = np.random.default_rng(1)
     features, present = luck.normal(size=(12, FEATURES)), np.ones(12)
     order = luck.permutation(12)
-    change, leave_out = network.corrections(shipped_weights(), features, present)
-    again, again_out = network.corrections(shipped_weights(), features[order], present)
+    change, exclude = network.corrections(pretrained_weights(), features, present)
+    again, again_out = network.corrections(pretrained_weights(), features[order], present)
     assert np.abs(change).max() > 0.01
     assert again == pytest.approx(change[order])
-    assert again_out == pytest.approx(leave_out[order])
+    assert again_out == pytest.approx(exclude[order])
 
 
-def test_a_few_thousand_weights_are_enough() -> None:
-    assert sum(value.size for value in shipped_weights().values()) < 5000
+def test_parameter_count_is_small() -> None:
+    assert sum(value.size for value in pretrained_weights().values()) < 5000
 
 
-def test_the_guard_drops_a_bad_policy_and_only_that() -> None:
+def test_fallback_triggers_only_for_a_bad_policy() -> None:
     bad = dict(network.zeros())
-    # Gives most to whoever has little.
+    # Invert the baseline: slow workers get the largest batches.
     bad["direct"][12, 0] = -2.0
     seeds = range(5)
     policy = Residual((len(seeds), WORKERS), bad)
     mean_seconds(policy, "static", seeds, 100)
-    assert policy.guard.fallen.all()
+    assert policy.fallback.active.all()
     good = Residual((len(seeds), WORKERS))
     mean_seconds(good, "static", seeds, 100)
-    assert not good.guard.fallen.any()
+    assert not good.fallback.active.any()
 
 
-def test_what_comes_back_regularly_is_foreseen() -> None:
+def test_forecast_predicts_periodic_load() -> None:
     forecast = Forecast((2,))
     costs = [np.array([1.0 if step % 15 < 4 else 0.0, 0.5]) for step in range(91)]
     steady = costs[0]
@@ -84,48 +84,48 @@ def test_what_comes_back_regularly_is_foreseen() -> None:
     assert max(errors) < 0.1
 
 
-def test_a_share_that_does_not_fit_into_memory_is_not_given_again() -> None:
+def test_batch_that_exceeds_memory_is_not_repeated() -> None:
     costs = CostEstimator((1,))
     overhead = np.array([0.01])
-    share = 40
+    size = 40
     tried = []
     for _ in range(40):
-        samples = np.array([share])
-        tried.append(share)
-        costs.observe(samples, np.array([0.002 * share * (5 if share > 100 else 1)]), overhead)
-        share = int(min(150, 2 * share, costs.limit[0]))
-    assert sum(share > 100 for share in tried) <= 4
-    assert all(90 <= share <= 100 for share in tried[-20:])
+        samples = np.array([size])
+        tried.append(size)
+        costs.observe(samples, np.array([0.002 * size * (5 if size > 100 else 1)]), overhead)
+        size = int(min(150, 2 * size, costs.limit[0]))
+    assert sum(size > 100 for size in tried) <= 4
+    assert all(90 <= size <= 100 for size in tried[-20:])
 
 
-def test_a_hiccup_is_not_taken_for_a_full_memory_for_long() -> None:
+def test_memory_limit_from_a_transient_slowdown_expires() -> None:
     costs = CostEstimator((1,))
-    shares = []
+    sizes = []
     for step in range(40):
-        share = int(min(100 + step, costs.limit[0]))
+        size = int(min(100 + step, costs.limit[0]))
         slow = 6 if step == 5 else 1
-        costs.observe(np.array([share]), np.array([0.002 * share * slow]), np.array([0.01]))
-        shares.append(share)
-    assert shares[6] < 105
-    assert shares[-1] == 139
+        costs.observe(np.array([size]), np.array([0.002 * size * slow]), np.array([0.01]))
+        sizes.append(size)
+    assert sizes[6] < 105
+    assert sizes[-1] == 139
 
 
-def test_luck_depends_on_the_seed_alone() -> None:
+def test_episode_depends_only_on_its_seed() -> None:
     alone = Cluster([SCENARIOS["mix"]], [7], WORKERS, BATCH)
     together = Cluster([SCENARIOS["static"], SCENARIOS["mix"]], [3, 7], WORKERS, BATCH)
     for _ in range(60):
         assert alone.costs.overhead[0].tolist() == together.costs.overhead[1].tolist()
         assert alone.costs.per_sample[0].tolist() == together.costs.per_sample[1].tolist()
-        alone.work(np.full((1, WORKERS), 64))
-        together.work(np.full((2, WORKERS), 64))
+        alone.step(np.full((1, WORKERS), 64))
+        together.step(np.full((2, WORKERS), 64))
 
 
-def test_nobody_is_faster_than_the_oracle() -> None:
+def test_oracle_is_a_lower_bound() -> None:
     luck = np.random.default_rng(2)
     cluster = Cluster(list(SCENARIOS.values()), [*range(len(SCENARIOS))], WORKERS, BATCH)
     for _ in range(30):
-        shares = luck.multinomial(BATCH, luck.dirichlet(np.ones(WORKERS), len(SCENARIOS))) * cluster.costs.present
-        missing = BATCH - shares.sum(axis=-1)
-        shares[np.arange(len(shares)), cluster.costs.present.argmax(axis=-1)] += missing
-        assert (cluster.costs.step_seconds(shares) >= cluster.costs.best_seconds(BATCH) * 0.999).all()
-        cluster.work(shares)
+        sizes = luck.multinomial(BATCH, luck.dirichlet(np.ones(WORKERS), len(SCENARIOS))) * cluster.costs.present
+        missing = BATCH - sizes.sum(axis=-1)
+        sizes[np.arange(len(sizes)), cluster.costs.present.argmax(axis=-1)] += missing
+        assert (cluster.costs.step_seconds(sizes) >= cluster.costs.best_seconds(BATCH) * 0.999).all()
+        cluster.step(sizes)

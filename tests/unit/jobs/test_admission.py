@@ -1,11 +1,11 @@
-"""Only peers whose key and wallet vouch for each other are admitted."""
+"""Only peers with a valid binding of key and wallet are admitted."""
 
 from typing import Any
 
 import pytest
 
 from hydra_node.chain.events.logs import Event
-from hydra_node.jobs.admission import Reputation, Roster, binding_holds, reputations, roster, sign_binding
+from hydra_node.jobs.admission import Reputation, Roster, reputations, roster, sign_binding, verify_binding
 from hydra_node.p2p.identity import Identity
 
 CHAIN, REGISTRY = 1337, "0x" + "aB" * 20
@@ -38,7 +38,7 @@ def test_a_bound_peer_that_joined_is_a_trainer(peer: Identity) -> None:
     assert read(bound(peer, ALICE), joined(peer, ALICE)) == Roster({peer.peer_id: ALICE}, {})
 
 
-def test_a_peer_of_another_job_is_not(peer: Identity) -> None:
+def test_peer_of_another_job_is_not_admitted(peer: Identity) -> None:
     assert not read(bound(peer, ALICE), joined(peer, ALICE, job=8)).trainers
 
 
@@ -49,12 +49,12 @@ def test_a_stolen_key_is_not_admitted(peer: Identity) -> None:
     assert read(*events, bound(peer, ALICE), joined(peer, ALICE)).trainers == {peer.peer_id: ALICE}
 
 
-def test_a_banned_trainer_is_put_out(peer: Identity) -> None:
+def test_banned_trainer_is_removed(peer: Identity) -> None:
     ban = event("TrainerBanned", jobId=7, trainer=ALICE, slashed=1)
     assert read(bound(peer, ALICE), joined(peer, ALICE), ban) == Roster({}, {peer.peer_id: ALICE})
 
 
-def test_a_reputation_counts_jobs_and_bans_of_the_peer_and_not_of_who_claims_its_key(peer: Identity) -> None:
+def test_reputation_counts_jobs_and_bans_but_ignores_impostors(peer: Identity) -> None:
     ban = event("TrainerBanned", jobId=8, trainer=ALICE, slashed=1)
     stolen = sign_binding(peer, CHAIN, REGISTRY, ALICE)
     thief = [bound(peer, MALLORY, stolen), joined(peer, MALLORY, job=9)]
@@ -66,14 +66,12 @@ def test_a_reputation_counts_jobs_and_bans_of_the_peer_and_not_of_who_claims_its
     ("chain", "registry", "wallet"),
     [(1, REGISTRY, ALICE), (CHAIN, "0x" + "cd" * 20, ALICE), (CHAIN, REGISTRY, MALLORY)],
 )
-def test_a_binding_serves_one_chain_one_registry_and_one_wallet(
-    peer: Identity, chain: int, registry: str, wallet: str
-) -> None:
+def test_binding_is_scoped_to_chain_registry_and_wallet(peer: Identity, chain: int, registry: str, wallet: str) -> None:
     signature = sign_binding(peer, CHAIN, REGISTRY, ALICE)
-    assert binding_holds(peer.public_key, signature, CHAIN, REGISTRY.lower(), ALICE.lower())
-    assert not binding_holds(peer.public_key, signature, chain, registry, wallet)
+    assert verify_binding(peer.public_key, signature, CHAIN, REGISTRY.lower(), ALICE.lower())
+    assert not verify_binding(peer.public_key, signature, chain, registry, wallet)
 
 
-def test_malformed_keys_and_signatures_are_false(peer: Identity) -> None:
-    assert not binding_holds(b"short", bytes(64), CHAIN, REGISTRY, ALICE)
-    assert not binding_holds(peer.public_key, b"", CHAIN, REGISTRY, ALICE)
+def test_malformed_keys_and_signatures_are_rejected(peer: Identity) -> None:
+    assert not verify_binding(b"short", bytes(64), CHAIN, REGISTRY, ALICE)
+    assert not verify_binding(peer.public_key, b"", CHAIN, REGISTRY, ALICE)

@@ -1,4 +1,4 @@
-"""The model of a finished job is found although trainers have left."""
+"""The final checkpoint is found even when some trainers are offline."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STEPS = 10
 
 
 class Store:
-    """What those who are still there serve; `asked` is what was looked for."""
+    """The content that online peers serve; `asked` records the requests."""
 
     def __init__(self) -> None:
         self.held = {str(cid_of(MODEL)): MODEL}
@@ -51,7 +51,7 @@ def chain(events: list[Any], banned: str = "") -> Any:
     )
 
 
-async def test_only_the_last_record_of_each_trainer_is_looked_for() -> None:
+async def test_only_the_last_record_of_each_trainer_is_fetched() -> None:
     store: Any = Store()
     model = str(cid_of(MODEL))
     events = [posted(store, "ada", number) for number in range(3)] + [posted(store, "ada", 3, model=model)]
@@ -61,7 +61,7 @@ async def test_only_the_last_record_of_each_trainer_is_looked_for() -> None:
     assert sorted(store.asked) == sorted([events[3].args["cid"], events[7].args["cid"], model])
 
 
-async def test_who_was_banned_has_no_say() -> None:
+async def test_banned_trainers_are_ignored() -> None:
     store: Any = Store()
     with pytest.raises(NoModelError):
         await final_checkpoint(chain([posted(store, "eve", 0, model="bafy")], banned="eve"), store, 2)

@@ -1,4 +1,4 @@
-"""Which job a trainer takes that is told to take any."""
+"""Job selection with `--job auto`."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -12,7 +12,7 @@ STEPS = 100
 
 
 def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[int, int]) -> Any:
-    """Jobs in the order of their numbers; who has `joined` them with which key, and `reached` which step."""
+    """Fake a chain from each job's state, the peer key that `joined` it and the step `reached`."""
 
     def find(name: str, **args: Any) -> list[Any]:
         if name == "TrainingOpened":
@@ -32,7 +32,7 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
     )
 
 
-def test_a_trainer_goes_on_with_what_it_has_begun_before_it_takes_the_newest() -> None:
+def test_jobs_in_progress_come_before_newer_jobs() -> None:
     states = dict.fromkeys(range(1, 7), State.COLLECTING) | {3: State.CHALLENGE}
     stranger = Identity.generate().public_key
     joined = {1: ME.public_key, 2: ME.public_key, 3: ME.public_key, 4: stranger}

@@ -1,4 +1,4 @@
-"""The simulated cluster keeps gymnasium's promises."""
+"""The simulated cluster conforms to the Gymnasium API."""
 
 import gymnasium
 import numpy as np
@@ -9,13 +9,13 @@ import hydra_node.testing.batching.environment
 from hydra_node.testing.batching.environment import HeteroCluster, UnknownScenarioError
 
 
-def test_it_is_an_environment_as_gymnasium_wants_it() -> None:
+def test_passes_gymnasium_env_checker() -> None:
     check_env(
         gymnasium.make("HeteroCluster-v0", scenario="mix", workers=6, batch=384).unwrapped, skip_render_check=True
     )
 
 
-def test_an_episode_ends_and_its_reward_says_how_far_the_best_was() -> None:
+def test_episode_ends_and_reward_is_relative_to_the_oracle() -> None:
     environment = HeteroCluster("jitter", workers=4, batch=256, steps=30)
     environment.reset(seed=5)
     ended, count = False, 0
@@ -32,5 +32,5 @@ def test_an_unknown_scenario_names_the_known_ones() -> None:
         HeteroCluster("luck")
 
 
-def test_the_module_registers_it() -> None:
+def test_import_registers_the_environment() -> None:
     assert hydra_node.testing.batching.environment.__name__ in str(gymnasium.spec("HeteroCluster-v0").entry_point)

@@ -1,4 +1,4 @@
-"""A trainer leaves when its machine's owner says so, and goes on afterwards."""
+"""A trainer pauses while its machine is unavailable and then resumes."""
 
 import asyncio
 from pathlib import Path
@@ -8,14 +8,14 @@ from typing import Any
 from hydra_node.trainer.agent import Trainer, TrainerOptions
 
 
-class Owner:
-    """Forbids after `allowed` is cleared, until it is set."""
+class FakeAvailability:
+    """Availability controlled by events."""
 
     def __init__(self) -> None:
         self.allowed = asyncio.Event()
         self.forbidden = asyncio.Event()
 
-    def refusal_now(self) -> str:
+    def current_pause_reason(self) -> str:
         return "" if self.allowed.is_set() else "it is noon"
 
     async def until(self, *, allowed: bool) -> str:
@@ -23,13 +23,13 @@ class Owner:
         return ""
 
 
-class Practice(Trainer):
-    """Trains once for ever, then to the end."""
+class StubTrainer(Trainer):
+    """Blocks in its first session and completes the second."""
 
-    def __init__(self, owner: Owner, report: Any) -> None:
-        nobody: Any = SimpleNamespace(history=None, deployment=SimpleNamespace(address=lambda name: name))
-        options = TrainerOptions(Path("nowhere"), limits=owner)  # type: ignore[arg-type]  # it answers the same questions
-        super().__init__(nobody, nobody, options, report)
+    def __init__(self, owner: FakeAvailability, report: Any) -> None:
+        stub: Any = SimpleNamespace(history=None, deployment=SimpleNamespace(address=lambda name: name))
+        options = TrainerOptions(Path("nowhere"), availability=owner)  # type: ignore[arg-type]  # duck-typed
+        super().__init__(stub, stub, options, report)
         self.begun = asyncio.Event()
         self.handed_over = False
 
@@ -44,19 +44,19 @@ class Practice(Trainer):
         raise AssertionError("unreachable")
 
 
-async def test_a_trainer_pauses_and_goes_on() -> None:
-    owner, told = Owner(), asyncio.Queue[str]()
-    trainer = Practice(owner, lambda kind, text, facts: told.put_nowait(kind))
+async def test_trainer_pauses_and_resumes() -> None:
+    owner, reported = FakeAvailability(), asyncio.Queue[str]()
+    trainer = StubTrainer(owner, lambda kind, text, fields: reported.put_nowait(kind))
     job: Any = None
     ended = asyncio.create_task(trainer._train_when_allowed(job))
     async with asyncio.timeout(10):
-        assert await told.get() == "paused"
+        assert await reported.get() == "paused"
         assert not trainer.begun.is_set()
         owner.allowed.set()
         await trainer.begun.wait()
         owner.allowed.clear()
         owner.forbidden.set()
-        assert [await told.get(), await told.get()] == ["resumed", "paused"]
+        assert [await reported.get(), await reported.get()] == ["resumed", "paused"]
         assert trainer.handed_over
         owner.forbidden.clear()
         owner.allowed.set()

@@ -1,4 +1,4 @@
-"""Whoever stops a trainer reads how the same training goes on."""
+"""An interrupted trainer reports how to resume."""
 
 from __future__ import annotations
 
@@ -13,12 +13,10 @@ from hydra_node.jobs import registration
 from hydra_node.trainer.agent import Trainer, TrainerOptions
 
 
-@pytest.mark.parametrize("stopped_in", ["_train", "_settlement"])
-async def test_a_trainer_that_is_stopped_names_its_job(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, stopped_in: str
-) -> None:
+@pytest.mark.parametrize("stopped_in", ["_train", "_settle_and_claim"])
+async def test_resume_hint_names_the_job(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, stopped_in: str) -> None:
     """With `--job auto` a newer job could be taken instead."""
-    told: dict[str, str] = {}
+    reported: dict[str, str] = {}
     busy = asyncio.Event()
     job = SimpleNamespace(
         job_id=7, spec=SimpleNamespace(steps=9, min_trainers=2), terms=SimpleNamespace(rate_per_sample=1)
@@ -43,10 +41,10 @@ async def test_a_trainer_that_is_stopped_names_its_job(
         monkeypatch.setattr(Trainer, name, part)
     client: Any = SimpleNamespace(history=None, deployment=SimpleNamespace(address=lambda _name: "0x"))
     host: Any = SimpleNamespace(identity=None, peer_id="peer")
-    trainer = Trainer(host, client, TrainerOptions(tmp_path), lambda kind, text, _fields: told.update({kind: text}))
+    trainer = Trainer(host, client, TrainerOptions(tmp_path), lambda kind, text, _fields: reported.update({kind: text}))
     running = asyncio.create_task(trainer.run())
     await busy.wait()
     running.cancel()
     await asyncio.wait([running])
     assert running.cancelled()
-    assert "the same command with --job 7 goes on where the swarm is" in told["interrupted"]
+    assert "to resume, rerun this command with --job 7" in reported["interrupted"]

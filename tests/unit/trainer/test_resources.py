@@ -1,4 +1,4 @@
-"""What a trainer's machine is asked, allowed and shown: memory, hours, battery, figures, checkpoints."""
+"""Trainer resources and outputs: memory, availability, metrics, progress display and checkpoints."""
 
 import contextlib
 import datetime
@@ -21,8 +21,8 @@ from hydra_node.jobs.job import Job
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.trainer.availability import Hours, InvalidTimeRangeError, Limits
-from hydra_node.trainer.checkpoints import KEPT, Checkpoints
+from hydra_node.trainer.availability import Availability, InvalidTimeRangeError, TimeRange
+from hydra_node.trainer.checkpoints import MAX_TO_KEEP, CheckpointManager
 from hydra_node.training.config.model_config import MlpSpec
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.data.samples import for_spec
@@ -34,7 +34,7 @@ from hydra_node.training.engine.profiler import InsufficientMemoryError
 from hydra_node.training.engine.workload import TrainingWorkload
 
 SPEC = digits_spec("none", seed=2, round_steps=2).model_copy(
-    update={"model": MlpSpec(family="mlp", hidden=(2048,)), "held_out": 0.2}
+    update={"model": MlpSpec(family="mlp", hidden=(2048,)), "validation_split": 0.2}
 )
 RANDOM = np.random.default_rng(0)
 DATA = for_spec(SPEC, RANDOM.uniform(0, 1, (200, 8, 8)), RANDOM.integers(0, 10, 200))
@@ -53,20 +53,20 @@ DATA = for_spec(SPEC, RANDOM.uniform(0, 1, (200, 8, 8)), RANDOM.integers(0, 10, 
         ("09:00-17:00", "09:00", True, False, False),
     ],
 )
-def test_a_machine_works_when_its_owner_allows_it(
+def test_availability_follows_hours_and_battery(
     hours: str, now: str, plugged: bool, on_battery: bool, refused: bool
 ) -> None:
-    limits = Limits(Hours.parse(hours) if hours else None, on_battery)
-    assert bool(limits.refusal(datetime.time.fromisoformat(now), plugged=plugged)) is refused
+    availability = Availability(TimeRange.parse(hours) if hours else None, on_battery)
+    assert bool(availability.pause_reason(datetime.time.fromisoformat(now), plugged=plugged)) is refused
 
 
 @pytest.mark.parametrize("text", ["7-9", "22:00", "25:00-07:00", "a-b", "1:00-2:00-3:00"])
-def test_hours_that_are_none_are_named(text: str) -> None:
+def test_invalid_time_range_is_rejected(text: str) -> None:
     with pytest.raises(InvalidTimeRangeError, match="HH:MM-HH:MM"):
-        Hours.parse(text)
+        TimeRange.parse(text)
 
 
-def test_little_memory_takes_fewer_samples_at_once_and_gives_the_same_gradient(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_limit_reduces_micro_batch_size_with_the_same_gradient(monkeypatch: pytest.MonkeyPatch) -> None:
     class Process:
         def memory_info(self) -> Any:
             return type("Memory", (), {"rss": 50_000_000})
@@ -74,24 +74,24 @@ def test_little_memory_takes_fewer_samples_at_once_and_gives_the_same_gradient(m
     monkeypatch.setattr("psutil.Process", Process)
     free = FlatModel.of(SPEC)
     needed = 50_000_000 + profiler.VECTORS * 4 * free.size
-    held = profiler.model_within(SPEC, DATA, "cpu", needed + 1_000_000)
-    # The hidden layer alone keeps 8 kB a sample.
-    assert 10 < held.chunk < 70
-    batch = DATA.drawn_first(SPEC, 150)
+    held = profiler.build_model_within_memory(SPEC, DATA, "cpu", needed + 1_000_000)
+    # The hidden layer alone saves 8 kB of activations per sample.
+    assert 10 < held.micro_batch_size < 70
+    batch = DATA.draw_first(SPEC, 150)
     few, all_ = held.gradient(batch).vector, free.gradient(batch).vector
     assert np.linalg.norm(few - all_) <= 1e-6 * np.linalg.norm(all_)
     with pytest.raises(InsufficientMemoryError, match="memory-limit"):
-        profiler.model_within(SPEC, DATA, "cpu", needed)
+        profiler.build_model_within_memory(SPEC, DATA, "cpu", needed)
     assert profiler.measure(free, SPEC, DATA).samples_per_s > 0
 
 
-def test_what_torch_prepares_once_does_not_make_a_machine_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_throughput_excludes_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = 0.0
 
     class Prepared:
-        """A model that computes 1000 samples a second, once it has taken ten seconds to prepare."""
+        """A model that computes 1000 samples/s after a 10 s warm-up."""
 
-        chunk = 1024
+        micro_batch_size = 1024
         _waits = 10.0
 
         def gradient(self, batch: Any) -> None:
@@ -121,15 +121,15 @@ def test_metrics_are_json_lines_and_scalars_for_tensorboard(tmp_path: Path) -> N
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="this system has no disk that is always full")
-def test_a_full_disk_ends_the_metrics_and_nothing_else(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_full_disk_only_disables_metrics(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "metrics.jsonl").symlink_to("/dev/full")
     with Metrics(tmp_path) as metrics:
         for step in (0, 1):
             metrics.write({"step": step, "loss": 0.5})
-    assert caplog.text.count("no more metrics") == 1
+    assert caplog.text.count("metrics are disabled") == 1
 
 
-def test_a_disk_that_refuses_tensorboard_s_file_first_holds_nothing_up(
+def test_tensorboard_write_failure_does_not_block(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def full(_: EventsWriter) -> None:
@@ -139,33 +139,33 @@ def test_a_disk_that_refuses_tensorboard_s_file_first_holds_nothing_up(
         monkeypatch.setattr(EventsWriter, "flush", full)
         for step in range(20):
             metrics.write({"step": step, "loss": 0.5})
-    assert caplog.text.count("no more metrics") == 1
+    assert caplog.text.count("metrics are disabled") == 1
 
 
-def test_the_screen_shows_how_the_training_stands() -> None:
+def test_screen_shows_progress() -> None:
     console = Console(force_terminal=True, width=120, record=True, file=open("/dev/null", "w"))  # noqa: PTH123, SIM115
     with TrainingScreen(Output(False), console) as screen:
         screen.report("joined", "joined job 2", {"job": 2, "steps": 300, "rate_wei": 10**16})
-        facts = {"step": 9, "loss": 0.25, "share": 40, "samples": 120, "peers": 3, "samples_per_s": 900.0}
-        screen.report("step", "", facts | {"credited": 400})
+        fields = {"step": 9, "loss": 0.25, "share": 40, "samples": 120, "peers": 3, "samples_per_s": 900.0}
+        screen.report("step", "", fields | {"credited": 400})
     shown = console.export_text()
     for part in ("joined job 2", "10 of 300", "0.2500", "40 of 120", "4 HYDRA"):
         assert part in shown
 
 
-def test_the_screen_counts_no_step_beyond_the_last() -> None:
+def test_screen_step_count_is_capped() -> None:
     console = Console(force_terminal=True, width=120, record=True, file=io.StringIO())
     with TrainingScreen(Output(False), console) as screen:
         screen.report("joined", "", {"steps": 100, "rate_wei": 1})
         screen.report("step", "", {"step": 99})
-        screen.report("checkpoint", "", {"step": 100, "held_out_accuracy": 0.93})
+        screen.report("checkpoint", "", {"step": 100, "validation_accuracy": 0.93})
     shown = console.export_text()
     assert "100 of 100" in shown and "93.0%" in shown
     assert "101 of" not in shown
 
 
 class Killed(Exception):
-    """The process ends here."""
+    """A simulated crash."""
 
 
 class Store:
@@ -186,33 +186,35 @@ class Store:
             raise Killed
 
 
-async def test_checkpoints_are_kept_for_a_while_and_say_what_the_model_is_worth(tmp_path: Path) -> None:
-    train, held_out = DATA.split(SPEC)
-    job = Job(1, SPEC, TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, held_out)
-    told: list[dict[str, Any]] = []
+async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
+    train, validation = DATA.split(SPEC)
+    job = Job(1, SPEC, TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, validation)
+    reported: list[dict[str, Any]] = []
     store = Store()
-    checkpoints = Checkpoints(cast(IpfsClient, store), job, tmp_path, lambda kind, text, facts: told.append(facts))
+    checkpoints = CheckpointManager(
+        cast(IpfsClient, store), job, tmp_path, lambda kind, text, fields: reported.append(fields)
+    )
     with TrainingWorkload(SPEC, train, "me") as workload:
-        for step in range(KEPT + 2):
+        for step in range(MAX_TO_KEEP + 2):
             workload.training.step = step
             workload.training.parameters += np.float32(0.01)
             await checkpoints.save(workload)
-    assert sorted(checkpoints.kept()) == [2, 3, 4]
-    assert set(checkpoints.kept().values()) == set(store.held)
-    assert (read_checkpoint(SPEC, store.held[checkpoints.kept()[4]]) == workload.training.parameters).all()
-    assert 0 <= told[-1]["held_out_accuracy"] <= 1
+    assert sorted(checkpoints.pinned()) == [2, 3, 4]
+    assert set(checkpoints.pinned().values()) == set(store.held)
+    assert (read_checkpoint(SPEC, store.held[checkpoints.pinned()[4]]) == workload.training.parameters).all()
+    assert 0 <= reported[-1]["validation_accuracy"] <= 1
 
 
-async def test_a_kill_while_an_old_checkpoint_is_dropped_does_not_stop_the_next(tmp_path: Path) -> None:
-    train, held_out = DATA.split(SPEC)
-    job = Job(1, SPEC, TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, held_out)
+async def test_crash_during_unpin_does_not_break_later_checkpoints(tmp_path: Path) -> None:
+    train, validation = DATA.split(SPEC)
+    job = Job(1, SPEC, TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, validation)
     store = Store()
-    checkpoints = Checkpoints(cast(IpfsClient, store), job, tmp_path, lambda kind, text, facts: None)
+    checkpoints = CheckpointManager(cast(IpfsClient, store), job, tmp_path, lambda kind, text, fields: None)
     with TrainingWorkload(SPEC, train, "me") as workload:
-        for step in range(KEPT + 2):
+        for step in range(MAX_TO_KEEP + 2):
             workload.training.step = step
             workload.training.parameters += np.float32(0.01)
-            store.killing = step == KEPT
+            store.killing = step == MAX_TO_KEEP
             with pytest.raises(Killed) if store.killing else contextlib.nullcontext():
                 await checkpoints.save(workload)
-    assert set(checkpoints.kept().values()) == set(store.held)
+    assert set(checkpoints.pinned().values()) == set(store.held)

@@ -7,18 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from dataclasses import replace
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.amounts import counted
+from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.base import NoWalletError
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.logs import Event
 from hydra_node.errors import HydraError
-from hydra_node.jobs.job import load
-from hydra_node.logs import about
-from hydra_node.storage.ipld.cid import Cid
+from hydra_node.jobs.job import Job, load
+from hydra_node.logs import bind_context
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.spec import parameter_count
 from hydra_validator.audit.evidence import Evidence
@@ -27,7 +25,6 @@ from hydra_validator.audit.rounds import Rounds
 from hydra_validator.audit.settlement import Settlement
 from hydra_validator.audit.spool import Spool
 from hydra_validator.audit.windows import Window
-from hydra_validator.testing import adversaries
 from hydra_validator.watch import DeadlinePassedError, Report, Watch
 
 RETRY_SECONDS = 2.0
@@ -39,13 +36,13 @@ _BAN_GAS = 150_000
 
 
 class AuditAgent:
-    """Audits the training jobs of one deployment for one validator; `adversary` is a way to lie on a devnet."""
+    """Audits the training jobs of one deployment for one validator."""
 
-    def __init__(self, watch: Watch, ipfs: IpfsClient, report: Report, *, adversary: str = "") -> None:
+    def __init__(self, watch: Watch, ipfs: IpfsClient, report: Report, audit_class: type[JobAudit]) -> None:
         self._watch = watch
         self._ipfs = ipfs
         self._report = report
-        self._adversary = adversary
+        self._audit_class = audit_class
 
     async def run(self) -> None:
         """Audit every job until cancelled; a failure in one never stops another."""
@@ -61,7 +58,7 @@ class AuditAgent:
         return next((job_id for job_id in opened if job_id not in seen), None)
 
     async def _follow(self, job_id: int) -> None:
-        about(job=job_id)
+        bind_context(job=job_id)
         pause = RETRY_SECONDS
         while not self._is_over(job_id):
             try:
@@ -74,7 +71,7 @@ class AuditAgent:
 
     async def _audit(self, job_id: int) -> None:
         """Attest every round; a dispute may take even the last one back, which is then attested anew."""
-        audit = JobAudit(self._watch, self._ipfs, self._report, job_id, adversary=self._adversary)
+        audit = self._audit_class(self._watch, self._ipfs, self._report, job_id)
         await audit.run()
         await self._watch.until(lambda: self._is_over(job_id) or not audit.ended() or None, "the job's end")
 
@@ -86,13 +83,12 @@ class AuditAgent:
 class JobAudit:
     """The audit of one job, round by round."""
 
-    def __init__(self, watch: Watch, ipfs: IpfsClient, report: Report, job_id: int, *, adversary: str = "") -> None:
+    def __init__(self, watch: Watch, ipfs: IpfsClient, report: Report, job_id: int) -> None:
         self._watch = watch
         self._client = watch.client
         self._ipfs = ipfs
         self._report = report
         self._job_id = job_id
-        self._adversary = adversary
         self._rounds = Rounds(watch, ipfs, job_id)
         if watch.client.sender is None:
             raise NoWalletError("an auditor attests from a wallet", remedy="name one with --wallet")
@@ -109,9 +105,7 @@ class JobAudit:
         await self._watch.until(lambda: self._rounds.windows(terms) or self.ended() or None, "a posted segment")
         if self.ended():
             return
-        job = await asyncio.to_thread(load, self._client, self._ipfs, self._job_id)
-        if self._adversary == adversaries.BELIEVE:
-            job = replace(job, spec=job.spec.model_copy(update={"audit_rate": 0.0}))
+        job = await self._load_job()
         with Spool(parameter_count(job.spec)) as spool:
             rounds = self._rounds
             evidence = Evidence(
@@ -163,7 +157,7 @@ class JobAudit:
 
         Whether the records of all steps were known.
         """
-        about(round=window.number)
+        bind_context(round=window.number)
         attested: tuple[bytes, int, tuple[str, ...], bool] | None = None
         complete = False
         while len(self._rounds.settled()) <= window.number:
@@ -175,7 +169,7 @@ class JobAudit:
             findings = await evidence.judge()
             complete = findings.replay.steps == evidence.job.spec.steps
             self._tell(window, findings)
-            settlement = await self._verdict(await self._rounds.settlement(evidence.job, rounds, findings))
+            settlement = await self._settlement(evidence.job, rounds, findings)
             told = (settlement.tree.root, settlement.tree.total, settlement.cheats, settlement.last)
             if told != attested and await self._attest(settlement):
                 attested = told
@@ -187,20 +181,11 @@ class JobAudit:
                 self._report("no_quorum_yet", f"job {self._job_id}: round {window.number} waits for others", fields)
         return complete
 
-    async def _verdict(self, true: Settlement) -> Settlement:
-        """What is attested: the truth, but for the adversaries of devnets."""
-        if self._adversary == adversaries.FALSE_VERDICT:
-            return adversaries.false_verdict(true, self._client.address)
-        if self._adversary == adversaries.SIGN_ANYTHING:
-            other = await self._watch.until(lambda: self._attested_by_others(true.round_number), "an attestation")
-            document = await asyncio.to_thread(self._ipfs.get_node, Cid.parse(str(other.args["evidenceCid"])))
-            return adversaries.copied(true, document)
-        return true
+    async def _load_job(self) -> Job:
+        return await asyncio.to_thread(load, self._client, self._ipfs, self._job_id)
 
-    def _attested_by_others(self, number: int) -> Event | None:
-        events = self._watch.find("Attested", "TrainingRegistry", jobId=self._job_id, round=number)
-        me = self._client.address.lower()
-        return next((event for event in events if str(event.args["validator"]).lower() != me), None)
+    async def _settlement(self, job: Job, rounds: list[Window], findings: Findings) -> Settlement:
+        return await self._rounds.settlement(job, rounds, findings)
 
     async def _attest(self, settlement: Settlement) -> bool:
         """Put the evidence in the store and attest; False when the round was settled meanwhile."""
@@ -226,7 +211,7 @@ class JobAudit:
         outcome = findings.replay
         counts = outcome.counts()
         fields = {"job": self._job_id, "round": window.number, "steps": outcome.steps, "verdicts": counts}
-        text = f"job {self._job_id}: {counted(outcome.steps, 'step')} replayed: " + ", ".join(
+        text = f"job {self._job_id}: {pluralize(outcome.steps, 'step')} replayed: " + ", ".join(
             f"{n} {v}" for v, n in counts.items()
         )
         self._report("audited", text, {**fields, "offences": dict(findings.offences)})

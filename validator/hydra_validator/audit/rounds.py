@@ -12,7 +12,7 @@ from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.jobs.admission import Roster, roster
 from hydra_node.jobs.job import Job, swarm_id
 from hydra_node.jobs.rulings import EVENTS as VERDICT_EVENTS
-from hydra_node.jobs.rulings import verdict
+from hydra_node.jobs.rulings import arbiter_state
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.audit.findings import Findings
@@ -78,7 +78,7 @@ class Rounds:
 
     def ruling(self) -> Ruling:
         """Who took over the job's swarm when it had lost its majority."""
-        ruled = verdict(self._watch.all(*VERDICT_EVENTS), self._job_id)
+        ruled = arbiter_state(self._watch.all(*VERDICT_EVENTS), self._job_id)
         return Ruling(ruled.founder_peers(self._roster()))
 
     def seed(self, post: Event) -> bytes:

@@ -1,18 +1,15 @@
-"""Cheating as a member of the swarm rather than in the gradient, for tests and development networks.
-
-Each function makes the class of a member that cheats from step `first` on.
-"""
+"""Attacks on the collective protocol. Each factory returns a member class that misbehaves from step `first` on."""
 
 from collections.abc import Callable, Iterable
 
 import msgspec
 import numpy as np
 
-from hydra_node.collective.allreduce import make_offer
+from hydra_node.collective.allreduce import sign_contribution
 from hydra_node.collective.consensus.proposer import Proposer
 from hydra_node.collective.consensus.slot import Slot
 from hydra_node.collective.member import Member
-from hydra_node.collective.protocol.context import Offer
+from hydra_node.collective.protocol.context import SignedContribution
 from hydra_node.collective.protocol.events import Contributed, Sum
 from hydra_node.collective.protocol.messages import Promise, Report
 from hydra_node.collective.protocol.record import Range
@@ -21,34 +18,34 @@ from hydra_node.collective.tensor.piece import Piece, measure
 
 
 def false_sum(first: int) -> type[Member]:
-    """Sums the shards that it owns, and gives out half as much again."""
+    """Inflate the sums of the member's own shards by 50%."""
 
     class FalseSum(Slot):
         def summed(self, work: Sum, total: Piece) -> None:
             if self.log.step >= first:
-                total = measure(total.numbers * np.float32(1.5), work.place.size, norms=False)
+                total = measure(total.values * np.float32(1.5), work.position.size, norms=False)
             super().summed(work, total)
 
     return _member(slot=FalseSum)
 
 
 def equivocate(first: int) -> type[Member]:
-    """Signs two contributions to each step: the true one, and its opposite for every other owner."""
+    """Sign two contributions per step, sending the negated one to every second shard owner."""
 
     class Equivocate(Slot):
-        def _send_numbers(self, offer: Offer, owner: str, pieces: Iterable[Range]) -> None:
+        def _send_shards(self, signed: SignedContribution, owner: str, pieces: Iterable[Range]) -> None:
             if self.log.step >= first and self.view.members.index(owner) % 2:
-                opposite = -offer.vector.numbers
-                work = Contribution(opposite, offer.binding.samples, offer.telemetry)
-                done = Contributed(offer.step, offer.ranges, work, measure(opposite, len(opposite)))
-                offer = make_offer(self.context, done, 0.0)
-            super()._send_numbers(offer, owner, pieces)
+                opposite = -signed.vector.values
+                work = Contribution(opposite, signed.commitment.samples, signed.telemetry)
+                done = Contributed(signed.step, signed.ranges, work, measure(opposite, len(opposite)))
+                signed = sign_contribution(self.context, done, 0.0)
+            super()._send_shards(signed, owner, pieces)
 
     return _member(slot=Equivocate)
 
 
 def censor(first: int) -> type[Member]:
-    """Decides, whenever it leads, as if the contribution of the member after it had never come."""
+    """As leader, ignore the contribution of the next member in rank order."""
 
     class Censor(Proposer):
         def receive(self, sender: str, message: Promise | Report, now: float) -> None:
@@ -62,14 +59,14 @@ def censor(first: int) -> type[Member]:
 
 
 def _member(slot: type[Slot] = Slot, proposer: type[Proposer] = Proposer) -> type[Member]:
-    class Cheat(Member):
+    class ByzantineMember(Member):
         slot_class = slot
         proposer_class = proposer
 
-    return Cheat
+    return ByzantineMember
 
 
-MEMBERS: dict[str, Callable[[int], type[Member]]] = {
+PROTOCOL_ATTACKS: dict[str, Callable[[int], type[Member]]] = {
     "false-sum": false_sum,
     "equivocate": equivocate,
     "censor": censor,

@@ -1,7 +1,7 @@
-"""A simulated cluster of unlike machines, many episodes at once.
+"""A simulated heterogeneous cluster, vectorized over episodes.
 
-The arrays have shape (episodes, workers); times are in seconds. A step takes the time of the slowest worker that has
-samples: overhead + seconds per sample x samples.
+Arrays have shape (episodes, workers) and times are in seconds. A step lasts as long as its slowest active worker:
+overhead + seconds per sample x samples.
 """
 
 import math
@@ -10,38 +10,31 @@ from dataclasses import dataclass, fields
 
 import numpy as np
 
-from hydra_node.batching.water_filling import ABSENT, Floats, Truths, Whole
+from hydra_node.batching.water_filling import ABSENT, BoolArray, FloatArray, IntArray
 
-CLIFF = 5.0
-"""How many times slower a worker is whose share does not fit into its memory."""
+CLIFF = 5.0  # slowdown when a local batch does not fit in memory
 
 _CONTENTION = 3.0
 _SPIKE = 0.5
 _TIMER_NOISE = 0.02
 _DRIFT_MEMORY = 0.98
-_BURST_ENDS = 0.05
-_RETURNS = 0.03
+_BURST_END_RATE = 0.05
+_REJOIN_RATE = 0.03
 
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """What changes while a cluster works.
+    """The disturbances in a simulation. Probabilities are per worker and step."""
 
-    `drift`: step of an AR(1) process in the logarithm of the speed; `burst`: chance that another program starts and
-    makes the machine three times slower; `periodic`: the same at regular times; `heat`: by how much a hot machine
-    slows down; `jitter`: spread of the logarithm of the latency; `spikes`: chance of half a second more of it; `churn`:
-    chance to leave; `cliff`: whether memory is short; `asymmetric`: whether some send much more slowly.
-    """
-
-    drift: float = 0.0
-    burst: float = 0.0
-    periodic: bool = False
-    heat: float = 0.0
-    jitter: float = 0.1
-    spikes: float = 0.0
-    churn: float = 0.0
-    cliff: bool = False
-    asymmetric: bool = False
+    drift: float = 0.0  # noise scale of an AR(1) process on log speed
+    burst: float = 0.0  # probability that contention starts, a 3x slowdown
+    periodic: bool = False  # the same contention at regular intervals
+    heat: float = 0.0  # strength of thermal throttling
+    jitter: float = 0.1  # standard deviation of log latency
+    spikes: float = 0.0  # probability of a 0.5 s latency spike
+    churn: float = 0.0  # probability of leaving
+    cliff: bool = False  # limited memory
+    asymmetric: bool = False  # some workers have slow uplinks
 
 
 SCENARIOS = {
@@ -61,25 +54,25 @@ SCENARIOS = {
 
 @dataclass(frozen=True, slots=True)
 class Costs:
-    """What a step costs each worker. A share above `limit` makes all its samples `CLIFF` times slower."""
+    """Each worker's true costs in one step. A local batch above `limit` is `CLIFF` times slower per sample."""
 
-    overhead: Floats
-    per_sample: Floats
-    limit: Floats
-    present: Truths
+    overhead: FloatArray
+    per_sample: FloatArray
+    limit: FloatArray
+    present: BoolArray
 
-    def seconds(self, shares: Floats | Whole) -> Floats:
-        """Each worker's time for its share; none for no samples."""
-        slower = np.where(shares > self.limit, CLIFF, 1.0)
-        return np.where(shares > 0, self.overhead + slower * self.per_sample * shares, 0.0)
+    def seconds(self, sizes: FloatArray | IntArray) -> FloatArray:
+        """Return each worker's time for its local batch; zero for an empty one."""
+        slower = np.where(sizes > self.limit, CLIFF, 1.0)
+        return np.where(sizes > 0, self.overhead + slower * self.per_sample * sizes, 0.0)
 
-    def step_seconds(self, shares: Floats | Whole) -> Floats:
-        """The slowest worker's time, by episode."""
-        slowest: Floats = self.seconds(shares).max(axis=-1)
+    def step_seconds(self, sizes: FloatArray | IntArray) -> FloatArray:
+        """Return the slowest worker's time per episode."""
+        slowest: FloatArray = self.seconds(sizes).max(axis=-1)
         return slowest
 
-    def best_seconds(self, total: int) -> Floats:
-        """The time of the best shares that there are, by episode: nobody who does not know the future is as fast."""
+    def best_seconds(self, total: int) -> FloatArray:
+        """Return the oracle's step time per episode, a lower bound for any policy."""
         low, high = np.zeros(len(self.overhead)), np.full(len(self.overhead), 1e4)
         for _ in range(40):
             middle = np.sqrt(np.maximum(low, 1e-4) * high)
@@ -91,99 +84,101 @@ class Costs:
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
-    """What the workers report: seconds of computing and of everything else; NaN for what was not measured."""
+class Measurements:
+    """The noisy timings that workers report; NaN if not measured."""
 
-    compute_seconds: Floats
-    overhead_seconds: Floats
+    compute_seconds: FloatArray
+    overhead_seconds: FloatArray
 
 
-class _Luck:
-    """Standard normal and uniform numbers for each episode from a generator of its own, whoever else takes part."""
+class _Noise:
+    """Random numbers from one generator per episode, so that an episode depends only on its own seed."""
 
     _BLOCK = 50
 
     def __init__(self, seeds: Sequence[int], workers: int) -> None:
         self._generators = [np.random.default_rng(seed) for seed in seeds]
         self._workers = workers
-        self._place = self._BLOCK
+        self._index = self._BLOCK
         self._normal = self._uniform = np.zeros(0)
 
-    def next(self) -> tuple[Floats, Floats]:
-        """Five normal and four uniform numbers for each worker, of shape (number, episodes, workers)."""
-        if self._place == self._BLOCK:
+    def next(self) -> tuple[FloatArray, FloatArray]:
+        """Return normal (5, episodes, workers) and uniform (4, episodes, workers) samples."""
+        if self._index == self._BLOCK:
             shape = (self._BLOCK, 5, self._workers), (self._BLOCK, 4, self._workers)
             self._normal = np.stack([generator.standard_normal(shape[0]) for generator in self._generators], axis=2)
             self._uniform = np.stack([generator.random(shape[1]) for generator in self._generators], axis=2)
-            self._place = 0
-        self._place += 1
-        return self._normal[self._place - 1], self._uniform[self._place - 1]
+            self._index = 0
+        self._index += 1
+        return self._normal[self._index - 1], self._uniform[self._index - 1]
 
 
 class Cluster:
-    """The machines of one episode for each scenario and seed. `costs` are those of the step that comes."""
+    """One episode per (scenario, seed) pair. `costs` holds the true costs of the next step."""
 
     def __init__(self, scenarios: Sequence[Scenario], seeds: Sequence[int], workers: int, total: int) -> None:
         self.total = total
-        self._luck = _Luck(seeds, workers)
-        self._is = {
+        self._noise = _Noise(seeds, workers)
+        self._scenario = {
             field.name: np.array([[float(getattr(scenario, field.name))] for scenario in scenarios])
             for field in fields(Scenario)
         }
-        normal, uniform = self._luck.next()
+        normal, uniform = self._noise.next()
         self._speed = 0.002 * np.exp(0.8 * normal[0])
         self._latency = 0.080 * np.exp(0.7 * normal[1])
-        self._drift = normal[2] * self._is["drift"] / math.sqrt(1 - _DRIFT_MEMORY**2)
+        self._drift = normal[2] * self._scenario["drift"] / math.sqrt(1 - _DRIFT_MEMORY**2)
         self._fixed = 0.010 + 0.040 * uniform[0]
-        self._bursting = (self._is["burst"] > 0) & (uniform[1] < self._is["burst"] / (self._is["burst"] + _BURST_ENDS))
+        self._bursting = (self._scenario["burst"] > 0) & (
+            uniform[1] < self._scenario["burst"] / (self._scenario["burst"] + _BURST_END_RATE)
+        )
         self._period = 12 + np.floor(18 * uniform[2])
         self._phase = np.floor(self._period * uniform[3])
-        normal, uniform = self._luck.next()
-        self._latency *= np.where((self._is["asymmetric"] > 0) & (uniform[0] < 0.3), 4.0, 1.0)
-        short = np.floor((0.5 + 1.5 * uniform[1]) * total / workers)
-        # Whatever happens, the batch fits into the memory of all together.
-        short = np.ceil(short * np.maximum(1.0, 1.2 * total / short.sum(axis=-1, keepdims=True)))
-        self._limit = np.where(self._is["cliff"] > 0, short, np.inf)
+        normal, uniform = self._noise.next()
+        self._latency *= np.where((self._scenario["asymmetric"] > 0) & (uniform[0] < 0.3), 4.0, 1.0)
+        memory = np.floor((0.5 + 1.5 * uniform[1]) * total / workers)
+        # Ensure that the global batch fits in the combined memory.
+        memory = np.ceil(memory * np.maximum(1.0, 1.2 * total / memory.sum(axis=-1, keepdims=True)))
+        self._limit = np.where(self._scenario["cliff"] > 0, memory, np.inf)
         self._heat = np.zeros(self._speed.shape)
         self._present = np.ones(self._speed.shape, dtype=bool)
         self._step = 0
-        self._timers, self.costs = self._draw(*self._luck.next())
+        self._timers, self.costs = self._draw(*self._noise.next())
 
-    def _draw(self, normal: Floats, uniform: Floats) -> tuple[Floats, Costs]:
-        is_ = self._is
+    def _draw(self, normal: FloatArray, uniform: FloatArray) -> tuple[FloatArray, Costs]:
+        scenario = self._scenario
         busy = (self._step + self._phase) % self._period < self._period / 4
-        contended = self._bursting | (busy & (is_["periodic"] > 0))
-        hot = 1.0 + is_["heat"] * np.clip((self._heat - 0.6) / 0.4, 0.0, 1.0)
+        contended = self._bursting | (busy & (scenario["periodic"] > 0))
+        hot = 1.0 + scenario["heat"] * np.clip((self._heat - 0.6) / 0.4, 0.0, 1.0)
         per_sample = self._speed * np.exp(self._drift + 0.03 * normal[0]) * np.where(contended, _CONTENTION, 1.0) * hot
-        latency = self._latency * np.exp(is_["jitter"] * normal[1]) + _SPIKE * (uniform[0] < is_["spikes"])
+        latency = self._latency * np.exp(scenario["jitter"] * normal[1]) + _SPIKE * (uniform[0] < scenario["spikes"])
         overhead = np.where(self._present, self._fixed + latency, ABSENT)
         return np.exp(_TIMER_NOISE * normal[2:4]), Costs(overhead, per_sample, self._limit, self._present.copy())
 
-    def another(self, rng: np.random.Generator) -> Costs:
-        """What the step that comes might cost as well: the same machines, other luck."""
+    def resample_costs(self, rng: np.random.Generator) -> Costs:
+        """Resample the next step's costs with the same machine state and independent noise."""
         return self._draw(rng.standard_normal((4, *self._speed.shape)), rng.random((1, *self._speed.shape)))[1]
 
-    def work(self, shares: Whole) -> tuple[Floats, Seen]:
-        """Does one step with these shares: its seconds by episode, and what the workers tell of it."""
+    def step(self, sizes: IntArray) -> tuple[FloatArray, Measurements]:
+        """Simulate one step; return its duration per episode and the workers' measurements."""
         costs = self.costs
-        own = costs.seconds(shares)
+        own = costs.seconds(sizes)
         seconds = own.max(axis=-1)
-        compute = np.where(shares > 0, own - costs.overhead, 0.0)
-        seen = Seen(
-            np.where(shares > 0, compute * self._timers[0], np.nan),
+        compute = np.where(sizes > 0, own - costs.overhead, 0.0)
+        measured = Measurements(
+            np.where(sizes > 0, compute * self._timers[0], np.nan),
             np.where(costs.present, costs.overhead * self._timers[1], np.nan),
         )
         self._heat += 0.08 * (compute / seconds[:, None] - self._heat)
         self._advance()
-        return seconds, seen
+        return seconds, measured
 
     def _advance(self) -> None:
-        normal, uniform = self._luck.next()
+        normal, uniform = self._noise.next()
         self._step += 1
-        self._drift = _DRIFT_MEMORY * self._drift + self._is["drift"] * normal[4]
-        self._bursting = np.where(self._bursting, uniform[1] >= _BURST_ENDS, uniform[1] < self._is["burst"])
-        leaving = self._present & (uniform[2] < self._is["churn"])
+        self._drift = _DRIFT_MEMORY * self._drift + self._scenario["drift"] * normal[4]
+        self._bursting = np.where(self._bursting, uniform[1] >= _BURST_END_RATE, uniform[1] < self._scenario["burst"])
+        leaving = self._present & (uniform[2] < self._scenario["churn"])
         alive = self._present.sum(axis=-1, keepdims=True)
         leaving &= alive - np.cumsum(leaving, axis=-1) >= 2
-        self._present = (self._present & ~leaving) | (~self._present & (uniform[3] < _RETURNS))
+        self._present = (self._present & ~leaving) | (~self._present & (uniform[3] < _REJOIN_RATE))
         self._timers, self.costs = self._draw(normal, uniform)
