@@ -43,7 +43,7 @@ async def fetch(client: ChainClient, host: Host, job: int) -> Published:
     root, total, active_at = await asyncio.to_thread(client.rewards.current, job)
     if await asyncio.to_thread(chain_time, client.rpc) < active_at:
         raise NotFinalError(
-            f"the scores of campaign {job} can be disputed until {format_timestamp(active_at)}", remedy="retry after that time"
+            f"the scores of campaign {job} can be disputed until {format_timestamp(active_at)}", remedy="retry then"
         )
     document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(evidence_of(history, tallied[-1])))
     return Published(job, policy, verify(document, root, total))
