@@ -1,1 +1,1 @@
-"""Agreed membership views and the fault-tolerant, exact All-Reduce (docs/explanation/allreduce.md)."""
+"""Membership consensus and fault-tolerant, deterministic all-reduce (docs/explanation/allreduce.md)."""

@@ -1,18 +1,18 @@
-"""What can go wrong in a swarm, by name."""
+"""Exceptions raised by the collective."""
 
 from hydra_node.errors import HydraError
 
 
 class CollectiveError(HydraError):
-    """The base of the errors of a swarm."""
+    """Base class for collective errors."""
 
 
 class MalformedMessageError(CollectiveError):
-    """A peer sent bytes that are no message of this protocol."""
+    """A peer sent bytes that do not decode to a protocol message."""
 
 
 class InvalidRecordError(CollectiveError):
-    """A record does not follow from the ones before it."""
+    """A record is malformed or does not extend the log."""
 
 
 class InvalidCertificateError(CollectiveError):
@@ -20,12 +20,12 @@ class InvalidCertificateError(CollectiveError):
 
 
 class InvalidContributionError(CollectiveError):
-    """The workload returned something that cannot be contributed."""
+    """The workload returned an invalid vector or sample count."""
 
 
 class InvalidPlannedRangesError(CollectiveError):
-    """The workload planned a step with ranges of samples that are none."""
+    """The workload's plan contains invalid sample ranges."""
 
 
 class EjectedError(CollectiveError):
-    """This peer is banned from the job, so the others go on without it."""
+    """This peer is banned from the job and was removed from the swarm."""

@@ -1,4 +1,4 @@
-"""The few knobs of a swarm."""
+"""Configuration of a collective."""
 
 from dataclasses import dataclass
 from typing import Literal
@@ -6,23 +6,32 @@ from typing import Literal
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """How a swarm starts and how long it waits.
+    """Membership limits, timeouts and wire format of a swarm.
 
-    `patience` is the one knob for deadlines: whoever needs more than `patience` times as long as it took half of the
-    members is left out of the step, though never before `floor` seconds have passed after that half. A peer that
-    says nothing for `silence` seconds counts as gone; each one says something every `beat` seconds. `clip_slack`
-    scales the clip radius (0: no clipping). `history_bytes` bounds the results kept for those who catch up. Where all
-    members say `encrypted=False`, large payloads travel in clear: only for a network that is trusted. `codec`, the same
-    at all members, is the form in which vectors travel: half or a quarter of the bytes, and less exact.
+    Attributes:
+        min_members: Number of peers required to form the first view.
+        straggler_factor: A member is excluded from a step once it takes this many times as long as the faster half.
+        min_timeout: Minimum seconds to wait for stragglers after the faster half has contributed.
+        failure_timeout: Maximum seconds without a message before a peer is considered down.
+        heartbeat_interval: Seconds between heartbeats.
+        clip_slack: Multiplier of the median-based clipping radius; 0 disables clipping.
+        history_bytes: Bytes of committed results retained for lagging members.
+        max_members: Maximum size of a view.
+        encrypted: If False on all members, large payloads are sent in plaintext. Disable only on a trusted network.
+        codec: Wire format, identical on all members. `bf16` and `int8` are lossy and send 1/2 and 1/4 of the bytes.
     """
 
     min_members: int = 1
-    patience: float = 4.0
-    floor: float = 2.0
-    silence: float = 5.0
-    beat: float = 0.5
+    straggler_factor: float = 4.0
+    min_timeout: float = 2.0
+    failure_timeout: float = 5.0
+    heartbeat_interval: float = 0.5
     clip_slack: float = 4.0
     history_bytes: int = 64 * 1024 * 1024
     max_members: int = 64
     encrypted: bool = True
     codec: Literal["fp32", "bf16", "int8"] = "fp32"
+
+    def straggler_timeout(self, elapsed: float) -> float:
+        """Return the seconds to wait for stragglers after a phase that took `elapsed` seconds."""
+        return max(self.min_timeout, (self.straggler_factor - 1) * elapsed)

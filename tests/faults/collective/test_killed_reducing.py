@@ -1,6 +1,6 @@
-"""Members of real swarms are killed, stopped and cut off in the middle of adding up large vectors.
+"""Members are killed, suspended and partitioned during a large all-reduce.
 
-HYDRA_TRIALS says how often each; every second time it is the leader.
+HYDRA_TRIALS sets the number of trials per fault; every second trial targets the leader.
 """
 
 import contextlib
@@ -9,30 +9,31 @@ import random
 
 import pytest
 
-from benchmarks.networks import NoNetworksError, Switch
+from benchmarks.networks import NamespacesUnavailableError, Switch
 from benchmarks.recovery import swarm
+from tests.support.seeds import SEED
 
 PEERS = 4
 TRIALS = int(os.environ.get("HYDRA_TRIALS", "10"))
 
 
 @pytest.mark.timeout(120 + 60 * TRIALS)
-async def test_whoever_dies_or_stops_the_others_commit_the_same_bytes_and_compute_nothing_twice() -> None:
-    rng = random.Random(7)
+async def test_survivors_of_a_kill_or_stop_commit_identical_bytes_without_recomputing() -> None:
+    rng = random.Random(7 * SEED)
     async with swarm(PEERS, mb=8) as running:
-        # the trial itself compares what the survivors applied and computed
+        # The trial compares what the survivors applied and computed.
         for number in range(TRIALS):
             for fault in ("kill", "stop"):
                 await running.trial(fault, number % 2 == 0, rng)
 
 
 @pytest.mark.timeout(120 + 60 * TRIALS)
-async def test_whoever_is_cut_off_the_others_commit_the_same_bytes_and_let_it_in_again() -> None:
-    rng = random.Random(8)
+async def test_survivors_of_a_partition_commit_identical_bytes_and_readmit_the_member() -> None:
+    rng = random.Random(8 * SEED)
     with contextlib.ExitStack() as stack:
         try:
             network = stack.enter_context(Switch(PEERS + 1))
-        except NoNetworksError as error:
+        except NamespacesUnavailableError as error:
             pytest.skip(str(error))
         async with swarm(PEERS, network=network, mb=8) as running:
             for number in range(TRIALS):

@@ -1,4 +1,4 @@
-"""One node in several swarms, one after the other and side by side."""
+"""One node in several swarms, sequentially and concurrently."""
 
 import asyncio
 from collections.abc import Mapping
@@ -8,7 +8,7 @@ import numpy as np
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.record import Ranges
-from hydra_node.collective.protocol.workload import ANYTHING, CommittedStep, Contribution
+from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
@@ -17,9 +17,9 @@ ALONE = Options(min_members=1)
 
 
 class Counting:
-    """A training that only counts its steps."""
+    """A workload that only counts its steps."""
 
-    outlook = ANYTHING
+    constraints = UNCONSTRAINED
 
     def __init__(self) -> None:
         self.step = 0
@@ -41,7 +41,7 @@ class Counting:
         self.step = step
 
 
-async def test_who_has_left_a_swarm_takes_part_in_it_again_with_the_same_node() -> None:
+async def test_node_can_rejoin_a_swarm_after_leaving() -> None:
     identity = Identity.generate()
     async with PeerNode.start(identity, "127.0.0.1") as node:
         for _ in range(2):
@@ -50,7 +50,7 @@ async def test_who_has_left_a_swarm_takes_part_in_it_again_with_the_same_node() 
             assert work.step == 3
 
 
-async def test_swarms_whose_long_names_begin_alike_are_two() -> None:
+async def test_swarm_ids_with_a_common_prefix_are_distinct() -> None:
     identity = Identity.generate()
     async with PeerNode.start(identity, "127.0.0.1") as node, asyncio.TaskGroup() as tasks:
         for name in (b"1", b"2"):

@@ -17,7 +17,7 @@ import numpy as np
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.record import Ranges
-from hydra_node.collective.protocol.workload import ANYTHING, CommittedStep, Contribution
+from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.collective.tensor.vectors import Vector
 from hydra_node.p2p.address import PeerAddress
@@ -28,21 +28,21 @@ SIZE = 10_000
 BATCH = 64
 
 
-def say(**fields: object) -> None:
+def emit(**fields: object) -> None:
     sys.stdout.write(json.dumps(fields) + "\n")
     sys.stdout.flush()
 
 
 def peak_mb() -> int:
-    """Of this program alone: what `getrusage` says includes the parent's memory when it started this one."""
+    """Return this process's peak memory; `getrusage` would include the parent's memory at fork time."""
     status = Path("/proc/self/status").read_text(encoding="ascii")
     return int(re.findall(r"VmHWM:\s*(\d+) kB", status)[0]) // 1024
 
 
 class LeastSquares:
-    """Learns a fixed vector; sample i is a noisy look at it."""
+    """Fits a fixed target vector from noisy samples."""
 
-    outlook = ANYTHING
+    constraints = UNCONSTRAINED
 
     def __init__(self, seconds: float) -> None:
         self.step = 0
@@ -51,7 +51,7 @@ class LeastSquares:
         self.target = np.random.default_rng(0).standard_normal(SIZE).astype("<f4")
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
-        cuts = [step * BATCH + BATCH * place // len(members) for place in range(len(members) + 1)]
+        cuts = [step * BATCH + BATCH * index // len(members) for index in range(len(members) + 1)]
         return {peer: ((cuts[i], cuts[i + 1]),) for i, peer in enumerate(members)}
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
@@ -68,7 +68,7 @@ class LeastSquares:
         await asyncio.sleep(self.seconds / 2)
         self.parameters = self.parameters - np.float32(0.1) * committed.vector
         self.step += 1
-        say(
+        emit(
             event="step",
             step=committed.step,
             members=len(committed.record.members),
@@ -87,7 +87,7 @@ class LeastSquares:
     async def restore(self, step: int, state: memoryview) -> bytes:
         self.step = step
         self.parameters = np.frombuffer(state, dtype="<f4").copy()
-        say(event="restored", step=step)
+        emit(event="restored", step=step)
         return self.digest()
 
 
@@ -96,14 +96,14 @@ async def main() -> None:
     identity = Identity.load_or_create(Path(key))
     entry = [] if bootstrap == "-" else [PeerAddress.parse(bootstrap)]
     async with PeerNode.start(identity, "127.0.0.1", 0, entry) as node:
-        say(event="up", address=str(node.address), peer=node.peer_id)
+        emit(event="up", address=str(node.address), peer=node.peer_id)
         if int(steps) == 0:
             await asyncio.Event().wait()
         workload = LeastSquares(float(seconds))
         collective = Collective(node, identity, b"integration", workload, Options(min_members=int(members)))
         await collective.run(int(steps))
         used = {"peak_mb": peak_mb(), "cpu": time.process_time()}
-        say(event="done", step=workload.step, digest=workload.digest().hex(), **used)
+        emit(event="done", step=workload.step, digest=workload.digest().hex(), **used)
 
 
 if __name__ == "__main__":

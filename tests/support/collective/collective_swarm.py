@@ -15,22 +15,22 @@ DEADLINE = 90.0
 
 
 class Process:
-    """A member in a process of its own, and what it has said."""
+    """A member process and the events it has emitted."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self.process = process
-        self.said: list[dict[str, Any]] = []
+        self.events: list[dict[str, Any]] = []
 
     async def until(self, wanted: str, step: int = 0) -> dict[str, Any]:
-        """Reads on until an event of that kind (and at least that step) comes."""
+        """Read events until one of the wanted kind arrives, at or after `step`."""
         assert self.process.stdout is not None
         async with asyncio.timeout(DEADLINE):
             while line := await self.process.stdout.readline():
-                said = json.loads(line)
-                self.said.append(said)
-                if said["event"] == wanted and said.get("step", step) >= step:
-                    return said
-        raise AssertionError(f"the process ended without {wanted}: {self.said[-3:]}")
+                event = json.loads(line)
+                self.events.append(event)
+                if event["event"] == wanted and event.get("step", step) >= step:
+                    return event
+        raise AssertionError(f"the process ended without {wanted}: {self.events[-3:]}")
 
     async def kill(self) -> None:
         self.process.kill()
@@ -38,7 +38,7 @@ class Process:
 
     @property
     def steps(self) -> list[int]:
-        return [said["step"] for said in self.said if said["event"] == "step"]
+        return [event["step"] for event in self.events if event["event"] == "step"]
 
 
 class Swarm:
@@ -62,29 +62,29 @@ class Swarm:
         return self.running[-1]
 
     async def start_four(self, *, steps: int = STEPS, seconds: float = 0.05) -> dict[str, tuple[str, Process]]:
-        """Four members at once: by peer id the name of each and its process."""
-        names = [f"m{place}" for place in range(4)]
+        """Start four members and return their names and processes by peer ID."""
+        names = [f"m{index}" for index in range(4)]
         members = [await self.start(name, steps=steps, seconds=seconds) for name in names]
-        said = await asyncio.gather(*(member.until("up") for member in members))
-        return {each["peer"]: pair for each, pair in zip(said, zip(names, members, strict=True), strict=True)}
+        event = await asyncio.gather(*(member.until("up") for member in members))
+        return {each["peer"]: pair for each, pair in zip(event, zip(names, members, strict=True), strict=True)}
 
 
 @contextlib.asynccontextmanager
 async def swarm_in(folder: Path) -> AsyncIterator[Swarm]:
-    """A swarm to which members can be added; afterwards nobody of it is left."""
-    world = Swarm(folder)
+    """Yield an empty swarm and kill its members afterward."""
+    sim = Swarm(folder)
     try:
-        entry = await world.start("bootstrap", steps=0)
-        world.bootstrap = (await entry.until("up"))["address"]
-        yield world
+        entry = await sim.start("bootstrap", steps=0)
+        sim.bootstrap = (await entry.until("up"))["address"]
+        yield sim
     finally:
-        for process in world.running:
+        for process in sim.running:
             with contextlib.suppress(ProcessLookupError):
                 process.process.kill()
             await process.process.wait()
 
 
-def check_alike(done: list[dict[str, Any]], steps: int = STEPS) -> None:
-    """Whether all came to the end, and to the same state."""
-    assert all(said["step"] == steps for said in done)
-    assert len({said["digest"] for said in done}) == 1
+def assert_converged(done: list[dict[str, Any]], steps: int = STEPS) -> None:
+    """Assert that all members finished with the same state."""
+    assert all(event["step"] == steps for event in done)
+    assert len({event["digest"] for event in done}) == 1

@@ -1,4 +1,4 @@
-"""A step's record in which nothing is said but what a test is about."""
+"""Minimal step records for tests."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""What the simulator's tests share."""
+"""Shared fixtures for simulator tests."""
 
 import gc
 from collections.abc import Iterator
@@ -7,8 +7,8 @@ import pytest
 
 
 @pytest.fixture
-def seldom_collected() -> Iterator[None]:
-    """A simulated run leaves a megabyte behind; looking for it all the time would take a tenth of the test."""
+def infrequent_gc() -> Iterator[None]:
+    """Collect garbage less often: each simulation leaves about 1 MB, and collection would take 10% of the time."""
     gc.disable()
     yield
     gc.enable()

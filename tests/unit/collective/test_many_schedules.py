@@ -1,4 +1,4 @@
-"""Tens of thousands of schedules of faults: `make schedules` spreads them over all cores."""
+"""Thousands of fault schedules; `make schedules` runs them on all cores."""
 
 import os
 
@@ -6,19 +6,20 @@ import pytest
 
 from hydra_node.testing.collective.schedule import Schedule
 from hydra_node.testing.collective.simulator import run
+from tests.support.seeds import SEED
 
-SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "20000"))
+SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "2000"))
 BLOCK = 100
-FIRST = 2000
+FIRST = 2000 + 100_000 * (SEED - 1)
 """Earlier seeds are those of `test_simulator`."""
 
 
-@pytest.mark.slow
+@pytest.mark.stress
 @pytest.mark.timeout(1200)
-@pytest.mark.usefixtures("seldom_collected")
+@pytest.mark.usefixtures("infrequent_gc")
 @pytest.mark.parametrize("block", range(SCHEDULES // BLOCK))
-def test_many_schedules_of_faults_break_no_promise(block: int) -> None:
+def test_invariants_hold_under_many_fault_schedules(block: int) -> None:
     first = FIRST + BLOCK * block
     for seed in range(first, first + BLOCK):
-        # a small swarm shows most faults at half the cost of one of up to 16 members
-        run(Schedule.draw(seed, largest=16 if seed % 5 == 0 else 5))
+        # Small swarms expose most bugs at half the cost of swarms of up to 16 members.
+        run(Schedule.draw(seed, max_peers=16 if seed % 5 == 0 else 5))

@@ -1,40 +1,40 @@
-"""The part of a voter that safety rests on, alone so that it can be read at once."""
+"""The Paxos acceptor, kept in isolation because safety depends on it."""
 
 from dataclasses import dataclass
 
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.record import Record
 
-NOTHING = -1
-LEAP = 2**32
-"""No height sees so many attempts: one that is further above the newest known is a lie, to leave none after it."""
+NO_ATTEMPT = -1
+MAX_ATTEMPT_GAP = 2**32
+"""No slot sees this many attempts. A larger jump is an attack that tries to exhaust the attempt numbers."""
 
 
 @dataclass(slots=True)
 class Acceptor:
     """One member's promises and votes at one height (Lamport, "Paxos Made Simple", 2001).
 
-    It never takes part in an attempt below `promised`, and in one attempt it votes for one record only. What it voted
-    for last it tells every later proposer.
+    An attempt is a Paxos ballot number. The acceptor rejects attempts below `promised`, votes for at most one record
+    per attempt, and reports its latest vote to every later proposer.
     """
 
-    promised: int = NOTHING
-    voted_attempt: int = NOTHING
+    promised: int = NO_ATTEMPT
+    voted_attempt: int = NO_ATTEMPT
     voted: Record | None = None
 
-    def believes(self, attempt: int) -> bool:
-        """Whether there can be such an attempt yet. To refuse one is always safe; what was promised still holds."""
-        return attempt <= self.promised + LEAP
+    def is_plausible(self, attempt: int) -> bool:
+        """Return whether `attempt` is within the allowed gap. Rejecting an attempt is always safe."""
+        return attempt <= self.promised + MAX_ATTEMPT_GAP
 
     def promise(self, attempt: int) -> bool:
-        """Joins `attempt` and refuses all below from now on; False if it is itself below."""
+        """Promise to reject attempts below `attempt`; return False if a higher one was already promised."""
         if attempt < self.promised:
             return False
         self.promised = attempt
         return True
 
     def vote(self, attempt: int, record: Record) -> bool:
-        """Whether this member may vote for `record` in `attempt`; if so it now has."""
+        """Vote for `record` in `attempt` if permitted, and return whether it was."""
         if attempt < self.promised:
             return False
         if self.voted_attempt == attempt and self.voted is not None:

@@ -1,8 +1,7 @@
-"""The proposing side of one height: plan a step, decide it, or take over from a leader that is gone.
+"""The Paxos proposer for one slot: plans and proposes steps and view changes, and replaces a failed leader.
 
-Attempt a belongs to member a mod n of the view. Attempt 0 is the leader's and needs no promises, because nobody can
-have voted before it. Every later attempt first collects promises from a majority and, if one of them voted already,
-proposes again what was voted in the newest attempt.
+Attempt a belongs to member a mod n of the view. Attempt 0 is the leader's and skips phase 1, since no earlier vote can
+exist. Later attempts first collect promises from a quorum and re-propose the latest value that may have been chosen.
 """
 
 import operator
@@ -10,22 +9,22 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from hydra_node.collective.consensus.acceptor import LEAP
-from hydra_node.collective.consensus.slot import BANNED, DOWN, LEFT, MISLEADING, Slot
+from hydra_node.collective.consensus.acceptor import MAX_ATTEMPT_GAP
+from hydra_node.collective.consensus.slot import BANNED, DOWN, INVALID_PROPOSAL, LEFT, Slot
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.context import Context
-from hydra_node.collective.protocol.messages import Decide, Plan, Prepare, Promise, Report
+from hydra_node.collective.protocol.messages import Accept, Plan, Prepare, Promise, Report
 from hydra_node.collective.protocol.record import Ranges, Record, StepRecord, View, ViewRecord
 from hydra_node.collective.tensor.sharding import choose_owners
 
 INFINITY = float("inf")
-CLIMB = LEAP // 16
-"""So that one who missed some attempts still believes the next."""
+MAX_ATTEMPT_JUMP = MAX_ATTEMPT_GAP // 16
+"""Small enough that an acceptor that missed some attempts still finds the next one plausible."""
 
 
 @dataclass(slots=True)
 class Proposal:
-    """One attempt of this member. `plan` and `record` are what it has sent out in it."""
+    """One attempt by this member, with the `plan` and `record` broadcast in it."""
 
     attempt: int
     started: float
@@ -36,7 +35,7 @@ class Proposal:
 
 
 class Proposer:
-    """Acts only while every member before this one in the view is gone; `rank` is its place there."""
+    """Active only while all members of lower `rank` (index in the view) are due for removal."""
 
     def __init__(self, slot: Slot) -> None:
         self.slot = slot
@@ -46,13 +45,13 @@ class Proposer:
         self.proposal: Proposal | None = None
         self.wake_at = INFINITY
         self._outbid = -1
-        self._told: dict[str, int] = {}
-        self._won_back: set[str] = set()
-        self._plan_asked = False
+        self._peer_attempts: dict[str, int] = {}
+        self._outbid_peers: set[str] = set()
+        self._plan_requested = False
         self._planned: Mapping[str, Ranges] | None = None
 
     def receive(self, sender: str, message: Promise | Report, now: float) -> None:
-        """Takes an answer to this member's own attempt; what comes too late still tells how long work took."""
+        """Handle a response to this member's attempt. Late reports still update telemetry."""
         if sender not in self.view.members:
             return
         if isinstance(message, Report) and message.telemetry is not None:
@@ -63,48 +62,46 @@ class Proposer:
         if isinstance(message, Promise):
             proposal.promises[sender] = message
         elif proposal.plan is not None and self.slot.round is not None:
-            self.slot.round.note_report(sender, message, now)
+            self.slot.round.record_report(sender, message, now)
 
-    def note_promised(self, peer: str, attempt: int) -> None:
-        """Hears in which attempt a member takes part. If that is a later one, it is won back by one still later.
+    def record_promised(self, peer: str, attempt: int) -> None:
+        """Record a member's promised attempt, and outbid it if it is higher.
 
-        But once only: it may lie, and where a majority is there without it, the step need not wait for it.
+        Each peer can force this only once: it may be lying, and a quorum without it need not wait.
         """
-        self._told[peer] = attempt
-        if attempt > self._newest() and peer not in self._won_back:
-            self._won_back.add(peer)
-            self._outbid = self._within_reach(attempt)
+        self._peer_attempts[peer] = attempt
+        if attempt > self._highest_attempt() and peer not in self._outbid_peers:
+            self._outbid_peers.add(peer)
+            self._outbid = self._clamp_attempt(attempt)
 
-    def give_up(self) -> None:
-        """Ends this member's attempt; the next one is a later one."""
+    def abandon(self) -> None:
+        """Abandon the current attempt; the next one uses a higher number."""
         if self.proposal is not None:
             self._outbid = max(self._outbid, self.proposal.attempt)
             self.proposal = None
 
     def planned(self, step: int, ranges: Mapping[str, Ranges]) -> None:
-        """The workload's plan for a step."""
         if step == self.slot.log.step:
             self._planned = {peer: ranges.get(peer, ()) for peer in self.view.members}
 
     def drive(self, now: float) -> None:
-        """Does whatever the proposer has to do now."""
         self.wake_at = INFINITY
-        if not self._acting() or self._alive() < self.view.majority:
+        if not self._is_leader() or self._count_alive() < self.view.majority:
             return
         proposal = self.proposal
         if proposal is None:
             proposal = self._begin(now)
         if proposal.record is not None:
-            self._watch_decision(proposal, now)
-        elif proposal.attempt == 0 or (self._promised(proposal) and self._informed(proposal, now)):
+            self._watch_proposal(proposal, now)
+        elif proposal.attempt == 0 or (self._has_quorum(proposal) and self._has_enough_promises(proposal, now)):
             self._choose(proposal, now)
-        elif self._newest() > proposal.attempt:
-            self._again_at(proposal.started + self.context.options.floor, now, ())
+        elif self._highest_attempt() > proposal.attempt:
+            self._retry_at(proposal.started + self.context.options.min_timeout, now, ())
 
-    def beat(self) -> None:
-        """Says again what was said in this attempt; members that have heard it answer again."""
+    def on_heartbeat(self) -> None:
+        """Retransmit this attempt's messages, which also makes members repeat their responses."""
         proposal = self.proposal
-        if proposal is None or not self._acting():
+        if proposal is None or not self._is_leader():
             return
         others = tuple(peer for peer in self.view.members if peer != self.context.me)
         if proposal.record is None and proposal.plan is None and proposal.attempt > 0:
@@ -112,111 +109,113 @@ class Proposer:
         if proposal.plan is not None:
             self.context.send(others, proposal.plan)
         if proposal.record is not None:
-            self.context.send(others, Decide(**self._fence(proposal), record=proposal.record))
+            self.context.send(others, Accept(**self._fence(proposal), record=proposal.record))
 
-    # who acts, and with whom
+    # leadership and quorum
 
-    def _acting(self) -> bool:
+    def _is_leader(self) -> bool:
         earlier = self.view.members[: self.rank]
-        return all(self.context.missing(peer) for peer in earlier)
+        return all(self.context.should_remove(peer) for peer in earlier)
 
-    def _alive(self) -> int:
-        """Members that can vote; in a view of two a new run of the other stands in (`Member._stands_in`)."""
+    def _count_alive(self) -> int:
+        """Count the live voters, including a stand-in in a two-member view (`Member._stands_in`)."""
         down = self.context.down
         if len(self.view.members) == 2:
             down = down - set(self.context.joining)
         return sum(peer not in down for peer in self.view.members)
 
     def _begin(self, now: float, owners: tuple[str, ...] = ()) -> Proposal:
-        """Opens this member's next attempt; `owners` limits who may own shards in it."""
-        newest = max(self._newest(), self.proposal.attempt if self.proposal is not None else -1)
-        attempt = self._next_attempt(newest)
+        """Start this member's next attempt; a non-empty `owners` restricts shard ownership."""
+        highest = max(self._highest_attempt(), self.proposal.attempt if self.proposal is not None else -1)
+        attempt = self._next_attempt(highest)
         self.proposal = Proposal(attempt, now, owners)
         if attempt > 0:
             self.context.send(self.view.members, Prepare(**self._fence(self.proposal)))
         return self.proposal
 
-    def _newest(self) -> int:
-        """The latest attempt to outbid: one that leaves no majority of those who are there to an earlier one."""
-        told = sorted((attempt for peer, attempt in self._told.items() if peer not in self.context.down), reverse=True)
-        spare = max(0, self._alive() - self.view.majority)
-        lost = self._within_reach(told[spare]) if len(told) > spare else -1
+    def _highest_attempt(self) -> int:
+        """Return the attempt to outbid: the highest one that denies lower attempts a quorum of live members."""
+        live = (attempt for peer, attempt in self._peer_attempts.items() if peer not in self.context.down)
+        reported = sorted(live, reverse=True)
+        spare = max(0, self._count_alive() - self.view.majority)
+        lost = self._clamp_attempt(reported[spare]) if len(reported) > spare else -1
         return max(self.slot.acceptor.promised, self._outbid, lost)
 
-    def _within_reach(self, attempt: int) -> int:
-        """As far towards a later attempt as the others will believe."""
+    def _clamp_attempt(self, attempt: int) -> int:
+        """Clamp `attempt` to a jump that acceptors will find plausible."""
         own = self.proposal.attempt if self.proposal is not None else -1
-        return min(attempt, max(self.slot.acceptor.promised, own) + CLIMB)
+        return min(attempt, max(self.slot.acceptor.promised, own) + MAX_ATTEMPT_JUMP)
 
-    def _next_attempt(self, newest: int) -> int:
-        """The smallest attempt above `newest` that belongs to this member."""
+    def _next_attempt(self, highest: int) -> int:
+        """Return the lowest attempt above `highest` that belongs to this member."""
         count = len(self.view.members)
-        return newest + 1 + (self.rank - newest - 1) % count
+        return highest + 1 + (self.rank - highest - 1) % count
 
-    def _promised(self, proposal: Proposal) -> bool:
+    def _has_quorum(self, proposal: Proposal) -> bool:
         return len(proposal.promises) >= self.view.majority
 
-    def _informed(self, proposal: Proposal, now: float) -> bool:
-        """Whether the plan of this step is known, or cannot be: only one member may have heard it and begun to work.
+    def _has_enough_promises(self, proposal: Proposal, now: float) -> bool:
+        """Return whether to stop waiting for promises beyond the quorum.
 
-        The same holds for what was voted: the more answer, the surer it is that one vote alone has committed nothing.
+        A single member may know the step's plan and be working on it. More promises also help to rule out that a lone
+        vote was committed.
         """
         step, promises = self.slot.log.step, proposal.promises.values()
-        told = any(each.step == step and each.ranges for each in promises)
-        planned = told or self.context.ranges_of(step) is not None
+        reported = any(each.step == step and each.ranges for each in promises)
+        planned = reported or self.context.ranges_of(step) is not None
         if proposal.plan is not None or (planned and all(each.voted is None for each in promises)):
             return True
-        due = proposal.started + self.context.options.floor
-        silent = self.context.down | self.context.misleading
-        if now >= due or all(peer in proposal.promises for peer in self.view.members if peer not in silent):
+        deadline = proposal.started + self.context.options.min_timeout
+        silent = self.context.down | self.context.faulty_proposers
+        if now >= deadline or all(peer in proposal.promises for peer in self.view.members if peer not in silent):
             return True
-        self.wake_at = min(self.wake_at, due)
+        self.wake_at = min(self.wake_at, deadline)
         return False
 
-    # what to propose
+    # choosing a value
 
     def _choose(self, proposal: Proposal, now: float) -> None:
         adopted = self._voted_value(proposal)
         if adopted is not None:
-            self._decide(proposal, adopted)
+            self._propose(proposal, adopted)
         elif proposal.plan is not None:
             self._watch_round(proposal, proposal.plan, now)
         elif self.context.finished(self.slot.log):
             return
-        elif (change := self._change(proposal)) is not None:
-            self._decide(proposal, change)
+        elif (change := self._build_view_change(proposal)) is not None:
+            self._propose(proposal, change)
         elif self.rank == 0:
             self._plan(proposal)
 
     def _voted_value(self, proposal: Proposal) -> StepRecord | ViewRecord | None:
-        """What this attempt must propose, because an earlier one may have committed it.
+        """Return the value that must be re-proposed because an earlier attempt may have committed it.
 
-        What was committed has the votes of a majority, and whoever gave one still says so. So a value that would lack
-        one even if all voted for it who have not answered was not committed, and no single liar can force it on others.
-        Of two members one may have forgotten its vote (`Member._stands_in`), so there each vote counts.
+        A committed value has a quorum of votes, which its voters still report. A value that falls short even counting
+        all non-responders was not committed, so one Byzantine member cannot force it. In a two-member view a vote may
+        have been lost in a restart (`Member._stands_in`), so every vote counts.
         """
         votes = [(promise.voted_attempt, promise.voted) for promise in proposal.promises.values() if promise.voted]
-        given = Counter(records.digest(record) for _, record in votes)
+        counts = Counter(records.digest(record) for _, record in votes)
         silent = len(self.view.members) - len(proposal.promises)
         needed = self.view.majority - silent if len(self.view.members) > 2 else 1
-        possible = [vote for vote in votes if given[records.digest(vote[1])] >= needed]
+        possible = [vote for vote in votes if counts[records.digest(vote[1])] >= needed]
         return max(possible, key=operator.itemgetter(0))[1] if possible else None
 
-    def _change(self, proposal: Proposal) -> ViewRecord | None:
-        """The next view, if somebody is gone, wants to go, is banned, or wants to come."""
+    def _build_view_change(self, proposal: Proposal) -> ViewRecord | None:
+        """Build the next view if any peer is down, leaving, banned or joining."""
         context, view = self.context, self.view
         self._adopt_assignment(proposal)
-        removed = {peer: self._reason(peer) for peer in view.members if context.missing(peer)}
+        removed = {peer: self._removal_reason(peer) for peer in view.members if context.should_remove(peer)}
         joining = {
             peer: incarnation
             for peer, incarnation in sorted(context.joining.items())
             if not context.is_banned(peer) and view.incarnation(peer) != incarnation
         }
-        stay = [peer for peer in view.members if peer not in removed and peer not in joining]
-        room = max(0, context.options.max_members - len(stay))
-        come = [peer for peer in joining if peer not in stay][:room]
-        members = (*stay, *come)
-        incarnations = tuple(joining[peer] if peer in come else view.incarnation(peer) or 0 for peer in members)
+        remaining = [peer for peer in view.members if peer not in removed and peer not in joining]
+        capacity = max(0, context.options.max_members - len(remaining))
+        admitted = [peer for peer in joining if peer not in remaining][:capacity]
+        members = (*remaining, *admitted)
+        incarnations = tuple(joining[peer] if peer in admitted else view.incarnation(peer) or 0 for peer in members)
         if not members or (members, incarnations) == (view.members, view.incarnations):
             return None
         return ViewRecord(
@@ -230,21 +229,21 @@ class Proposer:
             previous_digest=self.slot.log.head,
         )
 
-    def _reason(self, peer: str) -> str:
+    def _removal_reason(self, peer: str) -> str:
         if self.context.is_banned(peer):
             return BANNED
-        if peer in self.context.misleading:
-            return MISLEADING
+        if peer in self.context.faulty_proposers:
+            return INVALID_PROPOSAL
         return LEFT if peer in self.context.leaving else DOWN
 
     def _adopt_assignment(self, proposal: Proposal) -> None:
-        """Learns from promises what the old leader had told the members to work on: it stays their work."""
+        """Recover the previous leader's sample assignment from the promises, so that no work is repeated."""
         if self.context.ranges_of(self.slot.log.step) is not None:
             return
         for promise in proposal.promises.values():
-            told = promise.ranges if promise.step == self.slot.log.step else None
-            if told is not None and self.context.can_apply(self.slot.log, told):
-                self.context.assignment = (promise.step, told)
+            reported = promise.ranges if promise.step == self.slot.log.step else None
+            if reported is not None and self.context.can_apply(self.slot.log, reported):
+                self.context.assignment = (promise.step, reported)
 
     def _plan(self, proposal: Proposal) -> None:
         context, step = self.context, self.slot.log.step
@@ -253,36 +252,36 @@ class Proposer:
         if ranges is None:
             ranges = self._planned
         if ranges is None:
-            if context.settled and not self._plan_asked:
-                self._plan_asked = True
-                context.ask_plan(step)
+            if context.synced and not self._plan_requested:
+                self._plan_requested = True
+                context.request_plan(step)
             return
         participants = tuple(peer for peer in self.view.members if peer not in context.down)
-        able = tuple(peer for peer in participants if not proposal.owners or peer in proposal.owners)
+        candidates = tuple(peer for peer in participants if not proposal.owners or peer in proposal.owners)
         proposal.plan = Plan(
             **self._fence(proposal),
             step=step,
             participants=participants,
-            owners=choose_owners(len(self.view.members), able or participants),
+            owners=choose_owners(len(self.view.members), candidates or participants),
             ranges=dict(ranges),
         )
         context.send(self.view.members, proposal.plan)
 
-    def _decide(self, proposal: Proposal, record: Record) -> None:
+    def _propose(self, proposal: Proposal, record: Record) -> None:
         proposal.record = record
-        self.context.send(self.view.members, Decide(**self._fence(proposal), record=record))
+        self.context.send(self.view.members, Accept(**self._fence(proposal), record=record))
 
-    # when to give up an attempt
+    # timeouts and retries
 
     def _watch_round(self, proposal: Proposal, plan: Plan, now: float) -> None:
-        """Decides once every owner has reported; leaves out owners that are gone or too slow."""
+        """Propose once every owner has reported; retry without owners that are down or too slow."""
         current = self.slot.round
         if current is not None and current.plan.attempt != proposal.attempt:
             current = None
         ready = current is not None and all(owner in current.reports for owner in plan.owners)
-        # what is ready is decided though one says that it takes part in a later attempt: the others may be enough
-        if self._newest() > proposal.attempt and not ready:
-            self._again_at(proposal.started + self.context.options.floor, now, ())
+        # Propose a complete round even if a member claims a higher attempt: the rest may form a quorum.
+        if self._highest_attempt() > proposal.attempt and not ready:
+            self._retry_at(proposal.started + self.context.options.min_timeout, now, ())
             return
         if current is None:
             return
@@ -290,43 +289,43 @@ class Proposer:
             self._begin(now)
             return
         if ready:
-            record = current.decide(self.slot.log)
+            record = current.build_record(self.slot.log)
             if record is not None:
-                self._decide(proposal, record)
+                self._propose(proposal, record)
             return
         if current.reports_half_at is not None:
             options = self.context.options
-            took = current.reports_half_at - current.started
-            due = current.reports_half_at + max(options.floor, (options.patience - 1) * took) + options.floor
-            self._again_at(due, now, tuple(current.reports))
+            elapsed = current.reports_half_at - current.started
+            deadline = current.reports_half_at + options.straggler_timeout(elapsed) + options.min_timeout
+            self._retry_at(deadline, now, tuple(current.reports))
 
-    def _watch_decision(self, proposal: Proposal, now: float) -> None:
-        """Tries again if the result does not come together, or another attempt went past this one."""
+    def _watch_proposal(self, proposal: Proposal, now: float) -> None:
+        """Retry if the result is incomplete at the deadline or a higher attempt preempted this one."""
         options, current = self.context.options, self.slot.round
-        if self._newest() > proposal.attempt:
-            self._again_at(proposal.started + options.floor, now, ())
+        if self._highest_attempt() > proposal.attempt:
+            self._retry_at(proposal.started + options.min_timeout, now, ())
         elif isinstance(proposal.record, StepRecord) and not proposal.record.result_digest and current is not None:
-            lacking = {peer for owner in current.lacking_parts() for peer in current.layout.column(owner)}
-            if any(owner in self.context.down for owner in lacking):
+            missing = {peer for owner in current.missing_parts() for peer in current.layout.column(owner)}
+            if any(owner in self.context.down for owner in missing):
                 self._begin(now)
-            elif lacking:
-                able = tuple(owner for owner in current.plan.owners if owner not in lacking)
-                self._again_at(current.parts_due(options), now, able)
+            elif missing:
+                candidates = tuple(owner for owner in current.plan.owners if owner not in missing)
+                self._retry_at(current.parts_deadline(options), now, candidates)
         else:
-            self._again_at(proposal.started + options.silence, now, ())
+            self._retry_at(proposal.started + options.failure_timeout, now, ())
 
-    def _again_at(self, due: float, now: float, owners: tuple[str, ...]) -> None:
-        if now >= due:
+    def _retry_at(self, deadline: float, now: float, owners: tuple[str, ...]) -> None:
+        if now >= deadline:
             self._begin(now, owners)
         else:
-            self.wake_at = min(self.wake_at, due)
+            self.wake_at = min(self.wake_at, deadline)
 
     def _fence(self, proposal: Proposal) -> dict[str, int]:
         return {"height": self.slot.log.height, "view": self.view.number, "attempt": proposal.attempt}
 
 
-class Bystander(Proposer):
-    """Of one that only votes in the place of its earlier run: it never proposes."""
+class PassiveProposer(Proposer):
+    """Never proposes. Used by a stand-in, which only votes for its previous incarnation."""
 
-    def _acting(self) -> bool:
+    def _is_leader(self) -> bool:
         return False

@@ -1,7 +1,7 @@
-"""One height of the log, from the view of one of its members: take part, own shards, stage, vote, commit.
+"""One member's role in one log slot: contribute, reduce shards, stage the result, vote and commit.
 
-A slot lives until its entry is committed. Everything in it is driven by `receive` and `drive`; it never waits. What is
-late or lost is made good by `answer`: members tell what they lack, and whoever holds it sends it again.
+A slot lives until its entry is committed. It is driven by `receive` and `drive` and never blocks. Members advertise
+missing data in heartbeats, and `retransmit` resends it.
 """
 
 import logging
@@ -13,27 +13,15 @@ from hydra_node.collective.allreduce import ReduceSpec, Round
 from hydra_node.collective.consensus.acceptor import Acceptor
 from hydra_node.collective.errors import InvalidRecordError
 from hydra_node.collective.protocol import certificate as certificates
+from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate
-from hydra_node.collective.protocol.context import Context, Offer
+from hydra_node.collective.protocol.context import Context, SignedContribution
 from hydra_node.collective.protocol.events import Sum
 from hydra_node.collective.protocol.log import Entry, Log
-from hydra_node.collective.protocol.messages import (
-    Decide,
-    Fenced,
-    Part,
-    Plan,
-    Prepare,
-    Promise,
-    Report,
-    Shard,
-    Status,
-    Value,
-    Vote,
-)
 from hydra_node.collective.protocol.record import Range, Ranges, Record, StepRecord, ViewRecord
 from hydra_node.collective.tensor import vectors
-from hydra_node.collective.tensor.piece import NOTHING, Piece, unmeasured
+from hydra_node.collective.tensor.piece import EMPTY_PIECE, Piece, unmeasured
 from hydra_node.collective.tensor.vectors import Vector
 
 log = logging.getLogger(__name__)
@@ -43,7 +31,7 @@ MAX_BALLOTS = 64
 
 
 class Slot:
-    """`acceptor` holds the promises, `round` the All-Reduce of the newest attempt, `staged` the values held whole."""
+    """Holds the Paxos `acceptor`, the latest attempt's all-reduce `round`, and fully received values in `staged`."""
 
     def __init__(self, context: Context, log: Log) -> None:
         self.context = context
@@ -53,47 +41,46 @@ class Slot:
         self.round: Round | None = None
         self.staged: dict[bytes, tuple[Record, Vector]] = {}
         self.wanted = b""
-        self.decision: tuple[int, Record] | None = None
+        self.proposal: tuple[int, Record] | None = None
         self.wake_at = float("inf")
         self._votes: dict[tuple[int, bytes], dict[str, bytes]] = {}
-        self._own_vote: Vote | None = None
-        self._early: list[tuple[str, Fenced]] = []
-        self._unanswered: tuple[str, Prepare] | None = None
+        self._own_vote: msg.Vote | None = None
+        self._early: list[tuple[str, msg.Fenced]] = []
+        self._deferred_prepare: tuple[str, msg.Prepare] | None = None
 
-    # what comes in
+    # message handlers
 
-    def receive(self, sender: str, message: Fenced, now: float) -> None:
-        """Takes a message of this height and view; one of an older attempt is refused."""
+    def receive(self, sender: str, message: msg.Fenced, now: float) -> None:
+        """Handle a message for this height and view, dropping those of stale attempts."""
         if sender not in self.view.members:
             return
         match message:
-            case Vote():
-                self._take_vote(sender, message)
-            case Value():
-                self._take_value(message)
-            case _ if self._stale(message.attempt) or sender in self.context.misleading:
+            case msg.Vote():
+                self._on_vote(sender, message)
+            case msg.Value():
+                self._on_value(message)
+            case _ if self._is_stale(message.attempt) or sender in self.context.faulty_proposers:
                 return
-            case Plan():
-                self._take_plan(sender, message, now)
-            case Decide():
-                self._take_decision(sender, message, now)
-            case Prepare():
-                self._take_prepare(sender, message)
-            case Part():
-                self._take_part(sender, message)
-            case Report() | Promise():
-                """The proposer's; see `proposer.Proposer`."""
+            case msg.Plan():
+                self._on_plan(sender, message, now)
+            case msg.Accept():
+                self._on_accept(sender, message, now)
+            case msg.Prepare():
+                self._on_prepare(sender, message)
+            case msg.Part():
+                self._on_part(sender, message)
+            case msg.Report() | msg.Promise():
+                """Handled by `proposer.Proposer`."""
 
-    def forget_round(self) -> None:
-        """As if its messages had been lost: they are sent again. Promises and votes stay."""
-        self.round = self.decision = None
+    def reset_round(self) -> None:
+        """Discard the all-reduce state, which retransmission rebuilds. Promises and votes are preserved."""
+        self.round = self.proposal = None
         self._early.clear()
 
-    def _stale(self, attempt: int) -> bool:
-        """The fence."""
-        return attempt < self.acceptor.promised or not self.acceptor.believes(attempt)
+    def _is_stale(self, attempt: int) -> bool:
+        return attempt < self.acceptor.promised or not self.acceptor.is_plausible(attempt)
 
-    def _take_plan(self, sender: str, plan: Plan, now: float) -> None:
+    def _on_plan(self, sender: str, plan: msg.Plan, now: float) -> None:
         if sender != self.view.members[0] or sender != self.view.proposer(plan.attempt) or plan.step != self.log.step:
             return
         if not set(plan.owners) <= set(self.view.members) or not plan.owners:
@@ -103,70 +90,70 @@ class Slot:
             if self.round.reported:
                 self._report(self.round)
             return
-        if self._misled_by(sender, plan.ranges):
+        if self._reject_invalid(sender, plan.ranges):
             return
         self.round = Round(plan, self.context, self.view, now)
         self.context.assignment = (plan.step, plan.ranges)
         self._replay(now)
 
-    def _misled_by(self, sender: str, ranges: Mapping[str, Ranges], size: int = 0) -> bool:
-        """Whether a step is known to be one that nobody could apply; then its proposer is to be replaced."""
-        if self.context.outlook is None or self.context.can_apply(self.log, ranges, size):
+    def _reject_invalid(self, sender: str, ranges: Mapping[str, Ranges], size: int = 0) -> bool:
+        """Return whether a proposal violates the known constraints; if so, mark its proposer for removal."""
+        if self.context.constraints is None or self.context.can_apply(self.log, ranges, size):
             return False
-        if sender not in self.context.misleading:
-            log.warning("step %d could not be applied as %s proposes it", self.log.step, sender)
-            self.context.misleading.add(sender)
+        if sender not in self.context.faulty_proposers:
+            log.warning("invalid proposal for step %d from %s", self.log.step, sender)
+            self.context.faulty_proposers.add(sender)
         return True
 
-    def _take_part(self, sender: str, part: Part) -> None:
-        """Any member may pass on an owner's part; what counts is that a majority votes for the same bytes."""
+    def _on_part(self, sender: str, part: msg.Part) -> None:
+        """Store and forward a reduced shard. Any member may relay one, since a quorum must vote for the same bytes."""
         current = self.round
         if current is None or part.attempt > current.plan.attempt:
-            self._keep_early(sender, part)
+            self._buffer_early(sender, part)
             return
         if part.attempt < current.plan.attempt or not current.layout.column(part.owner):
             return
-        if not current.take_part(part.owner, part.recipe, part.payload):
+        if not current.add_part(part.owner, part.spec_id, part.payload):
             return
-        # its own part comes back to one that has forgotten it
+        # After a round reset, an owner can receive its own part.
         if part.owner != self.context.me:
             self.context.send(current.layout.receivers(self.context.me, part.owner), part)
 
-    def _take_decision(self, sender: str, message: Decide, now: float) -> None:
+    def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
         record = message.record
         if sender != self.view.proposer(message.attempt):
             return
         fresh = isinstance(record, StepRecord) and not record.result_digest
         if fresh and (self.round is None or self.round.plan.attempt < message.attempt):
-            self._keep_early(sender, message)
+            self._buffer_early(sender, message)
             return
         try:
             self.log.check_follows(record)
         except InvalidRecordError:
             return
-        if isinstance(record, StepRecord) and self._misled_by(sender, record.ranges, record.size):
+        if isinstance(record, StepRecord) and self._reject_invalid(sender, record.ranges, record.size):
             return
         self.acceptor.promise(message.attempt)
-        if self.decision is not None and self.decision[0] == message.attempt:
+        if self.proposal is not None and self.proposal[0] == message.attempt:
             self._repeat_vote(message.attempt)
             return
-        self.decision = (message.attempt, record)
+        self.proposal = (message.attempt, record)
         if isinstance(record, ViewRecord):
-            self.staged[records.digest(record)] = (record, NOTHING.numbers)
+            self.staged[records.digest(record)] = (record, EMPTY_PIECE.values)
         elif not fresh:
-            self._want(records.digest(record))
+            self._request_value(records.digest(record))
         elif self.round is not None and self.round.record is None and record.owners == self.round.plan.owners:
-            self.round.decided(record, now)
+            self.round.adopt(record, now)
 
-    def _take_prepare(self, sender: str, message: Prepare) -> None:
+    def _on_prepare(self, sender: str, message: msg.Prepare) -> None:
         if sender != self.view.proposer(message.attempt):
             return
         if not self._may_follow(sender):
-            self._unanswered = sender, message
+            self._deferred_prepare = sender, message
             return
         self.acceptor.promise(message.attempt)
         ranges = self.context.ranges_of(self.log.step)
-        promise = Promise(
+        promise = msg.Promise(
             height=self.log.height,
             view=self.view.number,
             attempt=message.attempt,
@@ -177,20 +164,20 @@ class Slot:
         )
         self.context.send((sender,), promise)
 
-    def _answer_late(self) -> None:
-        """A new proposer may have missed those before it a moment earlier than this member does."""
-        if self._unanswered is None or not self._may_follow(self._unanswered[0]):
+    def _handle_deferred_prepare(self) -> None:
+        """Answer a deferred Prepare, whose sender detected the leader's failure before this member did."""
+        if self._deferred_prepare is None or not self._may_follow(self._deferred_prepare[0]):
             return
-        (sender, message), self._unanswered = self._unanswered, None
-        if not self._stale(message.attempt):
-            self._take_prepare(sender, message)
+        (sender, message), self._deferred_prepare = self._deferred_prepare, None
+        if not self._is_stale(message.attempt):
+            self._on_prepare(sender, message)
 
     def _may_follow(self, sender: str) -> bool:
-        """A member helps a new proposer only if it, too, misses all before it: one bad link deposes no leader."""
+        """Return whether all members ranked before `sender` are suspected here too: one bad link deposes no leader."""
         before = self.view.members[: self.view.members.index(sender)]
-        return sender == self.context.me or all(self.context.missing(peer) for peer in before)
+        return sender == self.context.me or all(self.context.should_remove(peer) for peer in before)
 
-    def _take_vote(self, sender: str, vote: Vote) -> None:
+    def _on_vote(self, sender: str, vote: msg.Vote) -> None:
         key = (vote.attempt, vote.digest)
         if key not in self._votes and len(self._votes) >= MAX_BALLOTS:
             return
@@ -198,16 +185,16 @@ class Slot:
         if sender not in votes and self.context.keys.verify(sender, self._ballot(*key), vote.signature):
             votes[sender] = vote.signature
 
-    def _take_value(self, value: Value) -> None:
+    def _on_value(self, value: msg.Value) -> None:
         record, result = value.record, value.payload
         digest = records.digest(record)
         if digest != self.wanted or len(result) != record.size:
             return
         if vectors.combine(record.size, result.digests) == record.result_digest:
-            self.staged[digest] = (record, result.numbers)
+            self.staged[digest] = (record, result.values)
             self.wanted = b""
 
-    def _keep_early(self, sender: str, message: Fenced) -> None:
+    def _buffer_early(self, sender: str, message: msg.Fenced) -> None:
         if len(self._early) < MAX_EARLY:
             self._early.append((sender, message))
 
@@ -216,110 +203,109 @@ class Slot:
         for sender, message in early:
             self.receive(sender, message, now)
 
-    # what this member does next
+    # state transitions
 
     def drive(self, now: float) -> Entry | None:
-        """Does whatever is due; returns the entry once it is committed."""
+        """Advance the slot and return its entry once committed."""
         self.wake_at = float("inf")
-        self._answer_late()
+        self._handle_deferred_prepare()
         if self.round is not None:
             self._contribute(self.round)
-            self._own(self.round, now)
+            self._reduce_shard(self.round, now)
             self._stage(self.round)
         self._vote()
         return self._committed()
 
     def _contribute(self, current: Round) -> None:
         plan, context = current.plan, self.context
-        if context.me not in plan.participants or not context.settled or current.shards_sent:
+        if context.me not in plan.participants or not context.synced or current.shards_sent:
             return
         ranges = plan.ranges.get(context.me, ())
-        offer = context.offer
-        if offer is None or (offer.step, offer.ranges) != (plan.step, ranges):
-            # a plan that came while the outlook was not known is judged here
-            if context.asked != (plan.step, ranges) and not self._misled_by(self.view.members[0], plan.ranges):
-                context.asked = (plan.step, ranges)
-                context.ask_contribution(plan.step, ranges)
+        signed = context.contribution
+        if signed is None or (signed.step, signed.ranges) != (plan.step, ranges):
+            # Validate a plan that arrived while the constraints were unknown.
+            if context.requested != (plan.step, ranges) and not self._reject_invalid(self.view.members[0], plan.ranges):
+                context.requested = (plan.step, ranges)
+                context.request_contribution(plan.step, ranges)
             return
         current.shards_sent = True
         for owner in current.layout.group(context.me).owners:
-            shard = current.layout.shard(owner, len(offer.vector))
-            self._send_numbers(offer, owner, offer.unsent((owner, self.view.incarnation(owner)), shard))
+            shard = current.layout.shard(owner, len(signed.vector))
+            self._send_shards(signed, owner, signed.unsent((owner, self.view.incarnation(owner)), shard))
         if context.me not in plan.owners:
             self._report(current)
 
-    def _send_numbers(self, offer: Offer, owner: str, pieces: Iterable[Range]) -> None:
+    def _send_shards(self, signed: SignedContribution, owner: str, pieces: Iterable[Range]) -> None:
         for start, stop in pieces:
-            payload = offer.vector.part(start, stop)
-            self.context.send((owner,), Shard(binding=offer.binding, start=start, payload=payload))
+            payload = signed.vector.part(start, stop)
+            self.context.send((owner,), msg.Shard(commitment=signed.commitment, start=start, payload=payload))
 
-    def _own(self, current: Round, now: float) -> None:
+    def _reduce_shard(self, current: Round, now: float) -> None:
         if self.context.me not in current.plan.owners:
             return
         if current.record is None:
             self._report_when_due(current, now)
         if current.summing:
             return
-        recipe = ReduceSpec.of(current.record) if current.record is not None else current.expected()
-        work = current.sum_of(recipe, self._summation_order(current, recipe)) if recipe is not None else None
+        spec = ReduceSpec.of(current.record) if current.record is not None else current.predict_spec()
+        work = current.build_sum(spec, self._summation_order(current, spec)) if spec is not None else None
         if work is not None:
-            current.summing = work.recipe
-            self.context.ask_sum(work)
+            current.summing = work.spec_id
+            self.context.request_sum(work)
 
     def summed(self, work: Sum, total: Piece) -> None:
-        """This member's part of the result is ready: everyone gets it."""
-        current, place, me = self.round, work.place, self.context.me
-        if current is None or (place.height, place.attempt) != (self.log.height, current.plan.attempt):
+        """Distribute this member's reduced shard."""
+        current, position, me = self.round, work.position, self.context.me
+        if current is None or (position.height, position.attempt) != (self.log.height, current.plan.attempt):
             return
-        if work.recipe == current.summing and current.take_part(me, work.recipe, total):
-            self._send_part(current, me, place.size, current.layout.receivers(me, me))
+        if work.spec_id == current.summing and current.add_part(me, work.spec_id, total):
+            self._send_part(current, me, position.size, current.layout.receivers(me, me))
 
     def _send_part(self, current: Round, owner: str, size: int, to: Iterable[str]) -> None:
-        recipe, total = current.parts[owner]
-        part = Part(
+        spec, total = current.parts[owner]
+        part = msg.Part(
             **self._fence(current),
             owner=owner,
-            recipe=recipe,
+            spec_id=spec,
             start=current.layout.shard(owner, size)[0],
             size=size,
-            unfinished=owner not in current.layout.groups[-1].owners,
+            partial=owner not in current.layout.groups[-1].owners,
             payload=total,
         )
         self.context.send(to, part)
 
-    def _summation_order(self, current: Round, recipe: ReduceSpec) -> tuple[str, ...]:
-        """Every owner adds up in the order of the record, whatever came first."""
-        return recipe.contributors
+    def _summation_order(self, current: Round, spec: ReduceSpec) -> tuple[str, ...]:
+        """Return the record's order, which every owner uses regardless of arrival order."""
+        return spec.contributors
 
     def _report_when_due(self, current: Round, now: float) -> None:
-        current.note_arrival(len(current.senders), now)
+        current.record_arrival(len(current.senders), now)
         held = tuple(current.shards)
         if held == current.reported:
             return
-        if not self._lacking_shards(current) or current.reported or now >= self._left_out_at(current):
+        if not self._missing_shards(current) or current.reported or now >= self._straggler_deadline(current):
             self._report(current)
         else:
-            self.wake_at = min(self.wake_at, self._left_out_at(current))
+            self.wake_at = min(self.wake_at, self._straggler_deadline(current))
 
-    def _left_out_at(self, current: Round) -> float:
-        """When an owner stops waiting for the slower half."""
+    def _straggler_deadline(self, current: Round) -> float:
+        """Return the time at which an owner stops waiting for the slower half."""
         if current.half_at is None:
             return float("inf")
-        options = self.context.options
-        return current.half_at + max(options.floor, (options.patience - 1) * (current.half_at - current.started))
+        return current.half_at + self.context.options.straggler_timeout(current.half_at - current.started)
 
-    def _lacking_shards(self, current: Round) -> tuple[str, ...]:
+    def _missing_shards(self, current: Round) -> tuple[str, ...]:
         down = self.context.down
         return tuple(peer for peer in current.senders if peer not in current.shards and peer not in down)
 
     def _report(self, current: Round) -> None:
-        offer = self.context.offer
+        signed = self.context.contribution
         current.reported = tuple(current.shards)
-        report = Report(
+        report = msg.Report(
             **self._fence(current),
             received=tuple(received for received, _ in current.shards.values()),
             state_digest=self.context.state_digest,
-            telemetry=offer.telemetry if offer is not None and offer.step == current.plan.step else None,
+            telemetry=signed.telemetry if signed is not None and signed.step == current.plan.step else None,
         )
         self.context.send((self.view.members[0],), report)
 
@@ -333,13 +319,13 @@ class Slot:
         record = msgspec.structs.replace(current.record, result_digest=digest)
         self.staged[records.digest(record)] = (record, vector)
         current.staged = True
-        if self.decision is not None and self.decision[0] == current.plan.attempt:
-            self.decision = (self.decision[0], record)
+        if self.proposal is not None and self.proposal[0] == current.plan.attempt:
+            self.proposal = (self.proposal[0], record)
 
     def _vote(self) -> None:
-        if self.decision is None or self._stale(self.decision[0]):
+        if self.proposal is None or self._is_stale(self.proposal[0]):
             return
-        attempt, record = self.decision
+        attempt, record = self.proposal
         if self._own_vote is not None and self._own_vote.attempt == attempt:
             return
         if isinstance(record, StepRecord) and not record.result_digest:
@@ -348,19 +334,19 @@ class Slot:
         if digest not in self.staged or not self._acceptable(record) or not self.acceptor.vote(attempt, record):
             return
         signature = self.context.keys.sign(self._ballot(attempt, digest))
-        self._own_vote = Vote(
+        self._own_vote = msg.Vote(
             height=self.log.height, view=self.view.number, attempt=attempt, digest=digest, signature=signature
         )
         self._votes.setdefault((attempt, digest), {})[self.context.me] = signature
         self.context.send(self._others(), self._own_vote)
 
     def _acceptable(self, record: Record) -> bool:
-        """Whether this member agrees: nobody is called banned, or let in, against what it sees itself."""
+        """Return whether the record is consistent with the local state, options and ban list."""
         context = self.context
         if isinstance(record, StepRecord):
             return (
                 record.codec == context.options.codec
-                and not self._from_another_state(record)
+                and not self._state_differs(record)
                 and context.can_apply(self.log, record.ranges, record.size)
             )
         banned = [peer for peer, reason in record.removed.items() if reason == BANNED]
@@ -372,20 +358,20 @@ class Slot:
             and record.next.incarnation(context.me) in {None, self.view.incarnation(context.me), context.incarnation}
         )
 
-    def _from_another_state(self, record: StepRecord) -> bool:
-        mine = self.context.state_digest if self.context.settled else b""
+    def _state_differs(self, record: StepRecord) -> bool:
+        mine = self.context.state_digest if self.context.synced else b""
         return bool(mine and record.state_digest) and record.state_digest != mine
 
     def outvoted_by(self) -> tuple[str, ...]:
-        """Who voted for a step from another state than this member's, if they are half of the members.
+        """Return the voters for a step from a different state, if they make up at least half of the view.
 
-        They need its vote, so it must go over to their state. Fewer may lie; more commit without it, which tells it.
-        Not where a chain pays: honest members never differ there, and half of them could force a false model on others.
+        They need this member's vote, so it must adopt their state. Fewer could be lying; more commit without it. This
+        is disabled in paid jobs, where honest members never diverge and half of a view could force a forged model.
         """
-        if self.decision is None:
+        if self.proposal is None:
             return ()
-        attempt, record = self.decision
-        if not isinstance(record, StepRecord) or not self._from_another_state(record) or self.context.rule().by_chain:
+        attempt, record = self.proposal
+        if not isinstance(record, StepRecord) or not self._state_differs(record) or self.context.get_ruling().has_chain:
             return ()
         voters = tuple(self._votes.get((attempt, records.digest(record)), ()))
         return voters if 2 * len(voters) >= len(self.view.members) else ()
@@ -396,7 +382,7 @@ class Slot:
                 continue
             if digest not in self.staged:
                 if not self.wanted and (self.round is None or self.round.plan.attempt != attempt):
-                    self._want(digest)
+                    self._request_value(digest)
                 continue
             record, result = self.staged[digest]
             proof = Certificate(digest, self.log.height, self.view.number, attempt, dict(votes))
@@ -406,38 +392,39 @@ class Slot:
     def _certified(self, votes: int) -> bool:
         return votes >= self.view.majority
 
-    # making good what was lost
+    # retransmission
 
-    def lacking(self) -> dict[str, object]:
-        """The fields of a Status that say what this member waits for."""
+    def status_fields(self) -> dict[str, object]:
+        """Return the `Status` fields that describe what this member is waiting for."""
         current = self.round
         owner = current is not None and self.context.me in current.plan.owners and current.record is None
         return {
             "promised": self.acceptor.promised,
-            "shards": self._lacking_shards(current) if current is not None and owner else (),
-            "parts": (*current.lacking_parts(), *current.lacking_sum()) if current is not None else (),
+            "shards": self._missing_shards(current) if current is not None and owner else (),
+            "parts": (*current.missing_parts(), *current.missing_partial_sum()) if current is not None else (),
             "value": self.wanted,
             "voted": self._own_vote is not None,
         }
 
-    def answer(self, peer: str, status: Status, now: float) -> None:
-        """Sends a member of the same height what it lacks."""
-        current, offer = self.round, self.context.offer
+    def retransmit(self, peer: str, status: msg.Status, now: float) -> None:
+        """Resend the data that a member at the same height reports missing."""
+        current, signed = self.round, self.context.contribution
         if current is not None and status.promised == current.plan.attempt:
-            if self.context.me in status.shards and current.shards_sent and offer is not None:
-                self._send_numbers(offer, peer, offer.sent.get((peer, self.view.incarnation(peer)), ()))
-            helps = self.context.me == current.layout.helper(peer) and now >= current.help_at(self.context.options)
-            # before the decision is here, nobody can say where the parts that came early belong
+            if self.context.me in status.shards and current.shards_sent and signed is not None:
+                self._send_shards(signed, peer, signed.sent.get((peer, self.view.incarnation(peer)), ()))
+            overdue = now >= current.fallback_at(self.context.options)
+            is_fallback = self.context.me == current.layout.fallback_sender(peer) and overdue
+            # The offsets of early parts are unknown until the proposal arrives.
             for owner in status.parts:
                 if current.record is None:
                     break
-                # who was to send it, or else few: a part may be large
+                # Parts are large, so limit the number of members that resend them.
                 mine = peer in current.layout.receivers(self.context.me, owner)
-                if owner in current.parts and (mine or helps or owner in self.context.down):
+                if owner in current.parts and (mine or is_fallback or owner in self.context.down):
                     self._send_part(current, owner, current.record.size, (peer,))
-        record, result = self.staged.get(status.value, (None, NOTHING.numbers))
+        record, result = self.staged.get(status.value, (None, EMPTY_PIECE.values))
         if isinstance(record, StepRecord):
-            value = Value(
+            value = msg.Value(
                 height=self.log.height,
                 view=self.view.number,
                 attempt=self.acceptor.promised if self.acceptor.promised >= 0 else 0,
@@ -448,10 +435,10 @@ class Slot:
         if self._own_vote is not None:
             self.context.send((peer,), self._own_vote)
 
-    def _want(self, digest: bytes) -> None:
+    def _request_value(self, digest: bytes) -> None:
         if digest not in self.staged:
             self.wanted = digest
-            self.context.lacking = True
+            self.context.needs_repair = True
 
     def _repeat_vote(self, attempt: int) -> None:
         if self._own_vote is not None and self._own_vote.attempt == attempt:
@@ -469,5 +456,5 @@ class Slot:
 
 BANNED = "banned"
 DOWN = "gone"
-MISLEADING = "proposed what cannot be applied"
+INVALID_PROPOSAL = "invalid proposal"
 LEFT = "left"

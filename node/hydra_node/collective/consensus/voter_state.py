@@ -1,4 +1,4 @@
-"""A member's seat at the log's height: with it, it takes part in the decision there; without it, it only looks on."""
+"""A member's consensus state at the current log height."""
 
 from hydra_node.collective.consensus.proposer import Proposer
 from hydra_node.collective.consensus.slot import Slot
@@ -11,7 +11,7 @@ EARLY_HEIGHTS = 2
 
 
 class VoterState:
-    """`slot` and `proposer` are those of the height that was opened last; None if this member has no vote there."""
+    """The current `slot` and `proposer`; both are None if this member is not a voter at this height."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -19,32 +19,30 @@ class VoterState:
         self.slot: Slot | None = None
         self.proposer: Proposer | None = None
 
-    def vacate(self) -> None:
-        """The height that was opened last is over."""
+    def close(self) -> None:
         self.slot = self.proposer = None
 
-    def take(self, slot: Slot, proposer: Proposer) -> None:
-        """This member has a vote at the height of `slot`."""
+    def open(self, slot: Slot, proposer: Proposer) -> None:
         self.slot, self.proposer = slot, proposer
 
-    def early(self) -> list[tuple[str, msg.Fenced]]:
-        """What was said of later heights than the log had then, once."""
+    def drain_early(self) -> list[tuple[str, msg.Fenced]]:
+        """Remove and return the buffered messages for future heights."""
         early, self._early = self._early, []
         return early
 
-    def receive(self, sender: str, message: msg.Fenced, own: Log, now: float) -> None:
-        """Hands a message to the slot of its height; the next heights' wait, older ones are refused."""
-        if own.height < message.height <= own.height + EARLY_HEIGHTS:
+    def receive(self, sender: str, message: msg.Fenced, local_log: Log, now: float) -> None:
+        """Route a message to the current slot; buffer those for the next heights and drop stale ones."""
+        if local_log.height < message.height <= local_log.height + EARLY_HEIGHTS:
             if len(self._early) < MAX_EARLY:
                 self._early.append((sender, message))
             return
-        if isinstance(message, msg.Report) and message.telemetry is not None and sender in own.view.members:
+        if isinstance(message, msg.Report) and message.telemetry is not None and sender in local_log.view.members:
             self._context.telemetry[sender] = message.telemetry
-        # the outer fence; attempts are fenced by the slot
+        # Fence by height and view; the slot fences by attempt.
         if (
             self.slot is None
             or self.proposer is None
-            or (message.height, message.view) != (own.height, own.view.number)
+            or (message.height, message.view) != (local_log.height, local_log.view.number)
         ):
             return
         if isinstance(message, msg.Promise | msg.Report):
@@ -53,15 +51,15 @@ class VoterState:
             self.slot.receive(sender, message, now)
 
     def forget(self, peer: str) -> None:
-        """Whatever `peer` said of this height is as if it had been lost, and the attempt under way with it."""
+        """Discard `peer`'s buffered messages and abandon the current attempt."""
         self._early = [early for early in self._early if early[0] != peer]
         if self.slot is not None and self.proposer is not None:
-            self.slot.forget_round()
-            self.proposer.give_up()
+            self.slot.reset_round()
+            self.proposer.abandon()
 
     @property
     def wake_at(self) -> float:
-        """When slot or proposer have something to do by themselves."""
+        """The next deadline of the slot or the proposer."""
         if self.slot is None or self.proposer is None:
             return float("inf")
         return min(self.slot.wake_at, self.proposer.wake_at)

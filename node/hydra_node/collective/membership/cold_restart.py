@@ -1,8 +1,7 @@
-"""Coming back when all were gone at once: from what an earlier run of this peer has kept.
+"""Restart from a local checkpoint after all members have failed.
 
-Such a run has no vote, because it has forgotten what the earlier one voted for. If somebody is at work it follows, as
-any newcomer does. If not, those who came back go on through the chain: a takeover begins an epoch, in which no old vote
-counts.
+A restarted peer has lost its votes, so it cannot vote. If the swarm is active it joins as a learner. Otherwise the
+restarted peers resume through a takeover, which starts an epoch in which old votes do not count.
 """
 
 import logging
@@ -17,43 +16,45 @@ log = logging.getLogger(__name__)
 
 
 class ColdRestart:
-    """Knows whether this run came back with something, and when it last heard of somebody at work."""
+    """Tracks whether this incarnation resumed from a checkpoint and when it last saw an active member."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._epoch: int | None = None
-        self._heard = float("-inf")
+        self._last_seen = float("-inf")
 
-    def begin(self, kept: Buffer, now: float) -> tuple[Log, memoryview] | None:
-        """The log and the state that were kept; None if they are of no use."""
+    def load(self, checkpoint: Buffer, now: float) -> tuple[Log, memoryview] | None:
+        """Return a checkpoint's log and state, or None if it is invalid."""
         context = self._context
         try:
-            proof, state = msg.unpack_state((memoryview(kept),))
-            own = Log.at_border(context.swarm, context.keys, context.options.history_bytes, proof, context.rule)
+            proof, state = msg.unpack_state((memoryview(checkpoint),))
+            restored = Log.from_proof(
+                context.swarm, context.keys, context.options.history_bytes, proof, context.get_ruling
+            )
         except (InvalidRecordError, InvalidCertificateError, MalformedMessageError) as error:
-            log.warning("what an earlier run kept is of no use: %s", error)
+            log.warning("ignoring invalid local checkpoint: %s", error)
             return None
-        self._epoch, self._heard = context.rule().epoch, now
-        return own, state
+        self._epoch, self._last_seen = context.get_ruling().epoch, now
+        return restored, state
 
-    def give_up(self) -> None:
-        """What was kept is no state that the workload can take over: this run is a newcomer like any other."""
+    def abandon(self) -> None:
+        """Continue as a fresh peer, because the workload could not restore the checkpoint."""
         self._epoch = None
 
-    def note(self, sender: str, message: msg.Message, own: Log, now: float) -> None:
-        """Who came back, too, only says where it stands, or asks; all else comes from somebody who is at work."""
+    def observe(self, sender: str, message: msg.Message, local_log: Log, now: float) -> None:
+        """Record evidence of an active member. Other restarted peers send only heartbeats and requests."""
         match message:
             case msg.Status():
-                at_work = message.incarnation == own.view.incarnation(sender)
+                active = message.incarnation == local_log.view.incarnation(sender)
             case _:
-                at_work = isinstance(message, msg.Committed | msg.Behind | msg.StateOffer | msg.Chunk)
-        if at_work:
-            self._heard = now
+                active = isinstance(message, msg.Committed | msg.Behind | msg.StateOffer | msg.Chunk)
+        if active:
+            self._last_seen = now
 
     def is_alone(self, now: float) -> bool:
-        """Whether this run came back and finds nobody at work."""
-        return self._epoch is not None and now >= self._heard + self._context.options.silence
+        """Return whether this incarnation resumed from a checkpoint and sees no active member."""
+        return self._epoch is not None and now >= self._last_seen + self._context.options.failure_timeout
 
-    def may_begin(self, epoch: int) -> bool:
-        """Whether it is sure that no earlier run of this peer has begun `epoch`, and gone further in it."""
+    def may_start_epoch(self, epoch: int) -> bool:
+        """Return whether it is certain that no previous incarnation of this peer already started `epoch`."""
         return self._epoch is not None and self._epoch < epoch

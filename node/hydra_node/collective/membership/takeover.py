@@ -1,4 +1,4 @@
-"""Who goes on when a majority of the view is gone for good."""
+"""Selection of the peers that take over after a permanent loss of quorum."""
 
 from collections.abc import Mapping
 
@@ -7,40 +7,40 @@ import msgspec
 from hydra_node.collective.protocol.events import Role
 
 
-class Standing(msgspec.Struct, frozen=True):
-    """Where a member stands, as it tells those who think of taking over."""
+class MemberProgress(msgspec.Struct, frozen=True):
+    """A member's log position and role, as reported to peers considering a takeover."""
 
     epoch: int
     height: int
     role: Role
 
 
-STRANDED = frozenset({Role.WAITING, Role.BACK})
-"""Those who can only go on through the chain."""
+STRANDED = frozenset({Role.WAITING, Role.RESTARTED})
+"""Roles that can make progress only through a takeover."""
 ABSENT_WINDOWS = 20
-"""For how many times the wait of a takeover those who came back wait for a majority of all to be back."""
+"""Number of takeover windows for which restarted peers wait for a majority to restart."""
 
 
-def enough_back(members: int, absent: int, waited: float, window: float) -> int:
-    """How many of so many members must have come back with a state, after so many seconds, to go on from it.
+def restart_quorum(members: int, absent: int, waited: float, window: float) -> int:
+    """Return how many members must have restarted with a checkpoint to resume after `waited` seconds.
 
-    One, if nobody is `absent` who may have kept a newer one: the others' disks are damaged.
+    One suffices if no member that might hold a newer checkpoint is `absent`: the others have lost theirs.
     """
     return 1 if not absent or waited >= ABSENT_WINDOWS * window else members // 2 + 1
 
 
-def takers(standings: Mapping[str, Standing], enough: int = 1) -> tuple[str, ...]:
-    """Those of the newest epoch that wait, who has come furthest first: it goes on alone until the others join it.
+def rank_candidates(peer_progress: Mapping[str, MemberProgress], required: int = 1) -> tuple[str, ...]:
+    """Return the stranded peers of the latest epoch, most up to date first. The first founds the next epoch.
 
-    Nobody, while one of them has its majority. Where all were gone, those who are back go on from what they kept once
-    all who are back are `enough`, also with states of older epochs: somebody of a majority kept the newest state.
+    Empty while any peer of that epoch has a quorum. After a total outage, `required` peers must have restarted,
+    counting checkpoints of older epochs: a majority includes a peer with the latest checkpoint.
     """
-    epoch = max((standing.epoch for standing in standings.values()), default=0)
-    present = {peer: standing for peer, standing in standings.items() if standing.epoch == epoch}
-    if any(standing.role in {Role.MEMBER, Role.BLIND} for standing in present.values()):
+    epoch = max((progress.epoch for progress in peer_progress.values()), default=0)
+    present = {peer: progress for peer, progress in peer_progress.items() if progress.epoch == epoch}
+    if any(progress.role in {Role.MEMBER, Role.LEASE_EXPIRED} for progress in present.values()):
         return ()
-    waiting = [peer for peer, standing in present.items() if standing.role is Role.WAITING]
-    back = [peer for peer, standing in standings.items() if standing.role is Role.BACK]
-    if not waiting and len(back) >= enough:
-        waiting = [peer for peer in back if peer in present]
+    waiting = [peer for peer, progress in present.items() if progress.role is Role.WAITING]
+    restarted = [peer for peer, progress in peer_progress.items() if progress.role is Role.RESTARTED]
+    if not waiting and len(restarted) >= required:
+        waiting = [peer for peer in restarted if peer in present]
     return tuple(sorted(waiting, key=lambda peer: (-present[peer].height, peer)))

@@ -1,4 +1,4 @@
-"""Votes, and the proof that a majority gave them."""
+"""Signed votes and quorum certificates."""
 
 import msgspec
 
@@ -11,10 +11,9 @@ _encoder = msgspec.msgpack.Encoder(order="deterministic")
 
 
 class Certificate(msgspec.Struct, frozen=True):
-    """Signatures of a majority of a view over one record in one attempt.
+    """Signatures of a quorum of a view over one record in one attempt.
 
-    `attempt` is the one in which they voted; a value that a new proposer took over keeps the attempt in which it
-    was decided in its record.
+    `attempt` is the attempt of the votes. A record re-proposed by a later proposer keeps its original attempt.
     """
 
     digest: bytes
@@ -28,47 +27,51 @@ _decoder = msgspec.msgpack.Decoder(Certificate)
 
 
 def ballot(swarm: bytes, view: int, height: int, attempt: int, digest: bytes) -> bytes:
-    """What a voter signs; two with the same first four fields and other digests prove a double vote."""
+    """Return the bytes a voter signs. Two signed ballots that differ only in `digest` prove a double vote."""
     return _encoder.encode(("hydra-vote/1", swarm, view, height, attempt, digest))
 
 
-def of_takeover(record: ViewRecord, founder: str, keys: Keys) -> Certificate:
-    """What proves the entry by which `founder` goes on, whose keys these are."""
-    digest = record_digest(record)
-    signature = keys.sign(ballot(record.swarm, record.view, record.height, record.attempt, digest))
-    return Certificate(digest, record.height, record.view, record.attempt, {founder: signature})
+def founding_ballot(record: ViewRecord) -> bytes:
+    """Return the ballot of a genesis or takeover record, which is signed in its own attempt."""
+    return ballot(record.swarm, record.view, record.height, record.attempt, record_digest(record))
+
+
+def sign_takeover(record: ViewRecord, founder: str, keys: Keys) -> Certificate:
+    """Return the certificate of a takeover record, signed with the founder's `keys`."""
+    signature = keys.sign(founding_ballot(record))
+    return Certificate(record_digest(record), record.height, record.view, record.attempt, {founder: signature})
 
 
 def encode(certificate: Certificate) -> bytes:
-    """The certificate as msgpack with sorted keys."""
+    """Serialize a certificate as msgpack with sorted keys."""
     return _encoder.encode(certificate)
 
 
 def decode(raw: bytes) -> Certificate:
-    """Reads a certificate; raises InvalidCertificateError."""
+    """Deserialize a certificate, or raise InvalidCertificateError."""
     try:
         return _decoder.decode(raw)
     except msgspec.DecodeError as error:
-        raise InvalidCertificateError(f"a certificate cannot be read: {error}") from error
+        raise InvalidCertificateError(f"cannot decode certificate: {error}") from error
 
 
-def check(certificate: Certificate, record: Record, view: View, keys: Keys, *, by_chain: bool = True) -> None:
-    """Raises InvalidCertificateError unless a majority of `view` signed `record`: all of them, for the first entry of a log.
+def check(certificate: Certificate, record: Record, view: View, keys: Keys, *, has_chain: bool = True) -> None:
+    """Raise InvalidCertificateError unless a quorum of `view` signed `record`.
 
-    So they do for a takeover, if there is no chain (`reunion`). Where there is one its founder alone signs, and
-    `log.Log` checks that the chain knows of it.
+    The genesis entry needs all members, as does a takeover without a chain (`quorum_recovery`). With a chain only the
+    founder signs a takeover, and `log.Log` checks it against the on-chain ruling.
     """
     wanted = record_digest(record)
     if (certificate.digest, certificate.height, certificate.view) != (wanted, record.height, record.view):
-        raise InvalidCertificateError(f"a certificate of another record than that of height {record.height}")
+        raise InvalidCertificateError(f"certificate does not match the record at height {record.height}")
     voters, needed = view.members, view.majority
     if isinstance(record, ViewRecord):
         if record.view == GENESIS_VIEW:
             needed = len(voters)
         elif record.takes_over:
-            voters, needed = (record.next.members, 1) if by_chain else (voters, len(voters))
+            voters, needed = (record.next.members, 1) if has_chain else (voters, len(voters))
     if record.view not in {GENESIS_VIEW, view.number}:
-        raise InvalidCertificateError(f"a certificate of view {record.view}", expected=f"view {view.number}")
+        raise InvalidCertificateError(f"certificate is for view {record.view}", expected=f"view {view.number}")
     message = ballot(record.swarm, record.view, record.height, certificate.attempt, wanted)
     valid = sum(
         peer in voters and keys.verify(peer, message, signature)

@@ -1,4 +1,4 @@
-"""What goes into a member and what comes out of it."""
+"""Inputs (events) and outputs (actions) of the member state machine."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -7,7 +7,7 @@ from enum import Enum
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.protocol.messages import Message
 from hydra_node.collective.protocol.record import Ranges
-from hydra_node.collective.protocol.workload import ANYTHING, CommittedStep, Contribution, Outlook
+from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution, StepConstraints
 from hydra_node.collective.tensor.piece import Piece
 from hydra_node.collective.tensor.vectors import Vector
 from hydra_node.p2p.transport.frames import Buffer
@@ -17,15 +17,15 @@ from hydra_node.p2p.transport.frames import Buffer
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A message came from a peer that the transport has authenticated."""
+    """A message arrived from an authenticated peer."""
 
     sender: str
     message: Message
 
 
 @dataclass(frozen=True, slots=True)
-class Unreadable:
-    """A peer sent what is no message."""
+class Malformed:
+    """A peer sent a malformed message."""
 
     peer: str
 
@@ -39,19 +39,19 @@ class PeerDown:
 
 @dataclass(frozen=True, slots=True)
 class Discovered:
-    """Peers that are said to belong to the swarm."""
+    """Peer discovery found candidate members of the swarm."""
 
     peers: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """Time has passed; due at `Member.wake_at`."""
+    """The timer set for `Member.wake_at` fired."""
 
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """The answer to AskPlan."""
+    """Response to `RequestPlan`."""
 
     step: int
     ranges: Mapping[str, Ranges]
@@ -59,7 +59,7 @@ class Planned:
 
 @dataclass(frozen=True, slots=True)
 class Contributed:
-    """The answer to AskContribution; `measured` is the contribution's vector."""
+    """Response to `RequestContribution`; `measured` is the quantized and hashed vector."""
 
     step: int
     ranges: Ranges
@@ -69,7 +69,7 @@ class Contributed:
 
 @dataclass(frozen=True, slots=True)
 class Summed:
-    """The answer to Sum."""
+    """Response to `Sum`."""
 
     work: "Sum"
     total: Piece
@@ -77,16 +77,16 @@ class Summed:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """The workload took a step; `state_digest` is its state's after it, `outlook` what can follow it."""
+    """Response to `Apply`, with the new state's digest and the next step's constraints."""
 
     step: int
     state_digest: bytes
-    outlook: Outlook = ANYTHING
+    constraints: StepConstraints = UNCONSTRAINED
 
 
 @dataclass(frozen=True, slots=True)
-class StateTaken:
-    """The answer to AskState: the whole state before `step`."""
+class SnapshotTaken:
+    """Response to `RequestSnapshot`: the full state before `step`."""
 
     step: int
     state: Buffer
@@ -94,33 +94,33 @@ class StateTaken:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """The workload is at the state before `step`; `outlook` is what can follow it."""
+    """Response to `Restore`: the workload is at the state before `step`."""
 
     step: int
     state_digest: bytes
-    outlook: Outlook = ANYTHING
+    constraints: StepConstraints = UNCONSTRAINED
 
 
 @dataclass(frozen=True, slots=True)
-class NotRestored:
-    """The workload could not take a state, or was told to go on from one that it could not take."""
+class RestoreFailed:
+    """The workload failed to restore a state, or was asked to apply a step after such a failure."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeaveRequested:
-    """The owner of this machine wants it out of the swarm after the step."""
+    """The operator asked this member to leave after the current step."""
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
-    """What an earlier run of this peer kept: a state with the proof of its place, as in `messages.State`."""
+class CheckpointLoaded:
+    """A previous incarnation's checkpoint was loaded, in the format of `messages.pack_state`."""
 
     payload: Buffer
 
 
 Event = (
     Received
-    | Unreadable
+    | Malformed
     | PeerDown
     | Discovered
     | Tick
@@ -128,11 +128,11 @@ Event = (
     | Contributed
     | Summed
     | Applied
-    | StateTaken
+    | SnapshotTaken
     | Restored
-    | NotRestored
+    | RestoreFailed
     | LeaveRequested
-    | Kept
+    | CheckpointLoaded
 )
 
 # actions
@@ -140,15 +140,15 @@ Event = (
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Bring a message to a peer; it may get lost."""
+    """Send a message to a peer, best effort."""
 
     to: str
     message: Message
 
 
 @dataclass(frozen=True, slots=True)
-class AskPlan:
-    """Have the workload plan a step."""
+class RequestPlan:
+    """Call `Workload.plan`."""
 
     step: int
     members: tuple[str, ...]
@@ -156,16 +156,16 @@ class AskPlan:
 
 
 @dataclass(frozen=True, slots=True)
-class AskContribution:
-    """Have the workload compute."""
+class RequestContribution:
+    """Call `Workload.contribute`."""
 
     step: int
     ranges: Ranges
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
-    """Where numbers belong: from `start` on in the result, of `size` numbers, of one attempt."""
+class ResultPosition:
+    """Offset `start` in the `size`-element result of one attempt."""
 
     height: int
     view: int
@@ -176,53 +176,53 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Sum:
-    """Have `length` numbers of each contribution to `step` added up in this order, with these weights.
+    """Compute the ordered, weighted sum of `length` elements of each contribution, concurrently with the workload.
 
-    The sum goes on from `before`. A contribution is given as its chunks. An `unfinished` sum is for another owner to
-    go on from. This is no work for the workload, which may be busy meanwhile. `recipe` names what is added up.
+    Contributions are given as chunks and added to `initial`. A `partial` sum is continued by another owner. `spec_id`
+    identifies the `ReduceSpec`.
     """
 
-    recipe: bytes
-    place: Place
+    spec_id: bytes
+    position: ResultPosition
     step: int
     length: int
     contributions: tuple[tuple[Vector, ...], ...]
     weights: tuple[float, ...]
-    before: Piece | None = None
-    unfinished: bool = False
+    initial: Piece | None = None
+    partial: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """Have the workload take an agreed step."""
+    """Call `Workload.apply`."""
 
     committed: CommittedStep
 
 
 @dataclass(frozen=True, slots=True)
-class AskState:
-    """Have the workload hand over its state: at once, also while it computes."""
+class RequestSnapshot:
+    """Call `Workload.state` immediately, even while a contribution is being computed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """Have the workload go to another state."""
+    """Call `Workload.restore`."""
 
     step: int
     state: Buffer
 
 
-Action = Send | Sum | AskPlan | AskContribution | Apply | AskState | Restore
+Action = Send | Sum | RequestPlan | RequestContribution | Apply | RequestSnapshot | Restore
 
 
 class Role(Enum):
-    """What a member is doing in the large."""
+    """Lifecycle state of a member."""
 
     FORMING = "forming"
     LEARNING = "catching up"
     MEMBER = "member"
     WAITING = "waiting for a majority"
-    BACK = "waiting for the others to come back"
-    BLIND = "waiting for the chain"
+    RESTARTED = "waiting for other members to restart"
+    LEASE_EXPIRED = "waiting for the chain"
     LEFT = "left"
     EJECTED = "ejected"

@@ -1,4 +1,4 @@
-"""Signing, as the core sees it."""
+"""Signing interface of the protocol core."""
 
 from typing import Protocol
 
@@ -8,17 +8,17 @@ DOMAIN = "hydra-collective/1"
 
 
 class Keys(Protocol):
-    """Signs for this peer and checks what others signed."""
+    """Signs as this peer and verifies other peers' signatures."""
 
     def sign(self, message: bytes) -> bytes:
-        """This peer's signature of `message`."""
+        """Return this peer's signature of `message`."""
 
     def verify(self, peer: str, message: bytes, signature: bytes) -> bool:
-        """Whether `peer` signed `message`; False for anything malformed."""
+        """Return whether `peer` signed `message`; False for malformed input."""
 
 
 class IdentityKeys:
-    """The Ed25519 keys of real peers."""
+    """`Keys` backed by a peer's Ed25519 identity."""
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity

@@ -1,4 +1,4 @@
-"""The log of one swarm as one member knows it: which view decides, what comes next, what others may still ask for."""
+"""A member's replica of the log: current view, next position and history retained for catch-up."""
 
 import itertools
 import math
@@ -13,18 +13,18 @@ from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.keys import Keys
 from hydra_node.collective.protocol.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, StepRecord, View, ViewRecord
-from hydra_node.collective.protocol.ruling import Rule, no_chain
+from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
 from hydra_node.collective.tensor.vectors import from_bytes, vector_digest
 
-MAX_KEPT = 1024
-NEEDED_BYTES = 512 * 1024 * 1024
-"""Results that are kept for somebody who is catching up, where `history_bytes` has no room for them."""
+MAX_RETAINED = 1024
+CATCH_UP_BYTES = 512 * 1024 * 1024
+"""Retention limit that overrides a smaller `history_bytes` while a learner needs the results."""
 TAKEN_OVER = "taken over"
-"""Why members are no longer in the first view of an epoch: until they have joined it."""
+"""Removal reason for the members that must rejoin after a takeover."""
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A committed record, its proof, and the bytes of its result (empty for a view)."""
+    """A committed record, its certificate and its result bytes (empty for a view change)."""
 
     record: StepRecord | ViewRecord
     certificate: Certificate
@@ -32,7 +32,7 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class CommitPoint(msgspec.Struct, frozen=True):
-    """The place in the log right after a step was committed, or somebody took over, and the proof of that."""
+    """The log position just after a committed step or takeover, with the entry that proves it."""
 
     height: int
     head: bytes
@@ -40,28 +40,29 @@ class CommitPoint(msgspec.Struct, frozen=True):
 
 
 class Log:
-    """Appends only what is certified by the view in force and names the entry before.
+    """Hash-chained log of entries, each certified by the view current at its height.
 
-    `height` and `step` are the next ones; `head` is the digest of the newest record; `lineage` holds the entries
-    that made the views, the first of them signed by all its members. `genesis`, the digest of that first one, tells
-    this swarm from another one of the same name. From `needed_from` on somebody who is catching up lacks entries.
-    `rule` says which takeovers there were.
+    `height` and `step` are the next to commit, and `head` is the latest record's digest. `lineage` holds all view
+    entries. `genesis`, the digest of the first (signed by all its members), distinguishes swarms with the same ID.
+    `needed_from` is the lowest height that a learner still needs.
     """
 
-    def __init__(self, swarm: bytes, keys: Keys, history_bytes: int, first: Entry, rule: Rule = no_chain) -> None:
+    def __init__(
+        self, swarm: bytes, keys: Keys, history_bytes: int, first: Entry, get_ruling: RulingProvider = no_chain
+    ) -> None:
         self._swarm = swarm
         self._keys = keys
         self._budget = history_bytes
-        self._rule = rule
-        self._kept: deque[Entry] = deque()
-        self._kept_bytes = 0
-        self._borders: dict[int, CommitPoint] = {}
+        self._get_ruling = get_ruling
+        self._retained: deque[Entry] = deque()
+        self._retained_bytes = 0
+        self._commit_points: dict[int, CommitPoint] = {}
         record = first.record
         if not isinstance(record, ViewRecord):
-            raise InvalidRecordError("a log begins with its first view")
-        records.check_whole(record)
+            raise InvalidRecordError("the first log entry must be a view record, got a step record")
+        records.check_well_formed(record)
         if record != records.genesis(swarm, record.next.members, record.next.incarnations, record.attempt):
-            raise InvalidRecordError("a log begins with the first view of its swarm")
+            raise InvalidRecordError("the first log entry is not a genesis record of this swarm")
         certificates.check(first.certificate, record, record.next, keys)
         self.view: View = record.next
         self.height = 1
@@ -71,12 +72,12 @@ class Log:
         self.genesis = self.head
         self.size = 0
         self.needed_from = math.inf
-        self._keep(first)
-        self._borders[0] = CommitPoint(1, self.head, first)
+        self._retain(first)
+        self._commit_points[0] = CommitPoint(1, self.head, first)
 
     @property
     def workers(self) -> set[str]:
-        """Who may have been given work for the next step: all who were members since the last one was committed."""
+        """Peers that may have been assigned samples for the next step: all members since the last committed step."""
         workers = set(self.view.members)
         for before, entry in itertools.pairwise(self.lineage):
             if isinstance(before.record, ViewRecord) and entry.record.step == self.step:
@@ -84,49 +85,49 @@ class Log:
         return workers
 
     def check(self, entry: Entry) -> None:
-        """Raises InvalidRecordError or InvalidCertificateError unless the entry comes next, is certified and whole."""
+        """Validate an entry's position, certificate and result; raise InvalidRecordError or InvalidCertificateError."""
         record = entry.record
         self.check_follows(record)
         self._check_proof(entry)
         if isinstance(record, StepRecord):
             result = from_bytes(entry.result) if len(entry.result) == 4 * record.size else None
             if result is None or vector_digest(result) != record.result_digest:
-                raise InvalidRecordError(f"the result of step {record.step} is not the one in its record")
+                raise InvalidRecordError(f"result of step {record.step} does not match the digest in its record")
 
     def _check_proof(self, entry: Entry) -> None:
-        by_chain = self._rule().by_chain
-        certificates.check(entry.certificate, entry.record, self.view, self._keys, by_chain=by_chain)
+        has_chain = self._get_ruling().has_chain
+        certificates.check(entry.certificate, entry.record, self.view, self._keys, has_chain=has_chain)
 
     def check_follows(self, record: StepRecord | ViewRecord) -> None:
-        """Raises InvalidRecordError unless the record fits what was committed so far."""
-        records.check_whole(record)
+        """Raise InvalidRecordError unless the record extends the log."""
+        records.check_well_formed(record)
         if (record.swarm, record.height, record.view) != (self._swarm, self.height, self.view.number):
             raise InvalidRecordError(
-                f"a record of height {record.height}, view {record.view}",
+                f"unexpected record at height {record.height}, view {record.view}",
                 expected=f"height {self.height}, view {self.view.number}",
             )
         if record.previous_digest != self.head or record.step != self.step:
-            raise InvalidRecordError(f"the record of height {record.height} does not follow the one before")
+            raise InvalidRecordError(f"record at height {record.height} does not follow the previous record")
         if isinstance(record, ViewRecord):
             self._check_next(record.next)
         elif (record.members, record.incarnations) != (self.view.members, self.view.incarnations):
-            raise InvalidRecordError(f"step {record.step} names other members than its view")
+            raise InvalidRecordError(f"members of step {record.step} do not match view {self.view.number}")
 
     def _check_next(self, view: View) -> None:
-        """Raises InvalidRecordError unless the view follows the one in force, or begins an epoch that the chain knows.
+        """Raise InvalidRecordError unless `view` succeeds the current view or starts an epoch recorded on chain.
 
-        Without a chain anybody may begin one: the entry's proof shows that all agreed.
+        Without a chain any peer may start an epoch, because the certificate proves unanimous agreement.
         """
         if view.epoch > self.view.epoch:
-            rule = self._rule()
-            founder = rule.founder(view.epoch) if rule.by_chain else view.members[0]
+            get_ruling = self._get_ruling()
+            founder = get_ruling.founder(view.epoch) if get_ruling.has_chain else view.members[0]
             if (view.number, view.members) != (view.epoch * EPOCH_VIEWS, (founder,)):
-                raise InvalidRecordError(f"the chain knows nothing of a takeover by {', '.join(view.members)}")
+                raise InvalidRecordError(f"no takeover by {', '.join(view.members)} is recorded on chain")
         elif view.number != self.view.number + 1:
-            raise InvalidRecordError(f"view {view.number} after view {self.view.number}")
+            raise InvalidRecordError(f"view {view.number} cannot follow view {self.view.number}")
 
     def takeover(self, epoch: int, founder: str, incarnation: int) -> ViewRecord:
-        """The entry by which the founder of an epoch goes on from here."""
+        """Build the record with which `founder` starts `epoch` at the current head."""
         return ViewRecord(
             swarm=self._swarm,
             height=self.height,
@@ -139,12 +140,12 @@ class Log:
         )
 
     def append(self, entry: Entry) -> None:
-        """Takes the next entry; raises InvalidRecordError or InvalidCertificateError."""
+        """Validate and append an entry; raise InvalidRecordError or InvalidCertificateError."""
         self.check(entry)
         self.append_checked(entry)
 
     def append_checked(self, entry: Entry) -> None:
-        """Takes the next entry, whose proof the caller has checked itself."""
+        """Append an entry that the caller has already validated."""
         record = entry.record
         self.height += 1
         self.head = records.digest(record)
@@ -152,23 +153,23 @@ class Log:
             self.view = record.next
             self.lineage.append(entry)
             if record.takes_over:
-                self._borders[self.step] = CommitPoint(self.height, self.head, entry)
+                self._commit_points[self.step] = CommitPoint(self.height, self.head, entry)
         else:
             self.step += 1
             self.size = record.size
             bare = Entry(record, entry.certificate)
-            self._borders[self.step] = CommitPoint(self.height, self.head, bare)
-            self._borders.pop(self.step - MAX_KEPT, None)
-        self._keep(entry)
+            self._commit_points[self.step] = CommitPoint(self.height, self.head, bare)
+            self._commit_points.pop(self.step - MAX_RETAINED, None)
+        self._retain(entry)
 
     def since(self, height: int, budget: int) -> list[Entry] | None:
-        """Kept entries from `height` on, about `budget` bytes of them but at least one; None if they are gone."""
-        oldest = self._kept[0]
-        # a log that began with a state has the proof of the step before it, but not its result
+        """Return up to `budget` bytes of entries from `height` (at least one), or None if they were compacted."""
+        oldest = self._retained[0]
+        # A log restored from a snapshot has the preceding step's certificate but not its result.
         if height < oldest.record.height + (isinstance(oldest.record, StepRecord) and not oldest.result):
             return None
         chosen: list[Entry] = []
-        for entry in self._kept:
+        for entry in self._retained:
             if entry.record.height < height:
                 continue
             if chosen and budget < len(entry.result):
@@ -177,57 +178,57 @@ class Log:
             chosen.append(entry)
         return chosen
 
-    def border(self, step: int) -> CommitPoint | None:
-        """The place in the log where `step` is the next step; None if it is too long ago."""
-        return self._borders.get(step)
+    def commit_point(self, step: int) -> CommitPoint | None:
+        """Return the commit point just before `step`, or None if it was compacted."""
+        return self._commit_points.get(step)
 
-    def proof(self, border: CommitPoint) -> list[Entry]:
-        """What convinces a stranger that the log reaches `border`: its views up to there, then its last step."""
-        views = [entry for entry in self.lineage if entry.record.height < border.height]
-        return views if isinstance(border.last.record, ViewRecord) else [*views, border.last]
+    def proof(self, commit_point: CommitPoint) -> list[Entry]:
+        """Return a self-contained proof of a commit point: the views up to it, then its last step."""
+        views = [entry for entry in self.lineage if entry.record.height < commit_point.height]
+        return views if isinstance(commit_point.last.record, ViewRecord) else [*views, commit_point.last]
 
     @classmethod
-    def at_border(
-        cls, swarm: bytes, keys: Keys, history_bytes: int, proof: Sequence[Entry], rule: Rule = no_chain
+    def from_proof(
+        cls, swarm: bytes, keys: Keys, history_bytes: int, proof: Sequence[Entry], get_ruling: RulingProvider = no_chain
     ) -> "Log":
-        """The log of someone who was given the state at a border with its proof; raises InvalidRecordError, InvalidCertificateError."""
+        """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCertificateError."""
         if not proof:
-            raise InvalidRecordError("a state came without a proof")
-        log = cls(swarm, keys, history_bytes, proof[0], rule)
+            raise InvalidRecordError("snapshot proof is empty")
+        log = cls(swarm, keys, history_bytes, proof[0], get_ruling)
         for entry in proof[1:]:
             record = entry.record
             if record.swarm != swarm or record.view != log.view.number or record.height < log.height:
-                raise InvalidRecordError("the views of a proof do not follow each other")
-            records.check_whole(record)
+                raise InvalidRecordError(f"snapshot proof is out of sequence at height {record.height}")
+            records.check_well_formed(record)
             log._check_proof(entry)
             if isinstance(record, ViewRecord):
                 log._check_next(record.next)
                 log.view = record.next
                 log.lineage.append(entry)
             elif entry is not proof[-1]:
-                raise InvalidRecordError("a proof names a step before its end")
+                raise InvalidRecordError(f"snapshot proof contains step {record.step} before its last entry")
             else:
                 log.size = record.size
             log.height = record.height + 1
             log.head = records.digest(record)
         last = proof[-1].record
         if len(proof) > 1 and isinstance(last, ViewRecord) and not last.takes_over:
-            raise InvalidRecordError("a proof must end with a step or a takeover")
+            raise InvalidRecordError("snapshot proof must end with a step or a takeover")
         log.step = last.step + isinstance(last, StepRecord)
-        log._kept.clear()
-        log._keep(proof[-1])
-        log._borders = {log.step: CommitPoint(log.height, log.head, proof[-1])}
+        log._retained.clear()
+        log._retain(proof[-1])
+        log._commit_points = {log.step: CommitPoint(log.height, log.head, proof[-1])}
         return log
 
-    def _keep(self, entry: Entry) -> None:
-        self._kept.append(entry)
-        self._kept_bytes += len(entry.result)
-        while len(self._kept) > MAX_KEPT or self._room() < self._kept_bytes:
-            self._kept_bytes -= len(self._kept.popleft().result)
+    def _retain(self, entry: Entry) -> None:
+        self._retained.append(entry)
+        self._retained_bytes += len(entry.result)
+        while len(self._retained) > MAX_RETAINED or self._retention_limit() < self._retained_bytes:
+            self._retained_bytes -= len(self._retained.popleft().result)
 
-    def _room(self) -> int:
-        """How many bytes may be kept, beginning with the oldest entry."""
-        oldest = self._kept[0]
-        needed = NEEDED_BYTES if oldest.record.height >= self.needed_from else 0
-        # the newest result is always kept: somebody may have missed only that one
+    def _retention_limit(self) -> int:
+        """Return the retention limit, in bytes, given the oldest retained entry."""
+        oldest = self._retained[0]
+        needed = CATCH_UP_BYTES if oldest.record.height >= self.needed_from else 0
+        # Always retain the latest result: a peer may have missed only that one.
         return max(self._budget, needed, len(oldest.result))

@@ -1,7 +1,7 @@
-"""What members say to each other. A message is a small msgpack body and, for some, one raw payload.
+"""Wire messages: a small msgpack body and an optional raw payload.
 
-The payload of a `Measured` message is a piece of a vector. It is hashed where it comes in, before the protocol sees it.
-That of a `Packed` one is several buffers, which are sent one after the other from where they lie.
+A `VectorMessage` carries a vector slice, which is hashed on receipt before the protocol sees it. A `BytesMessage`
+carries buffers that are sent in sequence without copying.
 """
 
 import io
@@ -15,11 +15,11 @@ import numpy as np
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.protocol.record import Binding, Ranges, Record, StepRecord
+from hydra_node.collective.protocol.record import Commitment, Ranges, Record, StepRecord
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.codec import CODECS, Codec
-from hydra_node.collective.tensor.packing import count_packed, pack, unpacked
-from hydra_node.collective.tensor.piece import NOTHING, Piece, measure
+from hydra_node.collective.tensor.packing import count_packed, make_unpacker, pack
+from hydra_node.collective.tensor.piece import EMPTY_PIECE, Piece, measure
 from hydra_node.p2p.transport.frames import Buffer
 
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**62)]
@@ -29,7 +29,6 @@ Names = Annotated[tuple[Name, ...], msgspec.Meta(max_length=256)]
 
 
 ANY_STEP = -1
-EMPTY = memoryview(b"")
 Buffers = tuple[memoryview, ...]
 
 
@@ -38,49 +37,48 @@ class _Message(msgspec.Struct, frozen=True, tag=True, kw_only=True):
 
 
 class _Fenced(_Message, frozen=True, tag=True, kw_only=True):
-    """Belongs to one attempt at one height of one view, and is refused elsewhere."""
+    """A message that is valid only for one height, view and attempt."""
 
     height: Count
     view: Count
     attempt: Count
 
 
-# forming and catching up
+# bootstrap and catch-up
 
 
 class Hello(_Message, frozen=True, tag=True, kw_only=True):
-    """`incarnation` of the sender looks for the swarm, or answers one whose vectors travel by another `codec`."""
+    """Announces a peer looking for the swarm; also the response to a peer with a different `codec`."""
 
     incarnation: Count
     codec: Name
 
 
 class Genesis(_Message, frozen=True, tag=True, kw_only=True):
-    """The first member proposes the first view."""
+    """Proposes the first view of a swarm, or of an epoch in quorum recovery."""
 
     record: Record
 
 
 class GenesisVote(_Message, frozen=True, tag=True, kw_only=True):
-    """A member of the first view agrees to it."""
+    """A signature over a `Genesis` proposal."""
 
     digest: bytes
     signature: bytes
 
 
 class Welcome(_Message, frozen=True, tag=True, kw_only=True):
-    """The swarm exists: its first entry."""
+    """Announces an existing swarm by its genesis entry."""
 
     entry: Entry
 
 
 class Status(_Message, frozen=True, tag=True, kw_only=True):
-    """Where the sender stands and what it lacks; also its sign of life.
+    """Heartbeat with the sender's log position and retransmission requests.
 
-    `promised` is the attempt it takes part in (-1: none). `shards` are the senders whose shards it lacks as an owner,
-    `parts` the owners whose part of the result it lacks, `value` the digest of a record whose bytes it lacks.
-    `ask` asks for the entries that the sender lacks, `follow` for those committed from now on; `ready` says that it has
-    caught up and wants to be a member.
+    `promised` is its current attempt (-1 if none). It is missing `shards` from these contributors, `parts` from these
+    owners, and the result of the record with digest `value`. `ask` requests missing entries, `follow` subscribes to new
+    ones, and `ready` requests admission after catch-up.
     """
 
     incarnation: Count
@@ -105,19 +103,19 @@ class Committed(_Message, frozen=True, tag=True, kw_only=True):
 
 
 class Behind(_Message, frozen=True, tag=True, kw_only=True):
-    """What the receiver lacks is kept no longer; it should ask for the state."""
+    """The entries that the receiver needs were compacted; it must request a snapshot."""
 
     height: Count
 
 
 class StateRequest(_Message, frozen=True, tag=True, kw_only=True):
-    """Asks for the training state before `step`, if the receiver has it still, or at the newest border."""
+    """Requests the snapshot before `step`, if still available, or by default at the latest commit point."""
 
     step: Annotated[int, msgspec.Meta(ge=-1, lt=2**62)] = ANY_STEP
 
 
 class StateOffer(_Message, frozen=True, tag=True, kw_only=True):
-    """The sender keeps the state before `step`, of `size` bytes; the payload proves that the log reaches it."""
+    """Offers a `size`-byte snapshot of the state before `step`; the payload proves its commit point."""
 
     step: Count
     size: Count
@@ -125,7 +123,7 @@ class StateOffer(_Message, frozen=True, tag=True, kw_only=True):
 
 
 class ChunkRequest(_Message, frozen=True, tag=True, kw_only=True):
-    """Asks for the bytes from `start` to `stop` of the state before `step` that was offered."""
+    """Requests bytes `start` to `stop` of an offered snapshot."""
 
     step: Count
     start: Count
@@ -133,15 +131,15 @@ class ChunkRequest(_Message, frozen=True, tag=True, kw_only=True):
 
 
 class Chunk(_Message, frozen=True, tag=True, kw_only=True):
-    """Bytes of the state before `step`, from `start` on."""
+    """Snapshot bytes at offset `start`."""
 
     step: Count
     start: Count
     payload: Buffers = ()
 
 
-class Fetched(_Message, frozen=True, tag=True, kw_only=True):
-    """The receiver need not keep the state before `step` for the sender any longer."""
+class StateRelease(_Message, frozen=True, tag=True, kw_only=True):
+    """Releases the sender's hold on the snapshot before `step`."""
 
     step: Count
 
@@ -150,11 +148,11 @@ class Leave(_Message, frozen=True, tag=True, kw_only=True):
     """The sender asks the leader for a view without it."""
 
 
-# one height of the log
+# consensus on one slot
 
 
 class Plan(_Fenced, frozen=True, tag=True, kw_only=True):
-    """The leader opens an attempt at a step: who works on what, who owns shards."""
+    """The leader starts an attempt at a step by assigning samples and shard owners."""
 
     step: Count
     participants: Names
@@ -163,24 +161,20 @@ class Plan(_Fenced, frozen=True, tag=True, kw_only=True):
 
 
 class Shard(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
-    """The sender's numbers from `start` on, which the receiver owns.
+    """Reduce-scatter: a contribution slice at offset `start`, sent to its owner. Valid in every attempt at the step."""
 
-    They are signed for a step, so they are good in every attempt at it (`shelf`).
-    """
-
-    binding: Binding
+    commitment: Commitment
     start: Count = 0
-    payload: Piece = NOTHING
+    payload: Piece = EMPTY_PIECE
 
     @property
     def size(self) -> int:
-        """Of the whole vector."""
-        return self.binding.size
+        """Number of elements in the full vector."""
+        return self.commitment.size
 
 
-class Received(msgspec.Struct, frozen=True, array_like=True):
-    """What an owner has of one sender: what it signed (`record.Binding`), its part of the squared norm, the digest
-    of the state that the work began from, or a fault."""
+class ShardReceipt(msgspec.Struct, frozen=True, array_like=True):
+    """An owner's summary of a received shard: `Commitment` fields, the shard's squared norm and any fault."""
 
     peer: Name
     samples: Count
@@ -192,52 +186,52 @@ class Received(msgspec.Struct, frozen=True, array_like=True):
     fault: str = ""
 
     @classmethod
-    def of(cls, binding: Binding, squared_norm: float, fault: str = "") -> Self:
-        signed = (binding.peer, binding.samples, binding.size, binding.digest, binding.signature)
-        return cls(*signed, squared_norm, binding.state, fault)
+    def of(cls, commitment: Commitment, squared_norm: float, fault: str = "") -> Self:
+        signed = (commitment.peer, commitment.samples, commitment.size, commitment.digest, commitment.signature)
+        return cls(*signed, squared_norm, commitment.state, fault)
 
 
 class Report(_Fenced, frozen=True, tag=True, kw_only=True):
-    """An owner tells the leader what it has; anyone tells how its own work went."""
+    """Sends the leader a member's telemetry and, if it is an owner, its shard receipts."""
 
-    received: Annotated[tuple[Received, ...], msgspec.Meta(max_length=256)]
+    received: Annotated[tuple[ShardReceipt, ...], msgspec.Meta(max_length=256)]
     state_digest: bytes
     telemetry: Telemetry | None = None
 
 
-class Decide(_Fenced, frozen=True, tag=True, kw_only=True):
-    """The proposer's value: a step still without its result, one with it (taken over from earlier votes), or a view."""
+class Accept(_Fenced, frozen=True, tag=True, kw_only=True):
+    """Paxos phase 2a. Proposes a new step (result pending), a previously accepted step (with result) or a view."""
 
     record: Record
 
 
 class Part(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
-    """What `owner` summed by a `recipe`: the numbers from `start` on of a vector of `size`.
+    """All-gather: the shard reduced by `owner` under `spec_id`, at offset `start` of a vector of `size` elements.
 
-    An `unfinished` sum lacks the contributions of later groups (`layout`).
+    A `partial` sum does not yet include later groups (see `sharding`).
     """
 
     owner: Name
-    recipe: bytes
+    spec_id: bytes
     start: Count
     size: Count
-    unfinished: bool = False
-    payload: Piece = NOTHING
+    partial: bool = False
+    payload: Piece = EMPTY_PIECE
 
 
 class Vote(_Fenced, frozen=True, tag=True, kw_only=True):
-    """The sender holds all of the record's result and votes for it."""
+    """Paxos phase 2b. The sender holds the record's full result and accepts the record."""
 
     digest: bytes
     signature: bytes
 
 
 class Prepare(_Fenced, frozen=True, tag=True, kw_only=True):
-    """A proposer asks for promises to refuse every earlier attempt."""
+    """Paxos phase 1a. Requests promises to reject all earlier attempts."""
 
 
 class Promise(_Fenced, frozen=True, tag=True, kw_only=True):
-    """The sender refuses earlier attempts. `voted` is the newest record that it voted for at this height, if any."""
+    """Paxos phase 1b. `voted` is the latest record that the sender accepted at this height, if any."""
 
     voted_attempt: int = -1
     voted: Record | None = None
@@ -246,14 +240,14 @@ class Promise(_Fenced, frozen=True, tag=True, kw_only=True):
 
 
 class Value(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
-    """A step that somebody voted for, with its result, for one who lacks it."""
+    """An accepted step and its result, retransmitted on request."""
 
     record: StepRecord
-    payload: Piece = NOTHING
+    payload: Piece = EMPTY_PIECE
 
     @property
     def size(self) -> int:
-        """Of the result."""
+        """Number of elements in the result."""
         return self.record.size
 
 
@@ -269,21 +263,21 @@ Message = (
     | StateOffer
     | ChunkRequest
     | Chunk
-    | Fetched
+    | StateRelease
     | Leave
     | Plan
     | Shard
     | Report
-    | Decide
+    | Accept
     | Part
     | Vote
     | Prepare
     | Promise
     | Value
 )
-Fenced = Plan | Report | Decide | Part | Vote | Prepare | Promise | Value
-Packed = Committed | StateOffer | Chunk
-Measured = Shard | Part | Value
+Fenced = Plan | Report | Accept | Part | Vote | Prepare | Promise | Value
+BytesMessage = Committed | StateOffer | Chunk
+VectorMessage = Shard | Part | Value
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 _decoder = msgspec.msgpack.Decoder(Message)
@@ -291,85 +285,80 @@ _entries = msgspec.msgpack.Decoder(list[tuple[Entry, Count]])
 _LENGTH = struct.Struct(">Q")
 
 
-def form(message: Measured, codec: Codec) -> Codec:
-    """How a message's numbers travel: an unfinished sum is not on the codec's grid yet, so it keeps all its bits."""
-    return CODECS["fp32"] if isinstance(message, Part) and message.unfinished else codec
+def wire_codec(message: VectorMessage, codec: Codec) -> Codec:
+    """Return the codec of a message's payload. Partial sums are not quantized yet, so they use fp32."""
+    return CODECS["fp32"] if isinstance(message, Part) and message.partial else codec
 
 
 def encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
-    """(body, payload); the payload is no copy unless the codec makes one."""
-    if isinstance(message, Measured):
-        bare = msgspec.structs.replace(message, payload=NOTHING)
-        return _encoder.encode(bare), (pack(message.payload.numbers, message.size, form(message, codec)),)
-    if isinstance(message, Packed):
+    """Serialize a message as (body, payload). The payload is copied only if the codec requires it."""
+    if isinstance(message, VectorMessage):
+        bare = msgspec.structs.replace(message, payload=EMPTY_PIECE)
+        return _encoder.encode(bare), (pack(message.payload.values, message.size, wire_codec(message, codec)),)
+    if isinstance(message, BytesMessage):
         return _encoder.encode(msgspec.structs.replace(message, payload=())), message.payload
     return _encoder.encode(message), ()
 
 
 def decode_body(body: bytes) -> Message:
-    """Reads a message whose payload is still to come; raises MalformedMessageError."""
+    """Decode a message without its payload, or raise MalformedMessageError."""
     try:
         message: Message = _decoder.decode(body)
     except msgspec.DecodeError as error:
-        raise MalformedMessageError(f"a message cannot be read: {error}") from error
+        raise MalformedMessageError(f"cannot decode message: {error}") from error
     return message
 
 
 def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -> Message:
-    """Reads a message and hashes its payload; raises MalformedMessageError."""
+    """Decode a message and hash its payload, or raise MalformedMessageError."""
     message = decode_body(body)
-    if isinstance(message, Measured):
-        codec = form(message, codec)
-        numbers = np.empty(count_packed(len(payload), message.size, codec), vectors.DTYPE)
+    if isinstance(message, VectorMessage):
+        codec = wire_codec(message, codec)
+        values = np.empty(count_packed(len(payload), message.size, codec), vectors.DTYPE)
         source = io.BytesIO(payload)
-        fill = unpacked(source.readinto, codec)
-        measured = measure(numbers, message.size, fill, norms=isinstance(message, Shard))
+        fill = make_unpacker(source.readinto, codec)
+        measured = measure(values, message.size, fill, norms=isinstance(message, Shard))
         return msgspec.structs.replace(message, payload=measured)
-    if isinstance(message, Packed):
+    if isinstance(message, BytesMessage):
         return msgspec.structs.replace(message, payload=(memoryview(payload),))
     if payload:
-        raise MalformedMessageError(f"{type(message).__name__} carries a payload")
+        raise MalformedMessageError(f"unexpected payload in a {type(message).__name__} message")
     return message
 
 
 def pack_entries(entries: Sequence[Entry]) -> Buffers:
-    """The payload of Committed and StateOffer: the entries' records and proofs, then the bytes of each result."""
+    """Serialize entries for `Committed` or `StateOffer`: records and certificates, then the raw results."""
     bare = [(Entry(entry.record, entry.certificate), len(entry.result)) for entry in entries]
     head = _encoder.encode(bare)
-    # what follows is numbers, which are used where they arrive
-    filling = b"\0" * (-len(head) % _LENGTH.size)
-    first = memoryview(_LENGTH.pack(len(head)) + head + filling)
+    # Align the results, which the receiver uses in place.
+    padding = b"\0" * (-len(head) % _LENGTH.size)
+    first = memoryview(_LENGTH.pack(len(head)) + head + padding)
     return (first, *(entry.result for entry in entries if len(entry.result)))
 
 
 def unpack_entries(payload: Buffers) -> list[Entry]:
-    """Raises MalformedMessageError."""
-    return _unpack(payload)[0]
+    """Decode the output of `pack_entries`, or raise MalformedMessageError."""
+    return unpack_state(payload)[0]
 
 
 def pack_state(proof: Sequence[Entry], state: Buffer) -> Buffers:
-    """What is kept of a training: a state after the proof of its place."""
+    """Serialize a checkpoint: the proof of its commit point, then the state."""
     return (*pack_entries(proof), memoryview(state))
 
 
 def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:
-    """Raises MalformedMessageError."""
-    return _unpack(payload)
-
-
-def _unpack(payload: Buffers) -> tuple[list[Entry], memoryview]:
-    """The entries, whose results are no copies, and what comes after them."""
+    """Return the entries and the trailing state bytes as views, or raise MalformedMessageError."""
     data = payload[0] if len(payload) == 1 else memoryview(b"".join(payload))
     head = int.from_bytes(data[: _LENGTH.size])
     try:
-        told = _entries.decode(data[_LENGTH.size : _LENGTH.size + head])
+        headers = _entries.decode(data[_LENGTH.size : _LENGTH.size + head])
     except msgspec.DecodeError as error:
-        raise MalformedMessageError(f"committed entries cannot be read: {error}") from error
+        raise MalformedMessageError(f"cannot decode committed entries: {error}") from error
     entries = []
     at = _LENGTH.size + head + -head % _LENGTH.size
-    for entry, length in told:
+    for entry, length in headers:
         entries.append(Entry(entry.record, entry.certificate, data[at : at + length]))
         at += length
     if at > len(data):
-        raise MalformedMessageError(f"committed entries of {at} bytes in a payload of {len(data)}")
+        raise MalformedMessageError(f"committed entries need {at} bytes, but the payload has {len(data)}")
     return entries, data[at:]

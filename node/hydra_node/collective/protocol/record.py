@@ -1,7 +1,6 @@
-"""The entries of a swarm's log: each names the one before, so the newest digest stands for all of them.
+"""Hash-chained log records: committed steps and view changes.
 
-An entry is a committed step or a change of view. Its canonical form is msgpack with sorted keys; its digest the SHA-256
-of that.
+The canonical encoding is msgpack with sorted keys. A record's digest is the SHA-256 of that encoding.
 """
 
 import hashlib
@@ -16,16 +15,16 @@ Ranges = tuple[Range, ...]
 
 GENESIS_VIEW = 0
 EPOCH_VIEWS = 2**32
-"""Views are counted on in each epoch from its own multiple of this: so the number alone says which of two is newer."""
+"""Each epoch numbers its views from its own multiple of this, so view numbers are ordered across epochs."""
 TAKEOVER_ATTEMPT = -1
-"""No member ever votes in it."""
+"""Reserved: never used by Paxos."""
 NO_DIGEST = b""
 
 
 class View(msgspec.Struct, frozen=True, array_like=True):
-    """Who decides: `members` in order, the first one leads.
+    """Ordered voting `members`; the first is the leader.
 
-    `incarnations` tells a member from an earlier run of the same peer, which has forgotten what it voted.
+    `incarnations` distinguishes restarts of a peer, because a restarted process has lost its votes.
     """
 
     number: int
@@ -34,30 +33,29 @@ class View(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def epoch(self) -> int:
-        """How many takeovers there were before it (`ruling.Ruling`)."""
+        """The takeover epoch of this view (see `ruling.Ruling`)."""
         return self.number // EPOCH_VIEWS
 
     @property
     def majority(self) -> int:
-        """How many votes decide."""
+        """The quorum size."""
         return len(self.members) // 2 + 1
 
     def proposer(self, attempt: int) -> str:
-        """The only member that may propose in `attempt`."""
+        """Return the only member that may propose in `attempt`."""
         return self.members[attempt % len(self.members)]
 
     def incarnation(self, peer: str) -> int | None:
-        """The run of `peer` that is a member; None if it is not."""
+        """Return the incarnation of `peer` in this view, or None if it is not a member."""
         return self.incarnations[self.members.index(peer)] if peer in self.members else None
 
 
 class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
-    """One committed step: the only source for ledger, audit and pay.
+    """A committed step: the single source of truth for sampling, audits and payment.
 
-    `contributors` are in summation order, and `samples`, `clip_factors`, `contribution_digests` and
-    `contribution_signatures` (see `contribution.Binding`) are in the same order. `ranges` also names members whose
-    work is missing; `rejected` says why work that came was refused. `state_digest` is the training state before the
-    step, empty if the leader did not know it.
+    `contributors` is in summation order, as are `samples`, `clip_factors`, `contribution_digests` and
+    `contribution_signatures` (see `Commitment`). `ranges` also covers members that did not contribute, and `rejected`
+    gives the reason for each rejection. `state_digest` identifies the state before the step (empty if unknown).
     """
 
     swarm: bytes
@@ -83,7 +81,7 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
 
 
 class ViewRecord(msgspec.Struct, frozen=True, tag="view", kw_only=True):
-    """A change of membership, voted by the view before; `removed` says why members are gone. `step` comes next."""
+    """A membership change certified by the previous view. `removed` maps peers to reasons; `step` is the next step."""
 
     swarm: bytes
     height: int
@@ -96,7 +94,7 @@ class ViewRecord(msgspec.Struct, frozen=True, tag="view", kw_only=True):
 
     @property
     def takes_over(self) -> bool:
-        """Whether it begins an epoch: whatever was committed beyond it is void."""
+        """Whether the record starts an epoch, which voids any later commits of the previous epoch."""
         return self.next.epoch > self.view // EPOCH_VIEWS
 
 
@@ -107,29 +105,29 @@ _decoder = msgspec.msgpack.Decoder(StepRecord | ViewRecord)
 
 
 def encode(record: Record) -> bytes:
-    """The canonical bytes."""
+    """Return the canonical encoding."""
     return _encoder.encode(record)
 
 
 def decode(raw: bytes) -> Record:
-    """Reads canonical bytes; raises InvalidRecordError for anything else."""
+    """Decode a canonically encoded record, or raise InvalidRecordError."""
     try:
         record: Record = _decoder.decode(raw)
     except msgspec.DecodeError as error:
-        raise InvalidRecordError(f"a record cannot be read: {error}") from error
+        raise InvalidRecordError(f"cannot decode record: {error}") from error
     if encode(record) != raw:
-        raise InvalidRecordError("a record is not in its canonical form")
-    check_whole(record)
+        raise InvalidRecordError("record encoding is not canonical")
+    check_well_formed(record)
     return record
 
 
 def digest(record: Record) -> bytes:
-    """SHA-256 of the canonical bytes."""
+    """Return the SHA-256 of the canonical encoding."""
     return hashlib.sha256(encode(record)).digest()
 
 
-def check_whole(record: Record) -> None:
-    """Raises InvalidRecordError unless the record makes sense by itself, whatever came before it."""
+def check_well_formed(record: Record) -> None:
+    """Raise InvalidRecordError unless the record is valid in isolation."""
     if isinstance(record, StepRecord):
         _check_step(record)
     else:
@@ -137,7 +135,7 @@ def check_whole(record: Record) -> None:
 
 
 def genesis(swarm: bytes, members: tuple[str, ...], incarnations: tuple[int, ...], attempt: int) -> ViewRecord:
-    """The first entry of a log: view 1, to be signed by all its members."""
+    """Build the first record of a log: view 1, which all its members must sign."""
     return ViewRecord(
         swarm=swarm,
         height=0,
@@ -152,34 +150,29 @@ def genesis(swarm: bytes, members: tuple[str, ...], incarnations: tuple[int, ...
 
 def _check_view(view: View) -> None:
     if not view.members or len(set(view.members)) != len(view.members) or len(view.incarnations) != len(view.members):
-        raise InvalidRecordError("a view must name each of its members once, with its incarnation")
+        raise InvalidRecordError("a view must list at least one member, each once and with its incarnation")
 
 
 def _check_step(record: StepRecord) -> None:
     count = len(record.contributors)
-    columns = (
-        record.samples,
-        record.clip_factors,
-        record.contribution_digests,
-        record.contribution_signatures,
-    )
+    columns = (record.samples, record.clip_factors, record.contribution_digests, record.contribution_signatures)
     if any(len(column) != count for column in columns) or not set(record.contributors) <= set(record.members):
         raise InvalidRecordError(
             "a step record must describe each contributor once", expected=f"{count} of each column"
         )
     if not record.owners or not set(record.owners) <= set(record.members):
-        raise InvalidRecordError("a step record must name the members that summed the result")
+        raise InvalidRecordError("the shard owners of a step must be a non-empty subset of its members")
     if not 0 <= record.size <= MAX_SIZE:
-        raise InvalidRecordError(f"a step record of {record.size} numbers", expected=f"at most {MAX_SIZE}")
+        raise InvalidRecordError(f"invalid vector size {record.size} in step record", expected=f"at most {MAX_SIZE}")
     if any(samples < 0 for samples in record.samples) or any(not 0 <= clip <= 1 for clip in record.clip_factors):
-        raise InvalidRecordError("a step record holds an impossible weight")
+        raise InvalidRecordError("step record has a negative sample count or a clip factor outside [0, 1]")
 
 
-class Binding(msgspec.Struct, frozen=True, array_like=True):
-    """What a member signs before any of its work leaves: two different ones for one step prove that it equivocated.
+class Commitment(msgspec.Struct, frozen=True, array_like=True):
+    """Signed commitment to a contribution, made before sending it. Two different ones for a step prove equivocation.
 
-    `chunks` are the digests of the vector's chunks; `digest` stands for the whole. `state` is the digest of the state
-    that it was computed from (empty: unknown); it is not signed, since a record names the one that counts.
+    `chunks` holds the chunk digests. `state` is the digest of the state it was computed from (empty if unknown); it is
+    unsigned because the record's state digest is authoritative.
     """
 
     swarm: bytes
@@ -199,41 +192,27 @@ class Binding(msgspec.Struct, frozen=True, array_like=True):
         return combine(self.size, self.chunks)
 
     def message(self) -> bytes:
-        """What is signed; a record holds all that it is made of."""
-        return binding_message(
+        """Return the signed bytes, which can be reconstructed from the step record."""
+        return commitment_message(
             self.swarm, self.step, self.peer, self.incarnation, self.ranges, self.samples, self.digest
         )
 
 
-def binding_message(  # noqa: PLR0917 - the order is the one in which the fields are signed
+def commitment_message(  # noqa: PLR0917 - the order is the one in which the fields are signed
     swarm: bytes, step: int, peer: str, incarnation: int, ranges: Ranges, samples: int, digest: bytes
 ) -> bytes:
-    """The bytes by which `peer` vouches for a contribution."""
+    """Return the bytes that `peer` signs to commit to a contribution."""
     fields = ("hydra-contribution/1", swarm, step, peer, incarnation, ranges, samples, digest)
     return _encoder.encode(fields)
 
 
 def signed_by_contributors(record: StepRecord) -> list[tuple[str, bytes, bytes]]:
-    """(peer, message, signature) of every contribution in the record: what an auditor checks before it blames."""
-    return [
-        (
-            peer,
-            binding_message(
-                record.swarm,
-                record.step,
-                peer,
-                record.incarnations[record.members.index(peer)],
-                record.ranges.get(peer, ()),
-                samples,
-                contribution,
-            ),
-            signature,
-        )
-        for peer, samples, contribution, signature in zip(
-            record.contributors,
-            record.samples,
-            record.contribution_digests,
-            record.contribution_signatures,
-            strict=True,
-        )
-    ]
+    """Return (peer, message, signature) for each contribution. Auditors verify these before assigning blame."""
+    signed = []
+    columns = (record.contributors, record.samples, record.contribution_digests, record.contribution_signatures)
+    for peer, samples, contribution, signature in zip(*columns, strict=True):
+        incarnation = record.incarnations[record.members.index(peer)]
+        ranges = record.ranges.get(peer, ())
+        message = commitment_message(record.swarm, record.step, peer, incarnation, ranges, samples, contribution)
+        signed.append((peer, message, signature))
+    return signed

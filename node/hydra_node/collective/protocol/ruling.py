@@ -1,4 +1,4 @@
-"""What a chain says about who goes on with a swarm that has lost its majority for good."""
+"""On-chain arbitration of takeovers after a permanent loss of quorum."""
 
 import math
 from collections.abc import Callable
@@ -7,33 +7,33 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Ruling:
-    """Each takeover begins an epoch. `founders` are those who went on alone at first, of epoch 1, 2 and so on.
+    """Takeover history and lease. Each takeover starts an epoch; `founders[i]` is the first member of epoch i + 1.
 
-    A member takes part until `until`, by its own clock, and then waits for a newer ruling: somebody may have taken over
-    without its knowledge. A swarm without a chain (`by_chain`) has neither takeovers nor an end.
+    The lease expires at `until` on the local clock. The member then pauses until it reads a newer ruling, since it may
+    have missed a takeover. Without a chain (`has_chain`) there are no founders and the lease never expires.
     """
 
     founders: tuple[str, ...] = ()
     until: float = math.inf
-    by_chain: bool = True
+    has_chain: bool = True
 
     @property
     def epoch(self) -> int:
-        """The newest one."""
+        """The current epoch."""
         return len(self.founders)
 
     def founder(self, epoch: int) -> str | None:
-        """Who began `epoch`; None if the chain knows of no such takeover."""
+        """Return the founder of `epoch`, or None if the chain has no such takeover."""
         return self.founders[epoch - 1] if 0 < epoch <= len(self.founders) else None
 
 
-Rule = Callable[[], Ruling]
-"""Asked often, so it answers from memory."""
+RulingProvider = Callable[[], Ruling]
+"""Called frequently, so it must not block."""
 
 
-_NOTHING = Ruling(by_chain=False)
+_NO_CHAIN = Ruling(has_chain=False)
 
 
 def no_chain() -> Ruling:
-    """Nobody takes over."""
-    return _NOTHING
+    """Return the ruling for a swarm without a chain."""
+    return _NO_CHAIN

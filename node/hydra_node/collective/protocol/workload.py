@@ -1,4 +1,4 @@
-"""What the training gives the collective, and what it gets back."""
+"""Interface between the collective and the training code."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -15,9 +15,12 @@ from hydra_node.p2p.transport.frames import Buffer
 
 @dataclass(frozen=True, slots=True)
 class Contribution:
-    """One member's work for one step: the mean gradient over `samples` samples (float32, one dimension).
+    """One member's input to one all-reduce.
 
-    The vector must not change until that step was applied: it is sent from where it lies.
+    Attributes:
+        vector: Mean gradient, float32 of shape `(n,)`. Not copied: do not modify it until the step is applied.
+        samples: Local batch size, which weights the vector in the mean.
+        telemetry: Timings that the leader uses to plan later steps.
     """
 
     vector: Vector
@@ -27,7 +30,14 @@ class Contribution:
 
 @dataclass(frozen=True, slots=True)
 class CommittedStep:
-    """An agreed step. `result` is little-endian float32; `contribution` this member's own, empty if it is not in."""
+    """A step committed by a quorum.
+
+    Attributes:
+        record: Log record with the contributors, weights and digests.
+        certificate: Quorum certificate over the record.
+        result: Weighted mean of the contributions, as little-endian float32 bytes.
+        contribution: This member's contribution in the same format; empty if it was excluded.
+    """
 
     record: StepRecord
     certificate: Certificate
@@ -36,65 +46,109 @@ class CommittedStep:
 
     @property
     def step(self) -> int:
-        """The step's number."""
+        """The zero-based step number."""
         return self.record.step
 
     @property
     def vector(self) -> Vector:
-        """The agreed mean gradient; read-only."""
+        """The result as a read-only float32 array of shape `(n,)`."""
         vector = from_bytes(self.result)
         vector.flags.writeable = False
         return vector
 
     @property
     def record_bytes(self) -> bytes:
-        """The record's canonical form."""
+        """The record's canonical encoding."""
         return records.encode(self.record)
 
     @property
     def certificate_bytes(self) -> bytes:
-        """The certificate's encoded form."""
+        """The certificate's encoding."""
         return certificates.encode(self.certificate)
 
 
 @dataclass(frozen=True, slots=True)
-class Outlook:
-    """What the workload can apply next; this one takes any plan, and results of `size` numbers (0: of any size).
+class StepConstraints:
+    """Constraints that the next step must satisfy. This base class accepts any plan.
 
-    It follows from the log alone, so members judge a step by it while the workload is still busy with those before it.
+    They depend only on the log, so members can validate a proposal while the workload still applies earlier steps.
+
+    Attributes:
+        size: Required number of elements in the result; 0 accepts any size.
     """
 
     size: int = 0
 
-    def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str]) -> "Outlook":
-        """The outlook once a step with these `ranges` is committed; raises HydraError if none can be applied."""
+    def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str]) -> "StepConstraints":
+        """Validate a step and return the constraints for its successor.
+
+        Args:
+            ranges: Half-open sample ranges assigned to each peer.
+            contributors: Peers whose contributions are included.
+
+        Raises:
+            HydraError: If the workload could not apply this step.
+        """
         return self
 
 
-ANYTHING = Outlook()
+UNCONSTRAINED = StepConstraints()
 
 
 class Workload(Protocol):
-    """The training, as the collective sees it. Calls never overlap, but for `state` and `contribute`."""
+    """Training callbacks invoked by the collective. Calls never overlap, except `state` with `contribute`."""
 
     @property
-    def outlook(self) -> Outlook:
-        """What can follow the state that it is at."""
+    def constraints(self) -> StepConstraints:
+        """The constraints on the step that follows the current state."""
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> Mapping[str, Ranges]:
-        """The leader's choice of sample positions for each member."""
+        """Assign samples to members. Called only on the leader.
+
+        Args:
+            step: Step to plan.
+            members: Peer IDs in view order.
+            telemetry: Latest timings of the members that have reported any.
+
+        Returns:
+            Half-open `(start, stop)` ranges of sample positions, by peer ID.
+        """
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
-        """The mean gradient over `ranges` at the state before `step`; no ranges: a zero vector and no samples."""
+        """Compute this member's contribution.
+
+        Args:
+            step: Current step; all earlier steps have been applied.
+            ranges: Half-open ranges of sample positions in the local batch.
+
+        Returns:
+            The mean gradient, or a zero vector with zero samples if `ranges` is empty.
+        """
 
     async def apply(self, committed: CommittedStep) -> bytes:
-        """Takes a step, in order, once each; returns the 32-byte digest of the state after it."""
+        """Apply a step. Called once per step, in order.
+
+        Args:
+            committed: The step and its all-reduce result.
+
+        Returns:
+            The 32-byte digest of the new state.
+        """
 
     async def state(self) -> tuple[int, Buffer]:
-        """The next step and a copy of the whole state before it, made off the event loop.
+        """Snapshot the training state. Copy it off the event loop; the next `apply` waits for this call.
 
-        The next `apply` waits until it is made.
+        Returns:
+            The next step and a serialized copy of the full state before it.
         """
 
     async def restore(self, step: int, state: memoryview) -> bytes | None:
-        """Goes to the state before `step`; returns its digest if it is known. The memory of `state` is its own now."""
+        """Load a snapshot.
+
+        Args:
+            step: Next step to run.
+            state: Bytes from `state()`, possibly from an untrusted peer. The workload takes ownership of the buffer.
+
+        Returns:
+            The digest of the restored state, or None if unknown.
+        """

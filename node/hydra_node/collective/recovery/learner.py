@@ -1,120 +1,116 @@
-"""Catching up: following the log through one donor."""
+"""Catch-up by replicating the log from one donor."""
 
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import msgspec
 
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.log import Log
-from hydra_node.collective.protocol.messages import Message, Status
+from hydra_node.collective.protocol.messages import Status
 
-Send = Callable[[Iterable[str], Message], None]
-
-DONOR_BEATS = 4
-LONGEST_BEATS = 600
-"""A donor that has not answered for so long will not: those who wait for others, too, may be asked for hours."""
+MIN_TIMEOUT_HEARTBEATS = 4
+MAX_TIMEOUT_HEARTBEATS = 600
+"""Backoff cap, in heartbeats: donors that are themselves waiting for a quorum may stay silent for hours."""
 
 
 class Learner:
-    """Follows one donor at a time, not the leader where another is at hand; a silent or lying one is replaced.
+    """Follows one donor at a time, preferably not the leader, and replaces it if it is unresponsive or faulty.
 
-    One question is under way at a time: a donor answers each with up to a batch of entries, and passes on by itself
-    what is committed later. Once everything that the donor has is applied here, the leader is asked for a place in the
-    next view.
+    One request is in flight at a time. The donor responds with a batch of entries and pushes later commits. Once all
+    are applied, the learner asks the leader for admission to the next view.
     """
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._donor: str | None = None
         self._previous: str | None = None
-        self._asked_at: float | None = None
-        self._patience = DONOR_BEATS * context.options.beat
+        self._requested_at: float | None = None
+        self._timeout = self._min_timeout = MIN_TIMEOUT_HEARTBEATS * context.options.heartbeat_interval
         self._head: int | None = None
-        self._told_ready = False
+        self._sent_ready = False
         self._epoch = 0
 
-    def beat(self, own: Log, discovered: Iterable[str], status: Status, now: float, send: Send) -> None:
-        """Asks again, which also tells the donor that this one still follows; another donor if it was silent."""
-        if (epoch := max(self._context.rule().epoch, own.view.epoch)) != self._epoch:
-            # now somebody is at work, however long others were asked in vain
+    def on_heartbeat(self, log: Log, discovered: Iterable[str], status: Status, now: float) -> None:
+        """Poll the donor, which renews the subscription, and switch donors after a timeout."""
+        if (epoch := max(self._context.get_ruling().epoch, log.view.epoch)) != self._epoch:
+            # A new epoch has an active member, so reset the backoff.
             self._epoch, self._previous, self._donor = epoch, None, None
-            self._patience = DONOR_BEATS * self._context.options.beat
-        overdue = self._asked_at is not None and now - self._asked_at > self._patience
+            self._timeout = self._min_timeout
+        overdue = self._requested_at is not None and now - self._requested_at > self._timeout
         if overdue:
-            self._patience = min(2 * self._patience, LONGEST_BEATS * self._context.options.beat)
+            self._timeout = min(2 * self._timeout, MAX_TIMEOUT_HEARTBEATS * self._context.options.heartbeat_interval)
         if overdue or self._donor is None:
-            self._choose(own, discovered)
-        self._told_ready = False
-        self._ask(status, now, send)
-        self.go_on(own, status, now, send)
+            self._choose_donor(log, discovered)
+        self._sent_ready = False
+        self._request_entries(status, now)
+        self.advance(log, status, now)
 
-    def go_on(self, own: Log, status: Status, now: float, send: Send) -> None:
-        """Asks for what the donor has and this one lacks, or for a place in the view if that is nothing."""
-        if self._head is None or own.height < self._head:
-            self._ask(status, now, send)
-        elif self._context.settled and not self._told_ready:
-            self._told_ready = True
-            send(sorted(self._leaders(own)), msgspec.structs.replace(status, ready=True))
+    def advance(self, log: Log, status: Status, now: float) -> None:
+        """Request missing entries, or admission to the view once caught up."""
+        if self._head is None or log.height < self._head:
+            self._request_entries(status, now)
+        elif self._context.synced and not self._sent_ready:
+            self._sent_ready = True
+            self._context.send(sorted(self._leaders(log)), msgspec.structs.replace(status, ready=True))
 
-    def heard(self, sender: str, head: int, own: Log, grew: bool, now: float) -> None:
-        """A message of the donor, whose log reaches `head`: was it the answer, or only something newer?"""
+    def observe(self, sender: str, head: int, log: Log, grew: bool, now: float) -> None:
+        """Record the donor's height `head`, and complete the pending request unless the message is merely a push."""
         if sender != self._donor:
             return
         self._head = head
-        if self._asked_at is not None and (grew or head <= own.height):
-            self._patience = max(DONOR_BEATS * self._context.options.beat, 2 * (now - self._asked_at))
-            self._asked_at = None
+        if self._requested_at is not None and (grew or head <= log.height):
+            self._timeout = max(self._min_timeout, 2 * (now - self._requested_at))
+            self._requested_at = None
 
-    def follow(self, peer: str, took: float) -> None:
-        """Goes on with one that gave the state, which `took` so many seconds: it keeps what comes after it."""
+    def follow(self, peer: str, duration: float) -> None:
+        """Follow the donor of a snapshot that took `duration` seconds; it retains the subsequent entries."""
         self._previous = self._donor = peer
-        self._head = self._asked_at = None
-        # a result is no larger than a state, and two copies of it would come later than one
-        self._patience = max(self._patience, took)
+        self._head = self._requested_at = None
+        # A result is no larger than a snapshot, and a premature retry would only delay it.
+        self._timeout = max(self._timeout, duration)
 
-    def behind(self, height: int) -> None:
-        """The swarm is at `height` already."""
+    def observe_height(self, height: int) -> None:
+        """Record that the swarm has reached `height`."""
         if self._head is not None:
             self._head = max(self._head, height)
 
-    def gone(self, peer: str) -> None:
-        """A closed connection ends its donations."""
+    def on_peer_down(self, peer: str) -> None:
         if peer == self._donor:
-            self._donor = self._asked_at = None
+            self._donor = self._requested_at = None
 
-    def _ask(self, status: Status, now: float, send: Send) -> None:
-        if self._asked_at is None and self._donor is not None:
-            self._asked_at = now
-            send((self._donor,), msgspec.structs.replace(status, follow=True, ask=True))
+    def _request_entries(self, status: Status, now: float) -> None:
+        if self._requested_at is None and self._donor is not None:
+            self._requested_at = now
+            self._context.send((self._donor,), msgspec.structs.replace(status, follow=True, ask=True))
 
     def distrust(self, peer: str) -> None:
-        """Never again asks one that sent what does not fit."""
+        """Permanently exclude a donor that sent invalid data."""
         self._context.distrusted.add(peer)
-        self.gone(peer)
+        self.on_peer_down(peer)
 
-    def _leaders(self, own: Log) -> set[str]:
-        """Who leads, and who would if that one were gone, which may only seem so from here."""
-        others = [peer for peer in own.view.members if peer != self._context.me]
+    def _leaders(self, log: Log) -> set[str]:
+        """Return the leader and, if it is suspected (perhaps wrongly), its successor."""
+        others = [peer for peer in log.view.members if peer != self._context.me]
         present = [peer for peer in others if peer not in self._context.down]
         return {*others[:1], *present[:1]}
 
-    def _choose(self, own: Log, discovered: Iterable[str]) -> None:
-        """The next donor in turn: members of the newest view known here, its leader last of them, then strangers."""
-        me, (leader, *others) = self._context.me, own.view.members
-        strangers = set(discovered) - set(own.view.members)
-        order = [*in_turn(me, others), leader, *in_turn(me, strangers)]
+    def _choose_donor(self, log: Log, discovered: Iterable[str]) -> None:
+        """Rotate to the next donor: followers in the latest known view, then its leader, then non-members."""
+        me, (leader, *others) = self._context.me, log.view.members
+        non_members = set(discovered) - set(log.view.members)
+        order = [*shuffle_peers(me, others), leader, *shuffle_peers(me, non_members)]
         order = [peer for peer in order if peer not in self._context.distrusted and peer != me]
         order = [peer for peer in order if peer not in self._context.down] or order
-        ruling = self._context.rule()
-        if ruling.epoch > own.view.epoch:
-            # of the old view only the founder is sure to have gone on
+        ruling = self._context.get_ruling()
+        if ruling.epoch > log.view.epoch:
+            # Only the founder is certain to be in the new epoch.
             order = [ruling.founders[-1], *(peer for peer in order if peer != ruling.founders[-1])]
-        place = order.index(self._previous) + 1 if self._previous in order else 0
-        self._previous = self._donor = order[place % len(order)] if order else None
-        self._head = self._asked_at = None
+        index = order.index(self._previous) + 1 if self._previous in order else 0
+        self._previous = self._donor = order[index % len(order)] if order else None
+        self._head = self._requested_at = None
 
 
-def in_turn(me: str, peers: Iterable[str], salt: int = 0) -> list[str]:
-    """A different order for each newcomer and `salt`, so that they do not all ask the same one."""
+def shuffle_peers(me: str, peers: Iterable[str], salt: int = 0) -> list[str]:
+    """Shuffle `peers` deterministically by learner and `salt`, to spread load across donors."""
     return sorted(peers, key=lambda peer: hashlib.sha256(f"{me} {salt} {peer}".encode()).digest())

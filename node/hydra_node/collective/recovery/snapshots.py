@@ -1,4 +1,4 @@
-"""States that a member keeps for those who fetch them, while its own training goes on."""
+"""Snapshots that a donor serves while it continues training."""
 
 from dataclasses import dataclass, field
 
@@ -8,86 +8,84 @@ from hydra_node.collective.protocol.log import CommitPoint, Log
 from hydra_node.collective.recovery.donor import Donor
 from hydra_node.collective.recovery.state_download import MAX_CHUNK
 
-SILENT_BEATS = 120
-"""Who has asked for nothing for so long fetches no more."""
-MAX_COPIES = 2
+READER_TIMEOUT_HEARTBEATS = 120
+"""Heartbeats without a request before a reader is dropped."""
+MAX_SNAPSHOTS = 2
 
 
 @dataclass(slots=True)
-class _Copy:
-    """The state before `step`, and since when nothing was heard of each of those who fetch it."""
+class _Snapshot:
+    """The state before `step`, and the time of each reader's last request."""
 
     step: int
-    border: CommitPoint
+    commit_point: CommitPoint
     state: memoryview
-    takers: dict[str, float] = field(default_factory=dict)
+    readers: dict[str, float] = field(default_factory=dict)
 
 
 class Snapshots:
-    """One copy of a state, however many fetch it, and only as long as somebody does; copies of two states at most."""
+    """Holds at most two snapshots, each shared by its readers and freed when the last one finishes."""
 
     def __init__(self, context: Context, donor: Donor) -> None:
         self._context = context
         self._donor = donor
-        self._copies: dict[int, _Copy] = {}
+        self._snapshots: dict[int, _Snapshot] = {}
         self._waiting: dict[str, int] = {}
 
-    def request(self, peer: str, step: int, own: Log, now: float) -> bool:
-        """`peer` wants the state before `step`, or the newest; True if the workload must now be asked for it."""
-        wanted = own.step if step == msg.ANY_STEP else step
-        copy, border = self._copies.get(wanted), own.border(wanted)
-        if copy is not None and border is not None and border.head == copy.border.head:
-            self._offer(peer, copy, own, now)
+    def request(self, peer: str, step: int, log: Log, now: float) -> bool:
+        """Handle a snapshot request and return whether the workload must take a new snapshot."""
+        wanted = log.step if step == msg.ANY_STEP else step
+        snapshot, commit_point = self._snapshots.get(wanted), log.commit_point(wanted)
+        if snapshot is not None and commit_point is not None and commit_point.head == snapshot.commit_point.head:
+            self._offer(peer, snapshot, log, now)
             return False
-        if wanted != own.step or len(self._copies) >= MAX_COPIES:
+        if wanted != log.step or len(self._snapshots) >= MAX_SNAPSHOTS:
             return False
         first = not self._waiting
         self._waiting[peer] = step
         return first
 
-    def keep(self, own: Log | None, step: int, state: memoryview, now: float) -> None:
-        """Here is the state before `step`, for all who wait for that one."""
+    def store(self, log: Log | None, step: int, state: memoryview, now: float) -> None:
+        """Store the state before `step` and offer it to the peers waiting for it."""
         waiting, self._waiting = self._waiting, {}
-        takers = [peer for peer, wanted in sorted(waiting.items()) if wanted in {msg.ANY_STEP, step}]
-        border = own.border(step) if own is not None else None
-        if own is None or border is None or not takers:
+        readers = [peer for peer, wanted in sorted(waiting.items()) if wanted in {msg.ANY_STEP, step}]
+        commit_point = log.commit_point(step) if log is not None else None
+        if log is None or commit_point is None or not readers:
             return
-        copy = self._copies[step] = _Copy(step, border, state)
-        for peer in takers:
-            self._offer(peer, copy, own, now)
+        snapshot = self._snapshots[step] = _Snapshot(step, commit_point, state)
+        for peer in readers:
+            self._offer(peer, snapshot, log, now)
 
-    def give(self, peer: str, asked: msg.ChunkRequest, now: float) -> None:
-        """Sends a chunk to one that fetches the state."""
-        copy = self._copies.get(asked.step)
-        if copy is not None and peer in copy.takers and asked.stop - asked.start <= MAX_CHUNK:
-            copy.takers[peer] = now
-            chunk = msg.Chunk(step=copy.step, start=asked.start, payload=(copy.state[asked.start : asked.stop],))
-            self._context.send((peer,), chunk)
+    def send_chunk(self, peer: str, request: msg.ChunkRequest, now: float) -> None:
+        snapshot = self._snapshots.get(request.step)
+        if snapshot is not None and peer in snapshot.readers and request.stop - request.start <= MAX_CHUNK:
+            snapshot.readers[peer] = now
+            data = snapshot.state[request.start : request.stop]
+            self._context.send((peer,), msg.Chunk(step=snapshot.step, start=request.start, payload=(data,)))
 
-    def fetched(self, peer: str, step: int) -> None:
-        """`peer` has the state before `step`, or does not want it."""
-        copy = self._copies.get(step)
-        if copy is not None:
-            copy.takers.pop(peer, None)
-            if not copy.takers:
-                del self._copies[step]
+    def release(self, peer: str, step: int) -> None:
+        """Remove `peer` as a reader, and free the snapshot if it was the last."""
+        snapshot = self._snapshots.get(step)
+        if snapshot is not None:
+            snapshot.readers.pop(peer, None)
+            if not snapshot.readers:
+                del self._snapshots[step]
 
-    def gone(self, peer: str) -> None:
-        """`peer` fetches nothing any more."""
+    def on_peer_down(self, peer: str) -> None:
         self._waiting.pop(peer, None)
-        for step in list(self._copies):
-            self.fetched(peer, step)
+        for step in list(self._snapshots):
+            self.release(peer, step)
 
-    def beat(self, now: float) -> None:
-        """Forgets who has not been heard of for long."""
-        silent = now - SILENT_BEATS * self._context.options.beat
-        for copy in list(self._copies.values()):
-            for peer in [peer for peer, heard in copy.takers.items() if heard < silent]:
-                self.fetched(peer, copy.step)
+    def on_heartbeat(self, now: float) -> None:
+        """Expire idle readers."""
+        cutoff = now - READER_TIMEOUT_HEARTBEATS * self._context.options.heartbeat_interval
+        for snapshot in list(self._snapshots.values()):
+            for peer in [peer for peer, seen_at in snapshot.readers.items() if seen_at < cutoff]:
+                self.release(peer, snapshot.step)
 
-    def _offer(self, peer: str, copy: _Copy, own: Log, now: float) -> None:
-        copy.takers[peer] = now
-        # what comes after it must still be here when it has arrived
-        self._donor.reserve(peer, own, copy.border.height, now)
-        proof = msg.pack_entries(own.proof(copy.border))
-        self._context.send((peer,), msg.StateOffer(step=copy.step, size=len(copy.state), payload=proof))
+    def _offer(self, peer: str, snapshot: _Snapshot, log: Log, now: float) -> None:
+        snapshot.readers[peer] = now
+        # The subsequent entries must outlast the download.
+        self._donor.reserve(peer, log, snapshot.commit_point.height, now)
+        proof = msg.pack_entries(log.proof(snapshot.commit_point))
+        self._context.send((peer,), msg.StateOffer(step=snapshot.step, size=len(snapshot.state), payload=proof))

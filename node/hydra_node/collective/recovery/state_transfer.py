@@ -1,4 +1,4 @@
-"""Whether the state here is the one that the members agreed on; where it is not, another member's is fetched."""
+"""Divergence detection and snapshot fetching."""
 
 import logging
 from collections.abc import Iterable
@@ -7,240 +7,240 @@ from hydra_node.collective.errors import InvalidCertificateError, InvalidRecordE
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.log import Log
-from hydra_node.collective.recovery.learner import in_turn
+from hydra_node.collective.recovery.learner import shuffle_peers
 from hydra_node.collective.recovery.state_download import StateDownload
 
 log = logging.getLogger(__name__)
 
-STATE_BEATS = 20
-CHUNK_BEATS = 8
-"""After so long without a chunk it may be lost."""
+SNAPSHOT_TIMEOUT_HEARTBEATS = 20
+CHUNK_TIMEOUT_HEARTBEATS = 8
+"""Heartbeats without a chunk before requests are retried."""
 MAX_SOURCES = 4
 
 
 class StateTransfer:
-    """Follows the workload from state to state. One state is fetched at a time, from one member or from several.
+    """Tracks the workload's state and fetches one snapshot at a time; the last took `duration` seconds.
 
-    Only those who were asked may send it, and several only as long as none was false: who was it would remain unknown.
-    The last one `took` so many seconds.
+    Only solicited offers are accepted. After a bad snapshot a single donor is used, so that faults are attributable.
     """
 
     def __init__(self, context: Context) -> None:
-        self.took = 0.0
+        self.duration = 0.0
         self._context = context
-        self._moves = 0
+        self._pending_updates = 0
         self._epoch = 0
-        self._agreed: dict[int, bytes] = {}
-        self._asked = False
-        self._due = float("-inf")
-        self._patience = STATE_BEATS * context.options.beat
+        self._committed_digests: dict[int, bytes] = {}
+        self._requested = False
+        self._deadline = float("-inf")
+        self._timeout = self._min_timeout = SNAPSHOT_TIMEOUT_HEARTBEATS * context.options.heartbeat_interval
         self._peers: tuple[str, ...] = ()
         self._tried: set[str] = set()
         self._invited: set[str] = set()
         self._download: StateDownload | None = None
-        self._heard = 0.0
-        self._shared = False
+        self._last_chunk_at = 0.0
+        self._multi_source = False
         self._donor: str | None = None
-        self._wrong = self._lost = False
+        self._diverged = self._restore_failed = False
 
-    def moving(self) -> None:
-        """The workload is told to go to another state, to that of others or by a step."""
-        self._moves += 1
-        self._context.settled = False
+    def begin_update(self) -> None:
+        """Record that the workload was asked to apply a step or restore a snapshot."""
+        self._pending_updates += 1
+        self._context.synced = False
 
-    def moved(self, digest: bytes) -> None:
-        """It has done one of those moves, to the state with this digest (empty: unknown)."""
-        self._moves -= 1
-        self._context.settled = self._moves == 0
+    def finish_update(self, digest: bytes) -> None:
+        """Record a completed update and the new state's digest (empty if unknown)."""
+        self._pending_updates -= 1
+        self._context.synced = self._pending_updates == 0
         self._context.state_digest = digest
-        self._lost = False
+        self._restore_failed = False
 
-    def refused(self) -> str | None:
-        """It could not do one of those moves; returns who gave the state, once, if it was a single one."""
-        self._moves -= 1
-        self._wrong = self._lost = True
+    def fail_update(self) -> str | None:
+        """Record a failed update. Return the snapshot's donor, once, if there was only one."""
+        self._pending_updates -= 1
+        self._diverged = self._restore_failed = True
         donor, self._donor = self._donor, None
         return donor
 
-    def agreed(self, step: int, digest: bytes) -> None:
-        """The members computed `step` from the state with this digest."""
-        self._agreed[step] = digest
+    def record_digest(self, step: int, digest: bytes) -> None:
+        """Record the committed digest of the state before `step`."""
+        self._committed_digests[step] = digest
 
     def check(self, step: int, members: Iterable[str], now: float) -> None:
-        """Asks one of `members` for the state if that before `step`, which is here to stay, is not the agreed one."""
-        if not self._context.settled:
+        """Request a snapshot if the workload is idle and its state before `step` differs from the committed digest."""
+        if not self._context.synced:
             return
-        self._agreed = {known: digest for known, digest in self._agreed.items() if known >= step}
-        mine, agreed = self._context.state_digest, self._agreed.get(step, b"")
+        self._committed_digests = {known: digest for known, digest in self._committed_digests.items() if known >= step}
+        mine, agreed = self._context.state_digest, self._committed_digests.get(step, b"")
         if mine and agreed and mine != agreed:
-            log.warning("the state before step %d differs from the others': fetching theirs", step)
-            self.go_over(members, now)
+            log.warning("local state diverged before step %d; fetching a snapshot", step)
+            self.resync(members, now)
 
-    def go_over(self, peers: Iterable[str], now: float) -> None:
-        """The state here is not that of `peers`, so one of them is asked for theirs."""
-        self._wrong = True
-        self.ask(peers, now)
+    def resync(self, peers: Iterable[str], now: float) -> None:
+        """Mark the local state as diverged and request a snapshot from one of `peers`."""
+        self._diverged = True
+        self.request(peers, now)
 
     def change_epoch(self, epoch: int, peer: str, now: float) -> None:
-        """`peer` is in a newer epoch: it is asked at once, however long others were asked in vain."""
+        """Request a snapshot from a peer in a newer epoch, resetting the backoff once per epoch."""
         if epoch > self._epoch:
             self._epoch = epoch
-            self._due, self._patience = float("-inf"), STATE_BEATS * self._context.options.beat
-        self.ask((peer,), now)
+            self._deadline, self._timeout = float("-inf"), self._min_timeout
+        self.request((peer,), now)
 
-    def ask(self, peers: Iterable[str], now: float) -> None:
-        """Asks one of `peers` for the state, and another one if nothing comes for long: each time twice as long.
+    def request(self, peers: Iterable[str], now: float) -> None:
+        """Request a snapshot from one of `peers`, rotating donors with exponential backoff.
 
-        Nor does it ask sooner because somebody says again that this member is behind, if the state was of no use.
+        Repeated `Behind` messages do not shorten the backoff after an unusable snapshot.
         """
-        if now < self._due and (self._asked or not self._wrong):
+        if now < self._deadline and (self._requested or not self._diverged):
             return
-        self._peers = self._fit(peers)
+        self._peers = self._eligible(peers)
         if not self._peers:
             return
-        self._asked = True
-        self._due = now + self._patience
-        self._patience *= 2
-        self._leave_sources()
+        self._requested = True
+        self._deadline = now + self._timeout
+        self._timeout *= 2
+        self._release_sources()
         if self._tried >= set(self._peers):
             self._tried.clear()
-        donor = in_turn(self._context.me, set(self._peers) - self._tried, int(now))[0]
+        donor = shuffle_peers(self._context.me, set(self._peers) - self._tried, int(now))[0]
         self._tried.add(donor)
         self._invited = {donor}
         self._context.send((donor,), msg.StateRequest())
 
-    def beat(self, now: float) -> None:
-        """Asks again for what did not come, and others for help where it takes long."""
-        if (self._asked or self._lost) and now >= self._due:
-            self.ask(self._peers, now)
+    def on_heartbeat(self, now: float) -> None:
+        """Retry timed-out requests and add donors to a slow download."""
+        if (self._requested or self._restore_failed) and now >= self._deadline:
+            self.request(self._peers, now)
         elif self._download is not None:
             self._speed_up(self._download, now)
 
-    def offered(self, sender: str, offer: msg.StateOffer, own: Log, now: float) -> None:
-        """`sender` keeps a state: it is fetched if it is of use here, or is on its way already."""
-        given = self._proven(offer) if self._asked and sender in self._invited else None
-        if given is not None and given.genesis == own.genesis and given.step == offer.step:
+    def on_offer(self, sender: str, offer: msg.StateOffer, local_log: Log, now: float) -> None:
+        """Accept an offer if its snapshot is usable or already being downloaded; otherwise release it."""
+        offered = self._verify_offer(offer) if self._requested and sender in self._invited else None
+        if offered is not None and offered.genesis == local_log.genesis and offered.step == offer.step:
             download = self._download
-            if download is None or (not download.sources and not download.is_of(given.head, offer.size)):
-                if self._place(given, own) is not None:
-                    self._download = self._begin(sender, given, offer.size, now)
-                self._asked = self._download is not None
-            elif given.head == download.given.head and not download.is_of(given.head, offer.size):
-                log.warning("%s and %s offer other states for step %d", sender, download.sources, given.step)
-                self._wrong = True
-                self._leave_sources()
-                self._due = float("-inf")
-        if given is None or self._download is None or not self._download.is_of(given.head, offer.size):
-            self._context.send((sender,), msg.Fetched(step=offer.step))
+            if download is None or (not download.sources and not download.matches(offered.head, offer.size)):
+                if self._select_log(offered, local_log) is not None:
+                    self._download = self._begin(sender, offered, offer.size, now)
+                self._requested = self._download is not None
+            elif offered.head == download.log.head and not download.matches(offered.head, offer.size):
+                log.warning("%s and %s offer conflicting snapshots for step %d", sender, download.sources, offered.step)
+                self._diverged = True
+                self._release_sources()
+                self._deadline = float("-inf")
+        if offered is None or self._download is None or not self._download.matches(offered.head, offer.size):
+            self._context.send((sender,), msg.StateRelease(step=offer.step))
             return
         self._download.add(sender)
-        self._go_on(self._download, now)
+        self._request_chunks(self._download, now)
 
-    def take(self, sender: str, chunk: msg.Chunk, own: Log, now: float) -> tuple[Log, memoryview] | None:
-        """With the last chunk: the state, and the log that leads to it: the own one, if it is at the same place.
+    def on_chunk(self, sender: str, chunk: msg.Chunk, local_log: Log, now: float) -> tuple[Log, memoryview] | None:
+        """Store a chunk. After the last, return the log to continue with (the local one if it matches) and the state.
 
-        None, too, if a step was committed meanwhile: who still needs a state then asks anew. But where it takes several
-        steps to arrive, none will ever be in time: then this member must go back and follow.
+        Return None if one step was committed meanwhile; the snapshot is requested again if still needed. If a transfer
+        spans several steps, none can ever arrive in time, so the member rolls back and replays the log.
         """
         download = self._download
-        if download is None or chunk.step != download.given.step:
+        if download is None or chunk.step != download.log.step:
             return None
         sources = download.sources
-        if not download.take(sender, chunk.start, chunk.payload[0], now):
+        if not download.on_chunk(sender, chunk.start, chunk.payload[0], now):
             if download.sources != sources:
-                self._refuse(sender, "a chunk does not fit")
+                self._reject(sender, "invalid chunk offset or length")
             return None
-        self._heard = now
-        self._due = now + self._patience
+        self._last_chunk_at = now
+        self._deadline = now + self._timeout
         if not download.done:
-            self._go_on(download, now)
+            self._request_chunks(download, now)
             return None
-        self._context.send(download.sources, msg.Fetched(step=chunk.step))
-        self._asked, self._download = False, None
-        self.took = now - download.began
-        place = self._place(download.given, own)
-        if place is None:
+        self._context.send(download.sources, msg.StateRelease(step=chunk.step))
+        self._requested, self._download = False, None
+        self.duration = now - download.started
+        selected = self._select_log(download.log, local_log)
+        if selected is None:
             return None
-        self._donor = sender if download.givers == {sender} else None
+        self._donor = sender if download.suppliers == {sender} else None
         self._tried.clear()
-        self._wrong = False
-        self._due, self._patience = float("-inf"), STATE_BEATS * self._context.options.beat
-        return place, download.state.data
+        self._diverged = False
+        self._deadline, self._timeout = float("-inf"), self._min_timeout
+        return selected, download.state.data
 
-    def gone(self, peer: str) -> None:
-        """What `peer` has not sent is asked of others with the next beat."""
+    def on_peer_down(self, peer: str) -> None:
+        """Drop a donor; its outstanding chunks are reassigned at the next heartbeat."""
         if self._download is not None and peer in self._download.sources:
             self._download.drop(peer)
             if not self._download.sources:
-                self._due = float("-inf")
+                self._deadline = float("-inf")
 
-    def _leave_sources(self) -> None:
-        """What is here of a state is of use if it is offered again, unless it may be false."""
+    def _release_sources(self) -> None:
+        """Release all donors. Keep the partial download for resumption unless it may be corrupt."""
         if self._download is None:
             return
-        self._context.send(self._download.sources, msg.Fetched(step=self._download.given.step))
+        self._context.send(self._download.sources, msg.StateRelease(step=self._download.log.step))
         for source in self._download.sources:
             self._download.drop(source)
-        if self._wrong:
+        if self._diverged:
             self._download = None
 
-    def _begin(self, sender: str, given: Log, size: int, now: float) -> StateDownload | None:
+    def _begin(self, sender: str, offered: Log, size: int, now: float) -> StateDownload | None:
         try:
-            self._heard, self._shared = now, False
-            return StateDownload(given, size, now)
+            self._last_chunk_at, self._multi_source = now, False
+            return StateDownload(offered, size, now)
         except (MemoryError, ValueError):
-            self._refuse(sender, f"this machine has no memory for {size} bytes")
+            self._reject(sender, f"cannot allocate {size} bytes")
             return None
 
-    def _refuse(self, sender: str, why: str) -> None:
-        """Never asks `sender` again, and another one soon if nobody else sends it."""
-        log.warning("the state that %s offers is refused: %s", sender, why)
+    def _reject(self, sender: str, reason: str) -> None:
+        """Distrust `sender`, and retry at the next heartbeat if no donor remains."""
+        log.warning("rejected a snapshot from %s: %s", sender, reason)
         self._context.distrusted.add(sender)
         if self._download is None or not self._download.sources:
-            self._due = float("-inf")
+            self._deadline = float("-inf")
 
-    def _go_on(self, download: StateDownload, now: float) -> None:
-        for source, start, stop in download.questions(now):
-            self._context.send((source,), msg.ChunkRequest(step=download.given.step, start=start, stop=stop))
+    def _request_chunks(self, download: StateDownload, now: float) -> None:
+        for source, start, stop in download.next_requests(now):
+            self._context.send((source,), msg.ChunkRequest(step=download.log.step, start=start, stop=stop))
 
     def _speed_up(self, download: StateDownload, now: float) -> None:
-        """Asks again for what is late or lost; asks for help, once, who may still have the same state."""
-        beat = self._context.options.beat
-        if now >= self._heard + CHUNK_BEATS * beat:
-            self._heard = now
-            download.repeat()
-        self._go_on(download, now)
-        if self._wrong or self._shared or now < download.began + beat or download.seconds_left(now) < beat:
+        """Retry overdue chunks and, once per download, invite more donors of the same snapshot."""
+        interval = self._context.options.heartbeat_interval
+        if now >= self._last_chunk_at + CHUNK_TIMEOUT_HEARTBEATS * interval:
+            self._last_chunk_at = now
+            download.retry()
+        self._request_chunks(download, now)
+        slow = now >= download.started + interval and download.seconds_left(now) >= interval
+        if self._diverged or self._multi_source or not slow:
             return
-        self._shared = True
-        others = set(self._fit((*self._peers, *download.given.view.members))) - set(download.sources)
-        helpers = in_turn(self._context.me, others)[: MAX_SOURCES - 1]
+        self._multi_source = True
+        others = set(self._eligible((*self._peers, *download.log.view.members))) - set(download.sources)
+        helpers = shuffle_peers(self._context.me, others)[: MAX_SOURCES - 1]
         self._invited |= set(helpers)
-        self._context.send(helpers, msg.StateRequest(step=download.given.step))
+        self._context.send(helpers, msg.StateRequest(step=download.log.step))
 
-    def _fit(self, peers: Iterable[str]) -> tuple[str, ...]:
-        unfit = {self._context.me, *self._context.distrusted}
-        return tuple(peer for peer in peers if peer not in unfit)
+    def _eligible(self, peers: Iterable[str]) -> tuple[str, ...]:
+        excluded = {self._context.me, *self._context.distrusted}
+        return tuple(peer for peer in peers if peer not in excluded)
 
-    def _proven(self, offer: msg.StateOffer) -> Log | None:
-        """The log that an offered state belongs to."""
+    def _verify_offer(self, offer: msg.StateOffer) -> Log | None:
+        """Return the log proven by an offer, or None if the proof is invalid."""
         context = self._context
         try:
             proof = msg.unpack_entries(offer.payload)
-            return Log.at_border(context.swarm, context.keys, context.options.history_bytes, proof, context.rule)
+            return Log.from_proof(context.swarm, context.keys, context.options.history_bytes, proof, context.get_ruling)
         except (InvalidRecordError, InvalidCertificateError, MalformedMessageError) as error:
-            log.warning("a state is refused: %s", error)
+            log.warning("rejected a snapshot proof: %s", error)
             return None
 
-    def _place(self, given: Log, own: Log) -> Log | None:
-        """The log to go on with from a given state; None if it is of no use here."""
-        mine = own.border(given.step)
-        if mine is None or mine.head != given.head:
-            return given if (given.view.epoch, given.height) > (own.view.epoch, own.height) else None
-        if not self._wrong:
-            # somebody only said that this member was behind: it keeps what it has computed itself
+    def _select_log(self, offered: Log, local_log: Log) -> Log | None:
+        """Return the log to continue with after installing a snapshot, or None if the snapshot is unusable."""
+        mine = local_log.commit_point(offered.step)
+        if mine is None or mine.head != offered.head:
+            return offered if (offered.view.epoch, offered.height) > (local_log.view.epoch, local_log.height) else None
+        if not self._diverged:
+            # A peer merely claimed that this member is behind: keep the locally computed state.
             return None
-        late = own.step - given.step
-        if late == 1 and not self._lost:
+        lag = local_log.step - offered.step
+        if lag == 1 and not self._restore_failed:
             return None
-        return own if late == 0 else given
+        return local_log if lag == 0 else offered

@@ -1,15 +1,7 @@
-"""A member of a swarm on real sockets.
+"""The asyncio driver: sockets, timers and workload calls for the protocol in `member.Member`.
 
-    collective = Collective(node, identity, swarm_id, workload, Options(min_members=3))
-    await collective.run(until_step=1000, eject=is_banned)
-
-`node` is a running `PeerNode`, `identity` the same peer's key, `swarm_id` any bytes that name the job alike for
-everyone, `workload` the training (`collective.workload.Workload`) at its state before step 0. `run` finds the others
-through the DHT, forms or joins the swarm, and returns when step `until_step` - 1 is applied here and nobody needs this
-member to catch up, or after `leave()`. `eject(peer)` says whether the job's rules shut a peer out; it is asked often
-and must answer at once from memory, like `rule`, which says who took over. One collective for one swarm on one node.
-
-The protocol itself is in `member.Member`; here are only sockets, clock and the calls to the workload.
+collective = Collective(node, identity, swarm_id, workload, Options(min_members=3))
+await collective.run(until_step=1000, eject=is_banned)
 """
 
 import asyncio
@@ -24,52 +16,61 @@ import msgspec
 
 from hydra_node.collective.errors import EjectedError, MalformedMessageError
 from hydra_node.collective.member import Member
-from hydra_node.collective.membership.takeover import Standing
+from hydra_node.collective.membership.takeover import MemberProgress
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.events import Role
 from hydra_node.collective.protocol.keys import IdentityKeys
-from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.record import View
-from hydra_node.collective.protocol.ruling import Rule, no_chain
+from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
 from hydra_node.collective.protocol.workload import CommittedStep, Workload
 from hydra_node.collective.runtime import validation
-from hydra_node.collective.runtime.result_buffer import ResultBuffer, add_up
-from hydra_node.collective.runtime.send_queue import Outbox
-from hydra_node.collective.runtime.status_log import Waiting
+from hydra_node.collective.runtime.result_buffer import ResultBuffer, reduce_shard
+from hydra_node.collective.runtime.send_queue import SendQueue
+from hydra_node.collective.runtime.status_log import StatusLog
 from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.error_feedback import Feedback
-from hydra_node.collective.tensor.packing import count_packed, unpacked
+from hydra_node.collective.tensor.error_feedback import ErrorFeedback
+from hydra_node.collective.tensor.packing import count_packed, make_unpacker
 from hydra_node.collective.tensor.piece import measure
-from hydra_node.logs import about
+from hydra_node.logs import bind_context
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.bulk.stream import Payload
-from hydra_node.p2p.bulk.transport import Bulk
+from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Buffer, Message
-from hydra_node.p2p.transport.upload_scheduler import Uploads
+from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 
 log = logging.getLogger(__name__)
 
-PRESENCE_TTL = 120.0
-SEARCH_SECONDS = 0.25
-LONGEST_SEARCH_SECONDS = 5.0
-"""Once searches are so far apart the owner of the machine is told, once, what this member waits for."""
+ANNOUNCE_TTL = 120.0
+MIN_DISCOVERY_SECONDS = 0.25
+MAX_DISCOVERY_SECONDS = 5.0
+"""Discovery backoff cap. On reaching it, the member logs what it is waiting for."""
 LINGER_SECONDS = 30.0
-PARTING_SECONDS = 10.0
-SMALL = 64 * 1024
-"""Payloads up to so many bytes are hashed on the event loop: a thread would cost more."""
+EJECTION_GRACE_SECONDS = 10.0
+MAX_INLINE_BYTES = 64 * 1024
+"""Payloads up to this size are hashed on the event loop, where a thread would cost more."""
 
 OnCommit = Callable[[CommittedStep], None]
 
 
 class Collective:
-    """See the module. `on_commit` is called after each step is applied; it must return at once.
+    """Fault-tolerant all-reduce over a swarm with elastic membership. Use one instance per swarm and node.
 
-    Development networks have a `member_class` that cheats.
+    Args:
+        node: Running peer node.
+        identity: The node's signing key.
+        swarm_id: Job identifier, identical on all members.
+        workload: Training callbacks, at the state before step 0.
+        options: Limits and timeouts; defaults to `Options()`.
+        on_commit: Called after each step is applied. Must not block.
+        get_ruling: Returns the cached on-chain takeover ruling. Called frequently; must not block.
+        uploads: Scheduler for large uploads.
+        member_class: State machine to run; devnets substitute adversarial ones.
     """
 
     def __init__(
@@ -81,8 +82,8 @@ class Collective:
         options: Options | None = None,
         *,
         on_commit: OnCommit | None = None,
-        rule: Rule = no_chain,
-        uploads: Uploads | None = None,
+        get_ruling: RulingProvider = no_chain,
+        uploads: UploadScheduler | None = None,
         member_class: type[Member] = Member,
     ) -> None:
         self._node = node
@@ -91,7 +92,7 @@ class Collective:
         self._workload = workload
         self._options = options or Options()
         self._on_commit = on_commit
-        self._rule = rule
+        self._get_ruling = get_ruling
         self._uploads = uploads
         self._member_class = member_class
         name = hashlib.sha256(swarm_id).hexdigest()
@@ -99,69 +100,84 @@ class Collective:
         self._key = f"swarm/{name}"
         self._eject: Callable[[str], bool] = lambda peer: False
         self._member: Member | None = None
-        self._outbox: Outbox | None = None
+        self._send_queue: SendQueue | None = None
         self._work: asyncio.Queue[ev.Action] = asyncio.Queue()
-        self._landing = ResultBuffer()
+        self._results = ResultBuffer()
         self._codec = CODECS[self._options.codec]
-        self._feedback = Feedback(self._codec)
-        self._still = asyncio.Lock()
+        self._feedback = ErrorFeedback(self._codec)
+        self._state_lock = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = float("inf")
         self._changed = asyncio.Event()
         self._role = Role.FORMING
-        self._stopped = self._lost = False
-        self._waiting = Waiting()
+        self._stopped = self._restore_failed = False
+        self._status_log = StatusLog()
         self._context = copy_context()
 
-    # what others may ask
+    @property
+    def _log(self) -> Log | None:
+        return None if self._member is None else self._member.log
+
+    # public API
 
     @property
     def lineage(self) -> Sequence[Entry]:
-        """The committed views from the first one on, each with its certificate: what proves later certificates."""
-        return () if self._member is None or self._member.log is None else tuple(self._member.log.lineage)
+        """All committed views since genesis with their certificates, as needed to verify later certificates."""
+        return () if self._log is None else tuple(self._log.lineage)
 
     @property
     def role(self) -> Role:
-        """What this member is doing; `Role.WAITING` while the swarm lacks a majority."""
+        """This member's lifecycle state; `Role.WAITING` while the swarm has no quorum."""
         return self._role
 
     @property
     def view(self) -> View | None:
-        """The view in force, once there is one."""
-        return None if self._member is None or self._member.log is None else self._member.log.view
+        """The current view, or None before bootstrap."""
+        return None if self._log is None else self._log.view
 
     @property
-    def standing(self) -> Standing:
-        """Where this member stands, for those who think of taking over."""
-        known = None if self._member is None else self._member.log
-        return Standing(known.view.epoch, known.height, self._role) if known is not None else Standing(0, 0, self._role)
+    def progress(self) -> MemberProgress:
+        """This member's epoch, log height and role, used to choose the founder of a takeover."""
+        if self._log is None:
+            return MemberProgress(0, 0, self._role)
+        return MemberProgress(self._log.view.epoch, self._log.height, self._role)
 
-    async def kept(self) -> msg.Buffers | None:
-        """The workload's state with the proof of its place, for `run` in a later process; None if there is no swarm."""
-        async with self._still:
+    async def checkpoint(self) -> msg.Buffers | None:
+        """Serialize the workload's state with the proof of its commit point.
+
+        Returns:
+            Buffers to concatenate and pass to `run` after a restart, or None if there is no commit point.
+        """
+        async with self._state_lock:
             step, state = await self._workload.state()
-        own = None if self._member is None else self._member.log
-        border = None if own is None else own.border(step)
-        return None if own is None or border is None else msg.pack_state(own.proof(border), state)
+        if self._log is None or (commit_point := self._log.commit_point(step)) is None:
+            return None
+        return msg.pack_state(self._log.proof(commit_point), state)
 
     def leave(self) -> None:
-        """Leave after the current step: the others agree on a view without this member, then `run` returns."""
+        """Leave after the current step. `run` returns once a view without this member is committed."""
         if self._member is not None:
             self._feed(ev.LeaveRequested())
 
     async def run(
-        self, until_step: int, eject: Callable[[str], bool] = lambda peer: False, kept: Buffer | None = None
+        self, until_step: int, eject: Callable[[str], bool] = lambda peer: False, checkpoint: Buffer | None = None
     ) -> None:
-        """Takes part until `until_step` steps are applied or this member has left.
+        """Discover peers through the DHT, form or join the swarm, and train until finished or `leave` is called.
 
-        `kept` is what an earlier process had from `kept()`: if all members were gone meanwhile the training goes on
-        from there.
-        Raises EjectedError if `eject` says so of this member itself, and whatever the workload raises.
+        Exceptions from the workload propagate. After the last step, the call lingers while peers catch up.
+
+        Args:
+            until_step: Total number of steps to apply.
+            eject: Returns whether a peer ID is banned from the job. Called frequently; must not block.
+            checkpoint: Output of `checkpoint()` in a previous process, to resume from if all members have failed.
+
+        Raises:
+            EjectedError: If `eject` returns True for this peer.
         """
         self._eject = eject
-        about(step=lambda: self._member.log.step if self._member and self._member.log else None)
+        bind_context(step=lambda: self._log.step if self._log else None)
         self._context = copy_context()
         me = self._node.peer_id
         self._member = self._member_class(
@@ -172,16 +188,18 @@ class Collective:
             self._options,
             is_banned=eject,
             until=until_step,
-            rule=self._rule,
-            outlook=self._workload.outlook,
+            get_ruling=self._get_ruling,
+            constraints=self._workload.constraints,
         )
         undo = [self._node.handle(self._protocol, self._receive), self._node.on_disconnect(self._disconnected)]
         self._loop = asyncio.get_running_loop()
-        payloads = Bulk.start(self._node, f"{self._protocol}/payloads", self._read, encrypted=self._options.encrypted)
+        payloads = BulkTransport.start(
+            self._node, f"{self._protocol}/payloads", self._read, encrypted=self._options.encrypted
+        )
         try:
             async with payloads as bulk, asyncio.TaskGroup() as tasks:
                 self._tasks = tasks
-                self._outbox = Outbox(
+                self._send_queue = SendQueue(
                     self._node,
                     self._protocol,
                     bulk,
@@ -190,15 +208,15 @@ class Collective:
                     on_unreachable=self._unreachable,
                     uploads=self._uploads,
                 )
-                running = [tasks.create_task(self._search()), tasks.create_task(self._labour())]
-                self._feed(ev.Tick() if kept is None else ev.Kept(kept))
-                kept = None  # as large as the state, which may soon be another one
+                running = [tasks.create_task(self._discover()), tasks.create_task(self._run_workload())]
+                self._feed(ev.Tick() if checkpoint is None else ev.CheckpointLoaded(checkpoint))
+                checkpoint = None  # Release the state-sized buffer.
                 try:
                     await self._until_done(until_step)
                 finally:
                     for task in running:
                         task.cancel()
-                    self._outbox.close()
+                    self._send_queue.close()
         except ExceptionGroup as group:
             if len(group.exceptions) == 1:
                 raise group.exceptions[0] from None
@@ -211,28 +229,28 @@ class Collective:
                 self._timer.cancel()
             self._node.dht.withdraw(self._key)
 
-    # the member and its clock
+    # state machine and timers
 
     def _feed(self, event: ev.Event) -> None:
-        if self._member is None or self._stopped or self._outbox is None:
+        if self._member is None or self._stopped or self._send_queue is None:
             return
         now = asyncio.get_running_loop().time()
-        # In the run's own context, whatever brought the event: its log lines name the job and the step.
+        # Use the contextvars of `run` for every event source, so that log lines carry the job and step.
         for action in self._context.run(self._member.handle, event, now):
             if isinstance(action, ev.Send):
-                self._outbox.send(PeerId(action.to), action.message)
+                self._send_queue.send(PeerId(action.to), action.message)
             elif isinstance(action, ev.Sum):
                 assert self._tasks is not None
-                self._tasks.create_task(self._add_up(action))
-            elif isinstance(action, ev.AskState):
+                self._tasks.create_task(self._reduce_shard(action))
+            elif isinstance(action, ev.RequestSnapshot):
                 assert self._tasks is not None
-                self._tasks.create_task(self._hand_over())
+                self._tasks.create_task(self._take_snapshot())
             else:
                 self._work.put_nowait(action)
         if self._member.role is not self._role:
             self._role = self._member.role
-            log.info("this member is now: %s", self._role.value)
-            self._waiting.role_changed(self._member)
+            log.info("role changed: %s", self._role.value)
+            self._status_log.role_changed(self._member)
         self._set_timer(self._member.wake_at)
         self._changed.set()
 
@@ -249,9 +267,9 @@ class Collective:
         self._feed(ev.Tick())
 
     async def _until_done(self, until_step: int) -> None:
-        """Waits for the end; then stays a while for those who still need this member."""
+        """Wait for the last step, then linger for peers that are still catching up."""
         loop = asyncio.get_running_loop()
-        ends: float | None = None
+        deadline: float | None = None
         member = self._member
         assert member is not None
         while True:
@@ -259,153 +277,153 @@ class Collective:
             if self._role is Role.LEFT:
                 return
             if self._role is Role.EJECTED:
-                # it still votes for the view without itself: the others may need its vote to go on
-                ends = ends if ends is not None else loop.time() + PARTING_SECONDS
-                if loop.time() >= ends or not member.in_view:
+                # Keep voting for the view change that removes this member: the quorum may depend on it.
+                deadline = deadline if deadline is not None else loop.time() + EJECTION_GRACE_SECONDS
+                if loop.time() >= deadline or not member.in_view:
                     raise EjectedError(
-                        f"this peer is shut out of the swarm after step {member.log.step if member.log else 0}",
+                        f"this peer was ejected from the swarm after step {member.log.step if member.log else 0}",
                         remedy="see the job's events for the reason",
                     )
             elif member.done:
-                ends = ends if ends is not None else loop.time() + LINGER_SECONDS
-                if loop.time() >= ends or not member.needed_by(loop.time()):
-                    log.info("%d steps are done", until_step)
+                deadline = deadline if deadline is not None else loop.time() + LINGER_SECONDS
+                if loop.time() >= deadline or not member.needed_by(loop.time()):
+                    log.info("finished %d steps", until_step)
                     return
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(ends):
+                async with asyncio.timeout_at(deadline):
                     await self._changed.wait()
 
-    # the network
+    # network
 
     async def _receive(self, peer: PeerId, message: Message) -> None:
-        """A handler of the node; raises MalformedMessageError, which the peer is told."""
+        """Handle a message from the node. A MalformedMessageError is reported back to the sender."""
         if self._eject(peer):
             return
         try:
-            if len(message.payload) > SMALL:
+            if len(message.payload) > MAX_INLINE_BYTES:
                 decoded = await asyncio.to_thread(msg.decode, message.body, message.payload, self._codec)
             else:
                 decoded = msg.decode(message.body, message.payload, self._codec)
         except MalformedMessageError:
-            self._feed(ev.Unreadable(peer))
+            self._feed(ev.Malformed(peer))
             raise
         self._feed(ev.Received(peer, decoded))
 
     def _read(self, peer: PeerId, header: bytes, payload: Payload) -> None:
-        """Takes a large payload, in a thread: straight into its place, hashing each chunk as it comes."""
+        """Read a large payload into its final buffer, hashing each chunk on arrival. Runs in a worker thread."""
         message = msg.decode_body(header)
         if self._eject(peer):
             return
-        if isinstance(message, msg.Measured):
-            codec = msg.form(message, self._codec)
+        if isinstance(message, msg.VectorMessage):
+            codec = msg.wire_codec(message, self._codec)
             length = count_packed(payload.size, message.size, codec)
-            if isinstance(message, msg.Part) and not message.unfinished:
-                place = ev.Place(message.height, message.view, message.attempt, message.size, message.start)
-                numbers = self._landing.take(place, length)
+            if isinstance(message, msg.Part) and not message.partial:
+                position = ev.ResultPosition(message.height, message.view, message.attempt, message.size, message.start)
+                values = self._results.take(position, length)
             else:
-                numbers = self._landing.buffers.take(length)
+                values = self._results.buffers.take(length)
             norms = isinstance(message, msg.Shard)
-            measured = measure(numbers, message.size, unpacked(payload.read_into, codec), norms=norms)
+            measured = measure(values, message.size, make_unpacker(payload.read_into, codec), norms=norms)
             message = msgspec.structs.replace(message, payload=measured)
-        elif isinstance(message, msg.Packed):
+        elif isinstance(message, msg.BytesMessage):
             message = msgspec.structs.replace(message, payload=(payload.read(),))
         assert self._loop is not None
         self._loop.call_soon_threadsafe(self._feed, ev.Received(peer, message))
 
-    async def _add_up(self, work: ev.Sum) -> None:
-        take = self._landing.buffers.take
-        numbers = take(work.length) if work.unfinished else self._landing.take(work.place, work.length)
-        total = await asyncio.to_thread(add_up, work, numbers, self._codec)
+    async def _reduce_shard(self, work: ev.Sum) -> None:
+        take = self._results.buffers.take
+        values = take(work.length) if work.partial else self._results.take(work.position, work.length)
+        total = await asyncio.to_thread(reduce_shard, work, values, self._codec)
         self._feed(ev.Summed(work, total))
 
     def _disconnected(self, peer: PeerId) -> None:
-        def tell() -> None:
-            # a connection that was only replaced is there again by now
+        def notify() -> None:
+            # A connection that was merely replaced is registered again by now.
             if peer not in self._node.peers:
                 self._feed(ev.PeerDown(peer))
 
-        asyncio.get_running_loop().call_soon(tell)
+        asyncio.get_running_loop().call_soon(notify)
 
     def _unreachable(self, peer: PeerId) -> None:
         if peer not in self._node.peers:
             self._feed(ev.PeerDown(peer))
 
-    async def _search(self) -> None:
-        """Says in the DHT that this peer is in the swarm, and looks for others who say so."""
+    async def _discover(self) -> None:
+        """Announce this peer in the DHT and poll for other members."""
         address = str(self._node.address).encode()
         published = False
-        pause = SEARCH_SECONDS
+        backoff = MIN_DISCOVERY_SECONDS
         while True:
             try:
                 if not published:
-                    await self._node.dht.publish(self._key, address, PRESENCE_TTL)
+                    await self._node.dht.publish(self._key, address, ANNOUNCE_TTL)
                     published = True
                 records = await self._node.dht.find(self._key)
             except PeerError as error:
-                log.warning("the search for members failed: %s", error)
+                log.warning("member discovery failed: %s", error)
                 records = []
             found = []
             for record in records:
                 with contextlib.suppress(PeerError, UnicodeDecodeError):
                     where = PeerAddress.parse(record.value.decode())
                     if where.peer_id == record.publisher and where.peer_id != self._node.peer_id:
-                        self._node.learn([where])
+                        self._node.add_addresses([where])
                         found.append(where.peer_id)
             allowed = tuple(peer for peer in found if not self._eject(peer))
             if allowed:
                 self._feed(ev.Discovered(allowed))
-            await asyncio.sleep(pause)
-            pause = min(LONGEST_SEARCH_SECONDS, 1.5 * pause)
-            if pause == LONGEST_SEARCH_SECONDS and self._member is not None:
-                self._waiting.newcomer(self._member, len(allowed))
+            await asyncio.sleep(backoff)
+            backoff = min(MAX_DISCOVERY_SECONDS, 1.5 * backoff)
+            if backoff == MAX_DISCOVERY_SECONDS and self._member is not None:
+                self._status_log.explain_wait(self._member, len(allowed))
 
-    # the workload
+    # workload
 
-    async def _hand_over(self) -> None:
-        """Takes the state for one that catches up, beside the computation of the next gradient."""
-        async with self._still:
+    async def _take_snapshot(self) -> None:
+        """Take a snapshot for a learner, concurrently with the next gradient computation."""
+        async with self._state_lock:
             step, state = await self._workload.state()
-        self._feed(ev.StateTaken(step, state))
+        self._feed(ev.SnapshotTaken(step, state))
 
-    async def _labour(self) -> None:
-        """Does what the member asks of the workload, one thing after the other."""
+    async def _run_workload(self) -> None:
+        """Run workload actions sequentially."""
         while True:
             action = await self._work.get()
             self._feed(await self._perform(action))
 
     async def _restore(self, step: int, state: memoryview) -> ev.Event:
-        """Whatever is wrong with a state is the fault of the peer that gave it."""
+        """Restore a snapshot, attributing any failure to its donor."""
         try:
             digest = await self._workload.restore(step, state) or b""
         except Exception:
-            # a stranger's bytes in anybody's workload: no list of errors would be complete
-            log.warning("a state before step %d cannot be taken over", step, exc_info=True)
-            self._lost = True
-            return ev.NotRestored()
-        self._lost = False
-        return ev.Restored(step, digest, self._workload.outlook)
+            # Untrusted bytes in user code can raise anything.
+            log.warning("failed to restore the snapshot before step %d", step, exc_info=True)
+            self._restore_failed = True
+            return ev.RestoreFailed()
+        self._restore_failed = False
+        return ev.Restored(step, digest, self._workload.constraints)
 
     async def _perform(self, action: ev.Action) -> ev.Event:
         workload = self._workload
         match action:
-            case ev.AskPlan(step, members, telemetry):
-                return ev.Planned(step, validation.plan(workload.plan(step, members, telemetry), step))
-            case ev.AskContribution(step, ranges):
-                contribution = validation.contribution(await workload.contribute(step, ranges), step)
-                self._landing.size = len(contribution.vector)
-                measured = await asyncio.to_thread(self._feedback.rounded, contribution.vector, contribution.samples)
+            case ev.RequestPlan(step, members, telemetry):
+                return ev.Planned(step, validation.validate_plan(workload.plan(step, members, telemetry), step))
+            case ev.RequestContribution(step, ranges):
+                contribution = validation.validate_contribution(await workload.contribute(step, ranges), step)
+                self._results.size = len(contribution.vector)
+                measured = await asyncio.to_thread(self._feedback.quantize, contribution.vector, contribution.samples)
                 return ev.Contributed(step, ranges, contribution, measured)
-            case ev.Apply() if self._lost:
-                return ev.NotRestored()
+            case ev.Apply() if self._restore_failed:
+                return ev.RestoreFailed()
             case ev.Apply(committed):
-                self._feedback.settle(counted=len(committed.contribution) > 0)
-                async with self._still:
+                self._feedback.commit(included=len(committed.contribution) > 0)
+                async with self._state_lock:
                     digest = await workload.apply(committed)
                 if self._on_commit is not None:
                     self._on_commit(committed)
-                return ev.Applied(committed.step, digest, workload.outlook)
+                return ev.Applied(committed.step, digest, workload.constraints)
             case ev.Restore(step, state):
-                async with self._still:
+                async with self._state_lock:
                     return await self._restore(step, memoryview(state))
-            case ev.Send() | ev.Sum() | ev.AskState():
-                raise AssertionError("this is no work for the workload")
+            case ev.Send() | ev.Sum() | ev.RequestSnapshot():
+                raise AssertionError(f"{type(action).__name__} is not a queued workload action")

@@ -1,61 +1,61 @@
-"""Where the parts of a result are put as they come in: side by side in one buffer, so that nobody joins them later."""
+"""Contiguous receive buffers for all-reduce results, which avoid a final concatenation."""
 
 import threading
 
-from hydra_node.collective.protocol.events import Place, Sum
+from hydra_node.collective.protocol.events import ResultPosition, Sum
 from hydra_node.collective.tensor import vectors
-from hydra_node.collective.tensor.buffer_pool import Buffers
+from hydra_node.collective.tensor.buffer_pool import BufferPool
 from hydra_node.collective.tensor.codec import Codec
 from hydra_node.collective.tensor.piece import Piece, measure
 from hydra_node.collective.tensor.vectors import Vector
 
-KEPT = 2
-"""Attempts whose buffers are remembered; older ones live on where they are used."""
+MAX_ATTEMPTS = 2
+"""Number of attempts whose buffers are tracked; older buffers live on while referenced."""
 
 
 class ResultBuffer:
-    """One buffer an attempt, for results of `size` numbers; for any thread.
+    """Thread-safe allocator of one `size`-element buffer per attempt.
 
-    Each place is given out once, so nothing that was hashed is ever written to again. Whoever comes second, or to
-    where no buffer is, gets memory of its own, and its numbers are copied in the end.
+    Each range is handed out once, so hashed data is never overwritten. Overlapping or untracked requests get separate
+    memory, which is copied when the result is assembled.
     """
 
     def __init__(self) -> None:
         self.size = 0
-        self.buffers = Buffers()
+        self.buffers = BufferPool()
         self._lock = threading.Lock()
         self._buffers: dict[tuple[int, int, int], tuple[Vector, list[tuple[int, int]]]] = {}
 
-    def take(self, place: Place, length: int) -> Vector:
-        """Room for `length` numbers."""
-        stop = place.start + length
-        if place.size != self.size or stop > self.size:
+    def take(self, position: ResultPosition, length: int) -> Vector:
+        """Return memory for `length` elements at `position`."""
+        stop = position.start + length
+        if position.size != self.size or stop > self.size:
             return self.buffers.take(length)
-        key = (place.height, place.view, place.attempt)
+        key = (position.height, position.view, position.attempt)
         with self._lock:
             if not self._buffers or key > max(self._buffers):
-                # the oldest goes first, so that its memory can be used again
-                for old in sorted(self._buffers)[: 1 - KEPT]:
+                # Evict first, so that the pool can reuse the memory.
+                for old in sorted(self._buffers)[: 1 - MAX_ATTEMPTS]:
                     del self._buffers[old]
                 self._buffers[key] = (self.buffers.take(self.size), [])
             buffer, taken = self._buffers.get(key, (None, []))
-            if buffer is None or any(place.start < end and begin < stop for begin, end in taken):
+            if buffer is None or any(position.start < end and begin < stop for begin, end in taken):
                 return self.buffers.take(length)
-            taken.append((place.start, stop))
-            room: Vector = buffer[place.start : stop]
-            return room
+            taken.append((position.start, stop))
+            region: Vector = buffer[position.start : stop]
+            return region
 
 
-def add_up(work: Sum, place: Vector, codec: Codec) -> Piece:
-    """Writes the sum to `place`, once finished as the codec has it: the same bits, whoever does it."""
+def reduce_shard(work: Sum, position: Vector, codec: Codec) -> Piece:
+    """Write the weighted sum to `out`, quantized unless it is partial. Bit-identical on every machine."""
 
-    chunk_length = vectors.chunk_length(work.place.size)
+    chunk_length = vectors.chunk_length(work.position.size)
 
     def fill(chunk: Vector, at: int) -> None:
-        before = work.before.numbers[at : at + len(chunk)] if work.before is not None else None
+        before = work.initial.values[at : at + len(chunk)] if work.initial is not None else None
         parts = [chunks[at // chunk_length] for chunks in work.contributions]
         vectors.sum_into(chunk, parts, work.weights, before)
-        if not work.unfinished:
-            codec.round(chunk, (work.step, work.place.start + at))
+        if not work.partial:
+            codec.round(chunk, (work.step, work.position.start + at))
 
-    return measure(place, work.place.size, fill, norms=False)
+    return measure(position, work.position.size, fill, norms=False)

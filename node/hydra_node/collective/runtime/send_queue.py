@@ -1,4 +1,4 @@
-"""Messages on their way to each peer, in order, none of them waiting for another peer, nor a small one for a large."""
+"""Per-peer FIFO send queues, with no head-of-line blocking across peers or behind large messages."""
 
 import asyncio
 import logging
@@ -8,44 +8,44 @@ from dataclasses import dataclass, field
 
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.tensor.codec import Codec, Fp32
-from hydra_node.p2p.bulk.transport import Bulk
+from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import PeerError, PeerUnreachableError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.p2p.transport.upload_scheduler import Uploads
+from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 
 log = logging.getLogger(__name__)
 
-MAX_WAITING = 512
-SEND_SECONDS = 60.0
-LARGE = 256 * 1024
-"""Payloads from so many bytes on have connections of their own."""
+MAX_QUEUED = 512
+SEND_TIMEOUT_SECONDS = 60.0
+MIN_BULK_BYTES = 256 * 1024
+"""Payloads of at least this size use the bulk transport."""
 MAX_CHUNKS = 8
-"""Chunks of a state that wait for one peer, all of one state: each of them keeps the whole of it in memory."""
-AGAIN_SECONDS = 2.0
-"""What has left for a peer is not sent to it again for so long: what it says it lacks is still on its way."""
+"""Snapshot chunks queued per peer. All must belong to one snapshot, since each pins it in memory."""
+RETRANSMIT_SECONDS = 2.0
+"""Retransmissions are suppressed for this long, because data reported missing is probably still in flight."""
 
 
 @dataclass(slots=True)
 class _Lane:
-    """What is on its way to one peer; `keys` says since when, for the messages that are not to be there twice.
+    """One queue to one peer. `keys` holds the enqueue times of deduplicated messages.
 
-    `newest` is the latest view and attempt of a part: what earlier ones were to become is not wanted any more.
+    `newest` is the latest (view, height, attempt) of a queued part, which supersedes parts of earlier attempts.
     """
 
-    queue: asyncio.Queue[msg.Message] = field(default_factory=lambda: asyncio.Queue(MAX_WAITING))
+    queue: asyncio.Queue[msg.Message] = field(default_factory=lambda: asyncio.Queue(MAX_QUEUED))
     keys: dict[object, float] = field(default_factory=dict)
-    left: dict[object, float] = field(default_factory=dict)
+    sent_at: dict[object, float] = field(default_factory=dict)
     newest: tuple[int, int, int] = (0, 0, 0)
 
     def add(self, message: msg.Message, now: float) -> None:
-        """Queues a message, unless there is no room for it, or it is on its way or has just left."""
+        """Enqueue a message unless the queue is full or the message is pending or was just sent."""
         key = _key(message)
         if self.queue.full() or key in self.keys:
             return
-        if now < self.left.get(key, 0.0) + AGAIN_SECONDS:
+        if now < self.sent_at.get(key, 0.0) + RETRANSMIT_SECONDS:
             return
-        if isinstance(message, msg.Chunk) and self._is_laden(message):
+        if isinstance(message, msg.Chunk) and self._exceeds_chunk_limit(message):
             return
         if key is not None:
             self.keys[key] = now
@@ -53,13 +53,13 @@ class _Lane:
             self.newest = max(self.newest, (message.view, message.height, message.attempt))
         self.queue.put_nowait(message)
 
-    def _is_laden(self, chunk: msg.Chunk) -> bool:
-        """Whether there is no room for another chunk; it is asked for again."""
+    def _exceeds_chunk_limit(self, chunk: msg.Chunk) -> bool:
+        """Return whether a chunk must be dropped; the receiver will request it again."""
         steps = [key[1] for key in self.keys if isinstance(key, tuple) and key[0] is msg.Chunk]
         return len(steps) >= MAX_CHUNKS or any(step != chunk.step for step in steps)
 
     def is_outdated(self, message: msg.Message) -> bool:
-        """Whether a part belongs to an attempt that was given up meanwhile, or its owner's new sum waits behind it."""
+        """Return whether a part belongs to an abandoned attempt or is superseded by a newer sum in the queue."""
         if not isinstance(message, msg.Part):
             return False
         view, height, attempt = self.newest
@@ -69,39 +69,37 @@ class _Lane:
         return [each for each in self.keys if isinstance(each, tuple) and each[:-1] == key[:-1]][-1] != key
 
     def done(self, message: msg.Message) -> None:
-        """Forgets a message that has left, or will not."""
+        """Stop tracking a message that was sent or dropped."""
         self.keys.pop(_key(message), None)
 
     def sent(self, message: msg.Message, now: float) -> None:
-        """Remembers when a piece of a vector has left."""
-        if isinstance(message, msg.Measured):
-            self.left = {key: at for key, at in self.left.items() if now < at + AGAIN_SECONDS}
-            self.left[_key(message)] = now
+        """Record when a vector slice was sent."""
+        if isinstance(message, msg.VectorMessage):
+            self.sent_at = {key: at for key, at in self.sent_at.items() if now < at + RETRANSMIT_SECONDS}
+            self.sent_at[_key(message)] = now
 
     def clear(self) -> None:
-        """Forgets everything that waits."""
         while not self.queue.empty():
             self.done(self.queue.get_nowait())
 
 
-class Outbox:
-    """Two queues and two tasks a peer. What cannot be delivered is dropped: members say again what matters.
+class SendQueue:
+    """Two queues and two tasks per peer. Undeliverable messages are dropped, since the protocol retransmits.
 
-    A large message that is still waiting or under way to the same peer is not queued twice, nor a second answer to one
-    that catches up. What waits takes no memory of its own: it is sent from where it lies. Large messages wait for their
-    turn in `uploads`.
+    Pending large messages and catch-up responses are deduplicated per peer. Queued payloads are not copied. Large
+    messages are scheduled by `uploads`.
     """
 
     def __init__(
         self,
         node: PeerNode,
         protocol: str,
-        bulk: Bulk,
+        bulk: BulkTransport,
         tasks: asyncio.TaskGroup,
         *,
         codec: Codec,
         on_unreachable: Callable[[PeerId], None],
-        uploads: Uploads | None = None,
+        uploads: UploadScheduler | None = None,
     ) -> None:
         self._node = node
         self._protocol = protocol
@@ -109,15 +107,15 @@ class Outbox:
         self._codec = codec
         self._tasks = tasks
         self._on_unreachable = on_unreachable
-        self._uploads = uploads or Uploads()
+        self._uploads = uploads or UploadScheduler()
         self._lanes: dict[tuple[PeerId, bool], _Lane] = {}
         self._running: list[asyncio.Task[None]] = []
         self._done = asyncio.Event()
         self._shard_seconds = math.inf
 
     def send(self, peer: PeerId, message: msg.Message) -> None:
-        """Queues a message and returns at once."""
-        large = _size(message) >= LARGE
+        """Enqueue a message without blocking."""
+        large = _size(message) >= MIN_BULK_BYTES
         lane = self._lanes.get((peer, large))
         if lane is None:
             lane = self._lanes[peer, large] = _Lane()
@@ -125,7 +123,6 @@ class Outbox:
         lane.add(message, asyncio.get_running_loop().time())
 
     def close(self) -> None:
-        """Stops delivering."""
         for task in self._running:
             task.cancel()
 
@@ -134,7 +131,7 @@ class Outbox:
             message = await lane.queue.get()
             try:
                 if large and isinstance(message, msg.Part):
-                    await self._after_shards()
+                    await self._wait_for_shards()
                 if not lane.is_outdated(message):
                     await self._send(peer, message, large)
                     now = asyncio.get_running_loop().time()
@@ -146,15 +143,15 @@ class Outbox:
                 lane.clear()
                 self._on_unreachable(peer)
             except PeerError as error:
-                log.debug("a message to %s was lost: %s", peer, error)
+                log.debug("dropped a message to %s: %s", peer, error)
             finally:
                 lane.done(message)
                 self._done.set()
 
-    async def _after_shards(self) -> None:
-        """Lets this member's own contribution go first: on a slow link, an owner that lacks it keeps everybody waiting.
+    async def _wait_for_shards(self) -> None:
+        """Wait for this member's shards to be sent first: on a slow link, an owner missing one stalls the step.
 
-        But not for one that takes twice as long as another's share of it did: that peer may be gone.
+        Stop waiting for a shard that takes twice as long as the previous one, since its receiver may be down.
         """
         lanes = list(self._lanes.values())
         ahead = [(lane, key, at) for lane in lanes for key, at in lane.keys.items() if _is_shard(key)]
@@ -172,16 +169,16 @@ class Outbox:
         else:
             body, payload = msg.encode(message, self._codec)
         if large:
-            await self._uploads.turn(peer, sum(map(len, payload)))
+            await self._uploads.acquire(peer, sum(map(len, payload)))
             await self._bulk.send(peer, body, *payload)
         else:
-            await self._node.send(peer, self._protocol, body, b"".join(payload), SEND_SECONDS)
+            await self._node.send(peer, self._protocol, body, b"".join(payload), SEND_TIMEOUT_SECONDS)
 
 
 def _size(message: msg.Message) -> int:
-    if isinstance(message, msg.Measured):
-        return message.payload.numbers.nbytes
-    return sum(map(len, message.payload)) if isinstance(message, msg.Packed) else 0
+    if isinstance(message, msg.VectorMessage):
+        return message.payload.values.nbytes
+    return sum(map(len, message.payload)) if isinstance(message, msg.BytesMessage) else 0
 
 
 def _is_shard(key: object) -> bool:
@@ -189,16 +186,16 @@ def _is_shard(key: object) -> bool:
 
 
 def _part_key(part: msg.Part) -> tuple[object, ...]:
-    return msg.Part, part.height, part.view, part.attempt, part.owner, part.recipe
+    return msg.Part, part.height, part.view, part.attempt, part.owner, part.spec_id
 
 
 def _key(message: msg.Message) -> object:
-    """What tells a large message from the others; None for a small one."""
+    """Return a message's deduplication key, or None if it is not deduplicated."""
     match message:
         case msg.Shard():
-            return msg.Shard, message.binding.signature, message.start
+            return msg.Shard, message.commitment.signature, message.start
         case msg.Value():
-            # one result, whichever attempt it is asked for in: on a slow link it outlasts several
+            # Ignore the requesting attempt: on a slow link one transfer outlasts several attempts.
             return msg.Value, message.height, message.view, message.record.attempt
         case msg.Part():
             return _part_key(message)

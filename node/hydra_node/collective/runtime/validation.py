@@ -1,4 +1,4 @@
-"""What a workload answers, checked before the others hear of it: they could not say whose mistake it was."""
+"""Local validation of workload outputs, so that errors surface on the member that caused them."""
 
 import dataclasses
 import operator
@@ -13,8 +13,8 @@ from hydra_node.collective.protocol.workload import Contribution
 from hydra_node.collective.tensor.vectors import DTYPE, MAX_SIZE
 
 
-def contribution(given: Contribution, step: int) -> Contribution:
-    """The same with plain integers; raises InvalidContributionError."""
+def validate_contribution(given: Contribution, step: int) -> Contribution:
+    """Return the contribution with built-in integer counts, or raise InvalidContributionError."""
     vector = given.vector
     if (
         not isinstance(vector, np.ndarray)
@@ -25,30 +25,30 @@ def contribution(given: Contribution, step: int) -> Contribution:
         shape, kind = getattr(vector, "shape", "none"), getattr(vector, "dtype", type(vector).__name__)
         raise InvalidContributionError(
             f"the contribution to step {step} has shape {shape} and type {kind}",
-            expected="an array of one dimension of float32, not empty",
+            expected="a non-empty 1-D float32 array",
         )
     try:
-        samples, told = _count(given.samples), _count(given.telemetry.samples)
+        samples, reported = _count(given.samples), _count(given.telemetry.samples)
     except (TypeError, ValueError) as error:
         raise InvalidContributionError(
-            f"the contribution to step {step} is of {given.samples!r} samples", expected="a whole number, 0 or more"
+            f"the contribution to step {step} reports {given.samples!r} samples", expected="a non-negative integer"
         ) from error
-    return dataclasses.replace(given, samples=samples, telemetry=dataclasses.replace(given.telemetry, samples=told))
+    return dataclasses.replace(given, samples=samples, telemetry=dataclasses.replace(given.telemetry, samples=reported))
 
 
-def plan(given: Mapping[str, Ranges], step: int) -> dict[str, Ranges]:
-    """The same with plain integers; raises InvalidPlannedRangesError."""
+def validate_plan(given: Mapping[str, Ranges], step: int) -> dict[str, Ranges]:
+    """Return the plan with built-in integer bounds, or raise InvalidPlannedRangesError."""
     try:
         return {peer: tuple((_count(start), _count(stop)) for start, stop in ranges) for peer, ranges in given.items()}
     except (TypeError, ValueError) as error:
         raise InvalidPlannedRangesError(
-            f"the plan of step {step} has ranges that are none: {error}",
-            expected="pairs of whole numbers (start, stop) for each member",
+            f"the plan of step {step} has invalid ranges: {error}",
+            expected="(start, stop) pairs of non-negative integers for each member",
         ) from error
 
 
 def _count(number: SupportsIndex) -> int:
     count = operator.index(number)
     if count < 0:
-        raise ValueError(f"{count} is below 0")
+        raise ValueError(f"{count} is negative")
     return count

@@ -1,4 +1,4 @@
-"""Memory that is used again, step after step: fresh pages cost more time than what is written to them."""
+"""Buffer reuse across steps: faulting in fresh pages costs more than filling them."""
 
 import sys
 import threading
@@ -8,33 +8,33 @@ import numpy as np
 from hydra_node.collective.tensor.vectors import DTYPE, Vector
 
 
-def _references_when_idle() -> int:
-    """What the interpreter counts for a buffer that only a list holds; releases of Python differ in this."""
-    alone = [np.empty(0, DTYPE)]
-    return sys.getrefcount(alone[0])
+def _idle_refcount() -> int:
+    """Return the reference count of a buffer held only by a list, which varies between Python versions."""
+    holder = [np.empty(0, DTYPE)]
+    return sys.getrefcount(holder[0])
 
 
-_IDLE = _references_when_idle()
+_IDLE_REFCOUNT = _idle_refcount()
 
 
-class Buffers:
-    """Gives out vectors, for any thread. One is free again once no view of it is left anywhere.
+class BufferPool:
+    """Thread-safe pool of vectors. A buffer is free once no view references it.
 
-    Only the lengths in use are kept, and no more of each than were in use at once.
+    The pool keeps only lengths that are in use, and no more buffers of each than were in use at once.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._all: list[Vector] = []
+        self._buffers: list[Vector] = []
 
     def take(self, length: int) -> Vector:
-        """A vector of `length` numbers with any content."""
+        """Return an uninitialized vector of `length` elements."""
         with self._lock:
-            idle = [sys.getrefcount(self._all[place]) == _IDLE for place in range(len(self._all))]
-            for place, free in enumerate(idle):
-                if free and len(self._all[place]) == length:
-                    return self._all[place][:]
-            # a length that was not there, or not often enough: what lies idle is of other use to the system
-            self._all = [buffer for buffer, free in zip(self._all, idle, strict=True) if not free]
-            self._all.append(np.empty(length, DTYPE))
-            return self._all[-1][:]
+            idle = [sys.getrefcount(self._buffers[index]) == _IDLE_REFCOUNT for index in range(len(self._buffers))]
+            for index, free in enumerate(idle):
+                if free and len(self._buffers[index]) == length:
+                    return self._buffers[index][:]
+            # Pool miss: release idle buffers of other lengths.
+            self._buffers = [buffer for buffer, free in zip(self._buffers, idle, strict=True) if not free]
+            self._buffers.append(np.empty(length, DTYPE))
+            return self._buffers[-1][:]

@@ -1,8 +1,7 @@
-"""Short forms of vectors for slow links.
+"""Vector quantization for slow links.
 
-A codec is a grid: contributions and results are rounded onto it once, by whoever made them, and stay float32 vectors
-for everybody else. On the wire travels a short form from which the same float32 bits come back, so digests, sums and
-votes are those of any other vector.
+The producer of a contribution or result quantizes it once, and it remains a float32 vector. Packing quantized values is
+lossless, so digests, sums and votes work as for any other vector.
 """
 
 from typing import Protocol
@@ -14,47 +13,64 @@ from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.tensor.vectors import DTYPE, Vector, raw
 
 BLOCK = 256
-"""Numbers that share a scale in `Int8`."""
-_LEAST, _NONE = -126, 127
-"""The exponent of the smallest scale, and the mark of a block that is not finite."""
+"""Number of elements that share a scale in `Int8`."""
+_MIN_EXPONENT, _NON_FINITE = -126, 127
+"""The smallest scale exponent, and the sentinel exponent of a non-finite block."""
 
 Seed = tuple[int, int]
-"""Step, and place of the first number in the vector."""
+"""The step and the chunk's offset in the vector."""
 
 
 class Codec(Protocol):
-    """Works on one chunk of a vector at a time."""
+    """Quantizer and wire format, applied to one chunk of a vector at a time."""
 
     def round(self, chunk: Vector, seed: Seed | None) -> None:
-        """Moves numbers onto the grid, in place: to the nearest one, or, with a seed, at random without bias.
+        """Quantize a chunk in place. Non-finite values stay non-finite.
 
-        The same seed gives the same result everywhere. What is not finite stays so.
+        Args:
+            chunk: float32 array of shape `(n,)`.
+            seed: Seed for unbiased stochastic rounding, reproducible across machines; None rounds to nearest.
         """
 
     def pack(self, chunk: Vector) -> memoryview:
-        """The short form of numbers on the grid."""
+        """Serialize a quantized chunk losslessly.
 
-    def unpack(self, data: memoryview, place: Vector) -> None:
-        """Writes the numbers of a short form to `place`; raises MalformedMessageError."""
+        Args:
+            chunk: float32 array of shape `(n,)`, already quantized by `round`.
+
+        Returns:
+            `size(n)` bytes.
+        """
+
+    def unpack(self, data: memoryview, out: Vector) -> None:
+        """Deserialize a chunk.
+
+        Args:
+            data: `size(n)` bytes produced by `pack`.
+            out: float32 array of shape `(n,)` that receives the values.
+
+        Raises:
+            MalformedMessageError: If `data` is not a valid encoding.
+        """
 
     def size(self, count: int) -> int:
-        """Bytes of the short form of `count` numbers."""
+        """Return the packed size of `count` elements, in bytes."""
 
     def count(self, size: int) -> int:
-        """How many numbers a short form of `size` bytes has."""
+        """Return the number of elements in `size` packed bytes."""
 
 
 class Fp32:
-    """All of float32."""
+    """Uncompressed float32."""
 
     def round(self, chunk: Vector, seed: Seed | None) -> None:
-        """Everything is on the grid."""
+        """Do nothing: every value is representable."""
 
     def pack(self, chunk: Vector) -> memoryview:
         return raw(chunk)
 
-    def unpack(self, data: memoryview, place: Vector) -> None:
-        raw(place)[:] = data
+    def unpack(self, data: memoryview, out: Vector) -> None:
+        raw(out)[:] = data
 
     def size(self, count: int) -> int:
         return DTYPE.itemsize * count
@@ -64,7 +80,7 @@ class Fp32:
 
 
 class Bf16:
-    """The upper half of float32: 8 significant bits. Always rounded to the nearest, which has no bias to speak of."""
+    """bfloat16 (8 significant bits). Always rounds to nearest, since the bias is negligible."""
 
     def round(self, chunk: Vector, seed: Seed | None) -> None:
         chunk[np.isnan(chunk)] = np.nan
@@ -75,8 +91,8 @@ class Bf16:
     def pack(self, chunk: Vector) -> memoryview:
         return np.ascontiguousarray(chunk.view("<u2")[1::2]).data.cast("B")
 
-    def unpack(self, data: memoryview, place: Vector) -> None:
-        halves = place.view("<u2")
+    def unpack(self, data: memoryview, out: Vector) -> None:
+        halves = out.view("<u2")
         halves[0::2] = 0
         halves[1::2] = np.frombuffer(data, "<u2")
 
@@ -88,14 +104,14 @@ class Bf16:
 
 
 class Int8:
-    """One byte a number and one a block of 256: whole multiples, up to 127, of a power of two."""
+    """Blockwise int8: integers in [-127, 127] with a one-byte power-of-two scale per 256 elements."""
 
     def round(self, chunk: Vector, seed: Seed | None) -> None:
-        blocks, exponents = _scaled(chunk)
+        blocks, exponents = _normalize(chunk)
         if seed is None:
             np.rint(blocks, out=blocks)
         else:
-            # the generator's raw output is the same in every version of numpy
+            # The raw generator output is stable across NumPy versions.
             drawn = np.random.Philox(key=seed[0], counter=seed[1]).random_raw(blocks.size // 8)
             noise = drawn.astype("<u8").view("u1").reshape(blocks.shape).astype(DTYPE)
             noise += 0.5
@@ -103,26 +119,26 @@ class Int8:
             blocks += noise
             np.floor(blocks, out=blocks)
         np.clip(blocks, -127, 127, out=blocks)
-        # int8 has one zero only
+        # Normalize -0.0, which int8 cannot represent.
         blocks += 0.0
-        chunk[:] = _whole(blocks, exponents)[: len(chunk)]
+        chunk[:] = _dequantize(blocks, exponents)[: len(chunk)]
 
     def pack(self, chunk: Vector) -> memoryview:
-        blocks, exponents = _scaled(chunk)
+        blocks, exponents = _normalize(chunk)
         data = np.empty(self.size(len(chunk)), np.int8)
         data[: len(exponents)] = exponents
         with np.errstate(invalid="ignore"):
             data[len(exponents) :] = blocks.reshape(-1)[: len(chunk)]
         return data.data.cast("B")
 
-    def unpack(self, data: memoryview, place: Vector) -> None:
-        count = len(data) - len(place)
+    def unpack(self, data: memoryview, out: Vector) -> None:
+        count = len(data) - len(out)
         exponents = np.frombuffer(data[:count], np.int8)
         blocks = np.zeros((count, BLOCK), DTYPE)
-        blocks.reshape(-1)[: len(place)] = np.frombuffer(data[count:], np.int8)
-        if (exponents < _LEAST).any() or (blocks == -128).any():
-            raise MalformedMessageError("an int8 payload holds numbers that are not on its grid")
-        place[:] = _whole(blocks, exponents)[: len(place)]
+        blocks.reshape(-1)[: len(out)] = np.frombuffer(data[count:], np.int8)
+        if (exponents < _MIN_EXPONENT).any() or (blocks == -128).any():
+            raise MalformedMessageError(f"int8 payload contains the value -128 or an exponent below {_MIN_EXPONENT}")
+        out[:] = _dequantize(blocks, exponents)[: len(out)]
 
     def size(self, count: int) -> int:
         return count + -(-count // BLOCK)
@@ -131,31 +147,31 @@ class Int8:
         return size - -(-size // (BLOCK + 1))
 
 
-def _scaled(chunk: Vector) -> tuple[Vector, npt.NDArray[np.int8]]:
-    """Blocks of numbers in units of their scale, below 128, and the scales' exponents."""
+def _normalize(chunk: Vector) -> tuple[Vector, npt.NDArray[np.int8]]:
+    """Return the blocks divided by their scales (magnitudes below 128) and the scale exponents."""
     blocks = np.empty((-(-len(chunk) // BLOCK), BLOCK), DTYPE)
     flat = blocks.reshape(-1)
     flat[: len(chunk)] = chunk
     flat[len(chunk) :] = 0
-    largest = np.maximum(blocks.max(axis=1), -blocks.min(axis=1))
-    finite = np.isfinite(largest)
-    _, powers = np.frexp(np.where(finite, largest, 1.0))
-    exponents = np.where(finite, np.clip(powers - 7, _LEAST, _NONE - 1), _NONE).astype(np.int8)
+    absmax = np.maximum(blocks.max(axis=1), -blocks.min(axis=1))
+    finite = np.isfinite(absmax)
+    _, powers = np.frexp(np.where(finite, absmax, 1.0))
+    exponents = np.where(finite, np.clip(powers - 7, _MIN_EXPONENT, _NON_FINITE - 1), _NON_FINITE).astype(np.int8)
     with np.errstate(invalid="ignore"):
-        blocks *= _power(-exponents.astype(np.int32))
+        blocks *= _exp2(-exponents.astype(np.int32))
     blocks[~finite] = 0
     return blocks, exponents
 
 
-def _whole(blocks: Vector, exponents: npt.NDArray[np.int8]) -> Vector:
-    """The numbers of `blocks`, which are changed."""
-    blocks *= _power(exponents.astype(np.int32))
-    blocks[exponents == _NONE] = np.nan
+def _dequantize(blocks: Vector, exponents: npt.NDArray[np.int8]) -> Vector:
+    """Multiply `blocks` by their scales in place and return them flattened."""
+    blocks *= _exp2(exponents.astype(np.int32))
+    blocks[exponents == _NON_FINITE] = np.nan
     return blocks.reshape(-1)
 
 
-def _power(exponents: npt.NDArray[np.int32]) -> Vector:
-    """Two to the power of each, to multiply blocks with: exact, and many times faster than `ldexp` of every number."""
+def _exp2(exponents: npt.NDArray[np.int32]) -> Vector:
+    """Return `2**exponents` as a column. Multiplying by it is exact and much faster than elementwise `ldexp`."""
     scales: Vector = np.ldexp(np.ones(len(exponents), DTYPE), exponents)[:, None]
     return scales
 

@@ -1,47 +1,48 @@
-"""Error feedback: what a codec took from a contribution is added to the next one (Seide et al. 2014)."""
+"""Error feedback: a contribution's quantization error is added to the next one (Seide et al. 2014)."""
 
 import numpy as np
 
-from hydra_node.collective.tensor.buffer_pool import Buffers
+from hydra_node.collective.tensor.buffer_pool import BufferPool
 from hydra_node.collective.tensor.codec import Codec, Fp32
 from hydra_node.collective.tensor.piece import Piece, measure
 from hydra_node.collective.tensor.vectors import Vector
 
 
-class Feedback:
-    """One member's rounding errors. They change only with steps that its contribution was counted in.
+class ErrorFeedback:
+    """One member's quantization residual.
 
-    If a step goes on without it, its samples are trained on again, and the errors are what they were before.
+    It is updated only when a committed step includes the contribution, because excluded samples are retried.
     """
 
     def __init__(self, codec: Codec) -> None:
         self._codec = codec
-        self._buffers = Buffers()
-        self._error: Vector | None = None
-        self._next: Vector | None = None
+        self._buffers = BufferPool()
+        self._residual: Vector | None = None
+        self._pending_residual: Vector | None = None
 
-    def rounded(self, vector: Vector, samples: int) -> Piece:
-        """What to send for `vector`; without samples it has no weight, so the errors wait."""
+    def quantize(self, vector: Vector, samples: int) -> Piece:
+        """Quantize `vector` plus the residual. With zero samples the vector has no weight, so the residual is kept."""
         if isinstance(self._codec, Fp32):
             return measure(vector, len(vector))
-        sent, lost = self._buffers.take(len(vector)), self._buffers.take(len(vector))
-        error = self._error if samples and self._error is not None and len(self._error) == len(vector) else None
+        sent, residual = self._buffers.take(len(vector)), self._buffers.take(len(vector))
+        previous = self._residual
+        error = previous if samples and previous is not None and len(previous) == len(vector) else None
 
         def fill(chunk: Vector, at: int) -> None:
-            place = slice(at, at + len(chunk))
+            span = slice(at, at + len(chunk))
             if error is None:
-                chunk[:] = vector[place]
+                chunk[:] = vector[span]
             else:
-                np.add(vector[place], error[place], out=chunk)
-            lost[place] = chunk
+                np.add(vector[span], error[span], out=chunk)
+            residual[span] = chunk
             self._codec.round(chunk, None)
-            lost[place] -= chunk
+            residual[span] -= chunk
 
         piece = measure(sent, len(sent), fill)
-        self._next = lost if samples else self._error
+        self._pending_residual = residual if samples else self._residual
         return piece
 
-    def settle(self, *, counted: bool) -> None:
-        """A step was committed, with what was sent last or without it."""
-        if counted:
-            self._error = self._next
+    def commit(self, *, included: bool) -> None:
+        """Update the residual if the committed step included the last contribution."""
+        if included:
+            self._residual = self._pending_residual

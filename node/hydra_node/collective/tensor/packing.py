@@ -1,4 +1,4 @@
-"""Pieces of vectors as they travel: the codec's short form, chunk by chunk."""
+"""Chunkwise serialization of vector slices."""
 
 from collections.abc import Callable
 
@@ -9,26 +9,26 @@ from hydra_node.collective.tensor.piece import Fill
 from hydra_node.collective.tensor.vectors import Vector
 
 
-def pack(numbers: Vector, size: int, codec: Codec) -> memoryview:
-    """The short form of numbers that belong to a vector of `size`; no copy where that is the numbers themselves."""
+def pack(values: Vector, size: int, codec: Codec) -> memoryview:
+    """Serialize a slice of a vector of `size` elements; zero-copy for fp32."""
     if isinstance(codec, Fp32):
-        return vectors.raw(numbers)
+        return vectors.raw(values)
     chunk = vectors.chunk_length(size)
-    return memoryview(b"".join(codec.pack(numbers[at : at + chunk]) for at in range(0, len(numbers), chunk)))
+    return memoryview(b"".join(codec.pack(values[at : at + chunk]) for at in range(0, len(values), chunk)))
 
 
 def count_packed(packed: int, size: int, codec: Codec) -> int:
-    """How many numbers `packed` bytes are, of a vector of `size`; raises MalformedMessageError if that cannot be."""
+    """Return the element count of a `packed`-byte slice of a vector of `size`, or raise MalformedMessageError."""
     chunk = vectors.chunk_length(size)
     whole, rest = divmod(packed, codec.size(chunk))
     count = whole * chunk + codec.count(rest)
     if codec.size(codec.count(rest)) != rest or count > size:
-        raise MalformedMessageError(f"a payload of {packed} bytes for a vector of {size} numbers")
+        raise MalformedMessageError(f"invalid payload length {packed} for a vector of {size} elements")
     return count
 
 
-def unpacked(read: Callable[[memoryview], object], codec: Codec) -> Fill:
-    """Fills chunks from a short form, of which `read` gives the next bytes."""
+def make_unpacker(read: Callable[[memoryview], object], codec: Codec) -> Fill:
+    """Return a callback that decodes each chunk from the next bytes supplied by `read`."""
 
     def fill(chunk: Vector, at: int) -> None:
         if isinstance(codec, Fp32):

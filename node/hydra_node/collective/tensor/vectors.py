@@ -1,8 +1,8 @@
-"""Arithmetic and hashing of vectors: what every member must do in exactly the same way.
+"""Vector arithmetic and hashing that must be bit-identical on every member.
 
-A vector is float32, little-endian, one dimension. It is cut into at most `MAX_CHUNKS` chunks whose size depends on its
-length alone. Its digest is the BLAKE3 hash of its length and its chunks' hashes, so an owner of some chunks can check
-them against a list that the sender signed once, and who has hashed the chunks has hashed the vector.
+A vector is a 1-D little-endian float32 array, split into at most `MAX_CHUNKS` chunks based only on its length. Its
+digest is the BLAKE3 hash of its length and chunk hashes, so a shard owner can verify its chunks against a list that the
+sender signed once, and no second hashing pass is needed.
 """
 
 import math
@@ -18,57 +18,57 @@ from blake3 import blake3
 Vector = npt.NDArray[np.float32]
 
 MAX_SIZE = 2**31
-"""Numbers of a vector."""
+"""Maximum elements per vector."""
 MAX_CHUNKS = 64
 MIN_CHUNK = 1024
 DTYPE = np.dtype("<f4")
 BLOCK = 16 * 1024
-"""Numbers that are added up at a time."""
+"""Elements summed at a time."""
 ROW = 4096
-"""Numbers whose squares are added up in float32 before float64 takes over."""
+"""Squares accumulated in float32 before switching to float64."""
 TINY = 1e-30
 
 
 def chunk_length(size: int) -> int:
-    """How many numbers a chunk of a vector of `size` numbers has (the last one may have fewer)."""
+    """Return the elements per chunk for a vector of `size`; the last chunk may be shorter."""
     return max(MIN_CHUNK, math.ceil(size / MAX_CHUNKS))
 
 
 @lru_cache(maxsize=4096)
 def combine(size: int, digests: tuple[bytes, ...]) -> bytes:
-    """The digest of a vector of `size` numbers whose chunks have these digests."""
+    """Combine chunk digests into the digest of a vector of `size` elements."""
     return blake3(b"hydra-vector/2" + size.to_bytes(8, "big") + b"".join(digests)).digest()
 
 
 def vector_digest(vector: Vector) -> bytes:
-    """The digest by which records name a contribution or a result."""
+    """Return the digest that identifies a contribution or result in a record."""
     chunk = chunk_length(len(vector))
     cuts = range(0, len(vector), chunk)
     return combine(len(vector), tuple(blake3(raw(vector[at : at + chunk])).digest() for at in cuts))
 
 
 def raw(vector: Vector) -> memoryview:
-    """The little-endian float32 bytes of a vector, without a copy where it lies in that form."""
+    """Return a vector's little-endian float32 bytes; zero-copy where possible."""
     return np.ascontiguousarray(vector, dtype=DTYPE).data.cast("B") if len(vector) else memoryview(b"")
 
 
 def from_bytes(raw: bytes | bytearray | memoryview) -> Vector:
-    """The vector of these bytes, without a copy."""
+    """View bytes as a vector without copying."""
     return np.frombuffer(raw, dtype=DTYPE)
 
 
 @lru_cache(maxsize=64)
 def shards(size: int, peers: tuple[str, ...]) -> Mapping[str, tuple[int, int]]:
-    """Who owns which numbers: (start, stop) by peer, equal up to one chunk; without peers that would own none."""
+    """Map peers to (start, stop) shards that differ by at most one chunk, omitting empty shards."""
     chunk = chunk_length(size)
     count = math.ceil(size / chunk)
-    cuts = [count * place // len(peers) for place in range(len(peers) + 1)]
+    cuts = [count * out // len(peers) for out in range(len(peers) + 1)]
     bounds = ((cuts[i] * chunk, min(cuts[i + 1] * chunk, size)) for i in range(len(peers)))
     return MappingProxyType({peer: bound for peer, bound in zip(peers, bounds, strict=True) if bound[0] < bound[1]})
 
 
 def squared_norm(part: Vector) -> float:
-    """The sum of squares; infinite or NaN exactly when some number is."""
+    """Return the sum of squares, which is non-finite if and only if an element is."""
     rows = part[: len(part) // ROW * ROW].reshape(-1, ROW)
     rest = part[len(rows) * ROW :]
     with np.errstate(over="ignore", invalid="ignore"):
@@ -77,35 +77,35 @@ def squared_norm(part: Vector) -> float:
             total += float(np.einsum("ij,ij->i", rows, rows).sum(dtype=np.float64))
     if TINY < total < math.inf:
         return total
-    # squares of float32 can be too large or too small for float32, but not for float64
+    # Squares of float32 values can overflow or underflow float32, but not float64.
     wide = part.astype(np.float64)
     return float(np.einsum("i,i->", wide, wide))
 
 
 def weights(samples: Sequence[int], clips: Sequence[float]) -> tuple[float, ...]:
-    """What each contribution counts for in the mean: samples x clip / all samples."""
+    """Return each contribution's weight in the mean: samples x clip / total samples."""
     total = sum(samples) or 1
     return tuple(n * c / total for n, c in zip(samples, clips, strict=True))
 
 
-def sum_into(place: Vector, parts: Sequence[Vector], weights: Sequence[float], before: Vector | None = None) -> None:
-    """Writes `before` + sum(weight x part) to `place`.
+def sum_into(out: Vector, parts: Sequence[Vector], weights: Sequence[float], initial: Vector | None = None) -> None:
+    """Write `initial` + sum(weight x part) to `out`.
 
-    In the order given, block by block so that sums stay in the processor's cache; each product and each sum is rounded
-    to float32 by itself, so the result is the same bits everywhere, and whether or not it is done in several turns.
+    Sums in the given order, in cache-sized blocks. Each product and sum is rounded to float32 separately, so the result
+    is bit-identical on every machine, even if the sum is split across calls.
     """
-    weighed = [(part, DTYPE.type(weight)) for part, weight in zip(parts, weights, strict=True) if weight]
-    scratch = np.empty(min(BLOCK, len(place)), DTYPE)
-    for at in range(0, len(place), BLOCK):
-        block = place[at : at + BLOCK]
-        rest = weighed
-        if before is not None:
-            block[:] = before[at : at + BLOCK]
-        elif weighed:
-            (first, weight), *rest = weighed
+    weighted = [(part, DTYPE.type(weight)) for part, weight in zip(parts, weights, strict=True) if weight]
+    scratch = np.empty(min(BLOCK, len(out)), DTYPE)
+    for at in range(0, len(out), BLOCK):
+        block = out[at : at + BLOCK]
+        rest = weighted
+        if initial is not None:
+            block[:] = initial[at : at + BLOCK]
+        elif weighted:
+            (first, weight), *rest = weighted
             np.multiply(first[at : at + BLOCK], weight, out=block)
         else:
-            # the zero that changes nothing that is added to it, not even another zero's sign
+            # -0.0 is the additive identity: it also preserves the sign of a zero.
             block[:] = -0.0
         product = scratch[: len(block)]
         for part, weight in rest:
@@ -114,17 +114,17 @@ def sum_into(place: Vector, parts: Sequence[Vector], weights: Sequence[float], b
 
 
 def weighted_mean(parts: Sequence[Vector], samples: Sequence[int], clips: Sequence[float]) -> Vector:
-    """sum(samples x clip x part) / sum(samples), in the order given; zeros for no samples."""
+    """Return sum(samples x clip x part) / sum(samples), summed in order; zeros if there are no samples."""
     result = np.empty(len(parts[0]), DTYPE)
     sum_into(result, parts, weights(samples, clips))
     return result
 
 
 def clip_factors(norms: Sequence[float], samples: Sequence[int], slack: float) -> tuple[float, ...]:
-    """What each contribution is scaled by: 1, or radius / norm for one that is longer than its radius.
+    """Return each contribution's clip factor, min(1, radius / norm).
 
-    The radius of b_i of B samples is slack x median norm x sqrt(B / b_i): a mean of fewer samples is noisier. The
-    median is the lower one. Fewer than three contributions have no meaningful median and are not clipped.
+    For b_i of B samples the radius is slack x low median norm x sqrt(B / b_i), since smaller batches are noisier. Fewer
+    than three contributions have no meaningful median and are not clipped.
     """
     counted = [norm for norm, count in zip(norms, samples, strict=True) if count]
     if slack <= 0 or len(counted) < 3:

@@ -1,9 +1,9 @@
-"""A swarm in virtual time under a seeded schedule of faults: the same members as on sockets, judged by an oracle.
+"""Discrete-event simulation of production `Member` state machines under a seeded fault schedule.
 
-    report = run(Schedule.draw(seed))      # raises Violation, whose text names the seed that repeats it
+    report = run(Schedule.draw(seed))      # InvariantViolationError names the seed that reproduces a failure
 
-The world delivers, delays, doubles, reorders and loses messages, cuts links one way or both, partitions, pauses, kills
-(between any two messages) and restarts members. The oracle sees every committed entry and every contribution.
+The simulator delays, duplicates, reorders and drops messages, partitions links in one or both directions, and pauses,
+crashes (between any two messages) and restarts members. `InvariantChecker` sees every commit and contribution.
 """
 
 import hashlib
@@ -21,7 +21,7 @@ import numpy as np
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.member import Member
-from hydra_node.collective.membership.takeover import STRANDED, Standing, enough_back, takers
+from hydra_node.collective.membership.takeover import STRANDED, MemberProgress, rank_candidates, restart_quorum
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
@@ -29,30 +29,30 @@ from hydra_node.collective.protocol.events import Action, Event, Role
 from hydra_node.collective.protocol.record import Ranges, View
 from hydra_node.collective.protocol.ruling import Ruling, no_chain
 from hydra_node.collective.protocol.workload import CommittedStep, Contribution
-from hydra_node.collective.runtime.result_buffer import add_up
+from hydra_node.collective.runtime.result_buffer import reduce_shard
 from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.error_feedback import Feedback
+from hydra_node.collective.tensor.error_feedback import ErrorFeedback
 from hydra_node.collective.tensor.vectors import DTYPE, Vector, from_bytes, raw
-from hydra_node.testing.collective.invariants import SIZE, Batches, InvariantChecker, ToyKeys, gradient, plan
-from hydra_node.testing.collective.schedule import Death, Schedule
+from hydra_node.testing.collective.invariants import SIZE, BatchConstraints, FakeKeys, InvariantChecker, gradient, plan
+from hydra_node.testing.collective.schedule import Crash, Schedule
 from hydra_node.testing.collective.simulated_chain import WINDOW, SimulatedChain
 
 SWARM = b"simulated swarm"
 NOTHING_SENT: msg.Message = msg.StateRequest()
-CHAIN_SECONDS = 0.5
-"""How often a member reads the chain."""
-KEPT_STEPS = 5
-PATIENCE = 3.0
-"""How long a member waits for a majority before it thinks of taking over."""
+CHAIN_POLL_SECONDS = 0.5
+"""Chain polling interval."""
+CHECKPOINT_STEPS = 5
+TAKEOVER_DELAY = 3.0
+"""Seconds without a quorum before a member considers a takeover."""
 
 
 class InvariantViolationError(AssertionError):
-    """A promise of the protocol was broken; the text names the seed."""
+    """A protocol invariant was violated; the message includes the seed."""
 
 
 @dataclass(slots=True)
 class Report:
-    """What a run came to. `waits` tells that the newest view lost its majority for good, which members said."""
+    """Outcome of a simulation. `waits` means that quorum was permanently lost and the members reported it."""
 
     steps: int = 0
     seconds: float = 0.0
@@ -63,15 +63,15 @@ class Report:
 
 @dataclass(slots=True)
 class Machine:
-    """One run of one peer: its member and its workload."""
+    """One incarnation of a peer: its member and workload state."""
 
     name: str
     index: int
     member: Member
     until: int
-    feedback: Feedback
+    feedback: ErrorFeedback
     alive: bool = True
-    lost: bool = False
+    restore_failed: bool = False
     sent: int = 0
     step: int = 0
     parameters: Vector = field(default_factory=lambda: np.zeros(SIZE, dtype="<f4"))
@@ -80,33 +80,30 @@ class Machine:
     waiting_since: float | None = None
 
     @property
-    def outlook(self) -> Batches:
-        return Batches(SIZE, self.step)
+    def constraints(self) -> BatchConstraints:
+        return BatchConstraints(SIZE, self.step)
 
     def digest(self) -> bytes:
         return hashlib.sha256(self.step.to_bytes(8, "big") + raw(self.parameters)).digest()
 
 
-class World:
-    """All machines, the network between them, and the oracle.
-
-    Only `liars` may send what makes no sense; nobody waits for them to finish.
-    """
+class Simulator:
+    """Simulated machines and network. Only `byzantine` peers may send invalid messages, and they need not finish."""
 
     gradient_seconds = (0.01, 0.3)
-    keeps = False
-    """Whether members come back with a state from their disk where there is no chain, too."""
-    kept_steps = KEPT_STEPS
+    uses_checkpoints = False
+    """Whether members restart from a checkpoint even without a chain."""
+    checkpoint_steps = CHECKPOINT_STEPS
 
     def __init__(self, schedule: Schedule, member_class: type[Member] = Member, options: Options | None = None) -> None:
         self.schedule = schedule
-        gone = sum(death.back is None for death in schedule.deaths)
-        # two thirds of all: so that two first views can never both have a majority
-        enough = max(schedule.peers - gone, math.ceil(2 * (schedule.peers + schedule.late) / 3))
-        self.options = options or Options(min_members=enough)
+        gone = sum(crash.restart_after is None for crash in schedule.crashes)
+        # With two thirds of all peers, two genesis views can never both have a quorum.
+        required = max(schedule.peers - gone, math.ceil(2 * (schedule.peers + schedule.late) / 3))
+        self.options = options or Options(min_members=required)
         self._codec = CODECS[self.options.codec]
         self.now = 0.0
-        self.liars: set[str] = set()
+        self.byzantine: set[str] = set()
         self.machines: dict[str, Machine] = {}
         self.report = Report()
         self._member_class = member_class
@@ -114,12 +111,12 @@ class World:
         self._rng = random.Random(schedule.seed * 7919 + 1)
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
-        self.runs = itertools.count(1000, 1000)
+        self.incarnations = itertools.count(1000, 1000)
         self.chain = SimulatedChain()
         self._rulings: dict[str, Ruling] = {}
         self._disks: dict[str, bytes] = {}
-        self._oracle = InvariantChecker(schedule, self._codec, self._fail)
-        self._deaths = {self._name(death.peer): death for death in schedule.deaths}
+        self._invariants = InvariantChecker(schedule, self._codec, self._fail)
+        self._crashes = {self._name(crash.peer): crash for crash in schedule.crashes}
         self._names = [self._name(index) for index in range(schedule.peers + schedule.late)]
         for index in range(schedule.peers):
             self._start(index)
@@ -127,7 +124,7 @@ class World:
             self._at(self._rng.uniform(0.05, 4), partial(self._start, index))
 
     def run(self) -> Report:
-        """Until everyone alive has finished; raises Violation."""
+        """Run until all live honest members finish, or raise InvariantViolationError."""
         while self._queue:
             self.now, _, action = heapq.heappop(self._queue)
             action()
@@ -135,88 +132,90 @@ class World:
                 self._check_end()
                 return self.report
             if self.now > self.schedule.limit:
-                self._stuck()
+                self._check_stall()
                 return self.report
-        self._fail("nothing is left to happen")
+        self._fail("the event queue is empty")
         return self.report
 
-    # the network
+    # network
 
     def _transmit(self, source: Machine, action: ev.Send) -> None:
         schedule, rng = self.schedule, self._rng
         self.report.messages += 1
         source.sent += 1
-        death = self._deaths.get(source.name)
-        if death is not None and source.sent >= death.after:
-            del self._deaths[source.name]
-            self._kill(source, death)
+        crash = self._crashes.get(source.name)
+        if crash is not None and source.sent >= crash.after:
+            del self._crashes[source.name]
+            self._kill(source, crash)
             return
         lossy = self.now < schedule.lossy_until
-        if self._is_cut(source.index, action.to) or (lossy and rng.random() < schedule.loss):
+        if self._is_partitioned(source.index, action.to) or (lossy and rng.random() < schedule.loss):
             return
         try:
-            message = self._travelled(action.message)
+            message = self._round_trip(action.message)
         except MalformedMessageError:
-            self._at(schedule.delay, lambda: self._tell(action.to, ev.Unreadable(source.name)))
+            self._at(schedule.delay, lambda: self._notify(action.to, ev.Malformed(source.name)))
             return
-        for _ in range(2 if lossy and rng.random() < schedule.double else 1):
+        for _ in range(2 if lossy and rng.random() < schedule.duplication else 1):
             delay = schedule.delay * rng.uniform(0.1, 1.5) * (10 if lossy and rng.random() < 0.02 else 1)
             self._at(delay, lambda: self._deliver(source.name, action.to, message))
 
-    def _travelled(self, message: msg.Message) -> msg.Message:
-        """What arrives of a message; done once for all to whom it is sent."""
+    def _round_trip(self, message: msg.Message) -> msg.Message:
+        """Encode and decode a message, once per broadcast."""
         if self._sent is not message:
             body, payload = msg.encode(message, self._codec)
             self._sent, self._arriving = message, msg.decode(body, b"".join(payload), self._codec)
         return self._arriving
 
     def _deliver(self, source: str, target: str, message: msg.Message) -> None:
-        self._tell(target, ev.Received(source, message))
+        self._notify(target, ev.Received(source, message))
 
-    def _tell(self, target: str, event: Event) -> None:
+    def _notify(self, target: str, event: Event) -> None:
         machine = self.machines.get(target)
         if machine is not None and machine.alive:
             self._feed(machine, event)
 
-    def _is_cut(self, source: int, target: str) -> bool:
+    def _is_partitioned(self, source: int, target: str) -> bool:
         return any(
-            cut.start <= self.now < cut.stop and source in cut.sources and self._names.index(target) in cut.targets
-            for cut in self.schedule.cuts
+            partition.start <= self.now < partition.stop
+            and source in partition.sources
+            and self._names.index(target) in partition.targets
+            for partition in self.schedule.partitions
         )
 
-    # life and death
+    # crashes and restarts
 
     def _start(self, index: int) -> None:
-        name, run = self._name(index), next(self.runs)
+        name, incarnation = self._name(index), next(self.incarnations)
         self._rulings[name] = Ruling(until=0.0)
-        rule = (lambda: self._rulings[name]) if self.schedule.chain else no_chain
+        get_ruling = (lambda: self._rulings[name]) if self.schedule.chain else no_chain
         member = self._member_class(
             name,
-            run,
+            incarnation,
             SWARM,
-            ToyKeys(name),
+            FakeKeys(name),
             self.options,
             until=self.schedule.steps,
-            rule=rule,
-            outlook=Batches(SIZE),
+            get_ruling=get_ruling,
+            constraints=BatchConstraints(SIZE),
         )
-        machine = Machine(name, index, member, self.schedule.steps, Feedback(self._codec))
+        machine = Machine(name, index, member, self.schedule.steps, ErrorFeedback(self._codec))
         self.machines[name] = machine
         others = tuple(peer for peer in self._names if peer != name)
         if self.schedule.chain:
             self._at(0.0, lambda: self._read_chain(machine))
-        if name in self._disks and (self.schedule.chain or self.keeps):
-            self._at(0.0, lambda: self._feed(machine, ev.Kept(self._disks[name])))
+        if name in self._disks and (self.schedule.chain or self.uses_checkpoints):
+            self._at(0.0, lambda: self._feed(machine, ev.CheckpointLoaded(self._disks[name])))
         self._at(0.0, lambda: self._feed(machine, ev.Discovered(others)))
 
-    def _kill(self, machine: Machine, death: Death) -> None:
+    def _kill(self, machine: Machine, crash: Crash) -> None:
         machine.alive = False
-        if not death.silent:
+        if not crash.silent:
             for other in self.machines.values():
                 if other.alive:
                     self._at(self.schedule.delay, partial(self._feed, other, ev.PeerDown(machine.name)))
-        if death.back is not None:
-            self._at(death.back, lambda: self._start(machine.index))
+        if crash.restart_after is not None:
+            self._at(crash.restart_after, lambda: self._start(machine.index))
 
     def _feed(self, machine: Machine, event: Event) -> None:
         if not machine.alive:
@@ -229,9 +228,9 @@ class World:
             if not machine.alive:
                 return
             self._perform(machine, action)
-        self._oracle.watch(machine.name, machine.member.log)
-        if machine.name not in self.liars and (honest := machine.member.unheard - self.liars):
-            self._fail(f"{machine.name} could not handle what {', '.join(honest)} sent")
+        self._invariants.check_log(machine.name, machine.member.log)
+        if machine.name not in self.byzantine and (honest := machine.member.ignored - self.byzantine):
+            self._fail(f"{machine.name} failed to handle a message from {', '.join(honest)}")
         wake = machine.member.wake_at
         if wake != machine.woken_for:
             machine.woken_for = wake
@@ -242,13 +241,13 @@ class World:
             machine.woken_for = float("inf")
             self._feed(machine, ev.Tick())
 
-    # the chain
+    # chain
 
     def _read_chain(self, machine: Machine) -> None:
-        """Hears what the chain says; proposes a takeover after a long wait, objects to one that is not called for."""
+        """Poll the chain; propose a takeover after a long stall, or object to an unjustified one."""
         if not machine.alive:
             return
-        self._at(CHAIN_SECONDS, lambda: self._read_chain(machine))
+        self._at(CHAIN_POLL_SECONDS, lambda: self._read_chain(machine))
         if any(off.peer == machine.index and off.start <= self.now < off.stop for off in self.schedule.offline):
             return
         name, role = machine.name, machine.member.role
@@ -257,28 +256,28 @@ class World:
             machine.waiting_since = None
         elif machine.waiting_since is None:
             machine.waiting_since = self.now
-        elif self.now >= machine.waiting_since + PATIENCE * 2**self.chain.objections:
-            standings, peers = self._standings(machine), self._names[: self.schedule.peers]
-            absent = sum(peer not in standings for peer in peers)
-            enough = enough_back(len(peers), absent, self.now - machine.waiting_since, WINDOW)
-            going = takers(standings, enough)
-            if going and going[0] == name:
-                self.chain.propose(self.now, going)
+        elif self.now >= machine.waiting_since + TAKEOVER_DELAY * 2**self.chain.objections:
+            peer_progress, peers = self._peer_progress(machine), self._names[: self.schedule.peers]
+            absent = sum(peer not in peer_progress for peer in peers)
+            required = restart_quorum(len(peers), absent, self.now - machine.waiting_since, WINDOW)
+            candidates = rank_candidates(peer_progress, required)
+            if candidates and candidates[0] == name:
+                self.chain.propose(self.now, candidates)
         if self.chain.pending is not None and role is Role.MEMBER and name not in self.chain.pending[1]:
             self.chain.object()
 
-    def _standings(self, machine: Machine) -> dict[str, Standing]:
-        """Where everybody stands whom a member can ask."""
+    def _peer_progress(self, machine: Machine) -> dict[str, MemberProgress]:
+        """Return the progress of every peer reachable from `machine`."""
         return {
-            other.name: Standing(log.view.epoch, log.height, other.member.role)
+            other.name: MemberProgress(log.view.epoch, log.height, other.member.role)
             for other in self.machines.values()
             if other.alive
             and (log := other.member.log) is not None
-            and not self._is_cut(machine.index, other.name)
-            and not self._is_cut(other.index, machine.name)
+            and not self._is_partitioned(machine.index, other.name)
+            and not self._is_partitioned(other.index, machine.name)
         }
 
-    # the workload, one thing after the other
+    # workload
 
     def _perform(self, machine: Machine, action: Action) -> None:
         match action:
@@ -286,14 +285,14 @@ class World:
                 self._transmit(machine, action)
                 return
             case ev.Sum():
-                # of large vectors, sums and parts take longer than a decision
-                self._at(self._rng.uniform(0.0, 0.1), lambda: self._feed(machine, self._add_up(action)))
+                # With large vectors, reducing and sending parts takes longer than a proposal.
+                self._at(self._rng.uniform(0.0, 0.1), lambda: self._feed(machine, self._reduce_shard(action)))
                 return
-            case ev.AskState():
-                # beside the gradient that is being computed
+            case ev.RequestSnapshot():
+                # Runs concurrently with the gradient computation.
                 self._at(self._rng.uniform(0.0, 0.01), lambda: self._work(machine, action))
                 return
-            case ev.AskContribution():
+            case ev.RequestContribution():
                 seconds = self._rng.uniform(*self.gradient_seconds)
             case _:
                 seconds = self._rng.uniform(0.0, 0.01)
@@ -304,86 +303,86 @@ class World:
         if not machine.alive:
             return
         match action:
-            case ev.AskPlan(step, members, _):
+            case ev.RequestPlan(step, members, _):
                 event: Event = ev.Planned(step, plan(step, members))
-            case ev.AskContribution(step, ranges):
+            case ev.RequestContribution(step, ranges):
                 event = self._compute(machine, step, ranges)
-            case ev.Apply() if machine.lost:
-                event = ev.NotRestored()
+            case ev.Apply() if machine.restore_failed:
+                event = ev.RestoreFailed()
             case ev.Apply(committed):
                 event = self._apply(machine, committed)
-            case ev.AskState():
+            case ev.RequestSnapshot():
                 state = machine.step.to_bytes(8, "big") + raw(machine.parameters)
-                event = ev.StateTaken(machine.step, state)
+                event = ev.SnapshotTaken(machine.step, state)
             case ev.Restore(_, state) if len(state) != 8 + 4 * SIZE:
-                machine.lost = True
-                event = ev.NotRestored()
+                machine.restore_failed = True
+                event = ev.RestoreFailed()
             case ev.Restore(step, state):
-                machine.lost = False
+                machine.restore_failed = False
                 machine.step, machine.parameters = step, np.array(from_bytes(memoryview(state)[8:]))
-                event = ev.Restored(step, machine.digest(), machine.outlook)
+                event = ev.Restored(step, machine.digest(), machine.constraints)
             case ev.Send() | ev.Sum():
                 return
         self._feed(machine, event)
 
-    def _add_up(self, work: ev.Sum) -> Event:
-        return ev.Summed(work, add_up(work, np.empty(work.length, DTYPE), self._codec))
+    def _reduce_shard(self, work: ev.Sum) -> Event:
+        return ev.Summed(work, reduce_shard(work, np.empty(work.length, DTYPE), self._codec))
 
     def _compute(self, machine: Machine, step: int, ranges: Ranges) -> Event:
-        self._keep(machine)
+        self._save_checkpoint(machine)
         if machine.step != step:
-            # the swarm went on while this one was computing; a real workload would compute for nothing, too
+            # The swarm advanced during the computation; a real workload would waste this work too.
             return ev.Tick()
-        machine.outlook.after({machine.name: ranges}, ())
+        machine.constraints.after({machine.name: ranges}, ())
         vector = gradient(machine.parameters, step, ranges)
         if machine.index in self.schedule.bad:
             vector[7] = np.nan
         samples = sum(stop - start for start, stop in ranges)
-        sent = machine.feedback.rounded(vector, samples)
+        sent = machine.feedback.quantize(vector, samples)
         work = (machine.member.context.incarnation, step, machine.digest(), ranges)
-        self._oracle.contributed(machine.name, work, sent.numbers)
-        contribution = Contribution(sent.numbers, samples, Telemetry(samples, 0.1))
+        self._invariants.contributed(machine.name, work, sent.values)
+        contribution = Contribution(sent.values, samples, Telemetry(samples, 0.1))
         return ev.Contributed(step, ranges, contribution, sent)
 
-    def _keep(self, machine: Machine) -> None:
-        """Now and then a member keeps a state on its disk, for the day on which all die."""
-        own = machine.member.log
-        border = own.border(machine.step) if own is not None else None
-        if own is not None and border is not None and machine.step % self.kept_steps == 0:
+    def _save_checkpoint(self, machine: Machine) -> None:
+        """Periodically save a checkpoint for cold restarts."""
+        local_log = machine.member.log
+        commit_point = local_log.commit_point(machine.step) if local_log is not None else None
+        if local_log is not None and commit_point is not None and machine.step % self.checkpoint_steps == 0:
             state = machine.step.to_bytes(8, "big") + raw(machine.parameters)
-            self._disks[machine.name] = b"".join(msg.pack_state(own.proof(border), state))
+            self._disks[machine.name] = b"".join(msg.pack_state(local_log.proof(commit_point), state))
 
     def _apply(self, machine: Machine, committed: CommittedStep) -> Event:
-        machine.feedback.settle(counted=len(committed.contribution) > 0)
+        machine.feedback.commit(included=len(committed.contribution) > 0)
         if committed.step != machine.step:
             self._fail(f"{machine.name} applies step {committed.step} at step {machine.step}")
-        machine.outlook.after(committed.record.ranges, committed.record.contributors)
-        self._oracle.committed(machine.name, committed)
+        machine.constraints.after(committed.record.ranges, committed.record.contributors)
+        self._invariants.committed(machine.name, committed)
         machine.parameters = machine.parameters - np.float32(0.1) * committed.vector
         machine.step += 1
-        return ev.Applied(committed.step, machine.digest(), machine.outlook)
+        return ev.Applied(committed.step, machine.digest(), machine.constraints)
 
-    # the end
+    # termination
 
     def _finished(self) -> bool:
         working = self._honest()
         return bool(working) and all(machine.step >= machine.until and machine.member.done for machine in working)
 
     def _honest(self) -> list[Machine]:
-        return [machine for name, machine in self.machines.items() if machine.alive and name not in self.liars]
+        return [machine for name, machine in self.machines.items() if machine.alive and name not in self.byzantine]
 
     def _check_end(self) -> None:
         if len({machine.digest() for machine in self._honest()}) != 1:
             self._fail("survivors end with different states")
         self.report.steps = self.schedule.steps
-        self._note()
+        self._fill_report()
 
-    def _stuck(self) -> None:
-        """Waiting is right only where the newest view has lost its majority for good, and then it must be said."""
+    def _check_stall(self) -> None:
+        """Fail unless the stall is due to a permanent lack of quorum that the members report."""
         present = [machine for machine in self.machines.values() if machine.alive]
         if len(present) < self.options.min_members and all(m.member.role is Role.FORMING for m in present):
             self.report.waits = True
-            self._note()
+            self._fill_report()
             return
         logs = [machine.member.log for machine in self.machines.values() if machine.alive and machine.member.log]
         newest: View | None = max((log.view for log in logs), key=lambda view: view.number, default=None)
@@ -397,12 +396,12 @@ class World:
             ]
             if len(living) < newest.majority and all(m.member.role is Role.WAITING for m in living):
                 self.report.waits = True
-                self._note()
+                self._fill_report()
                 return
         where = {m.name: (m.alive, m.step, m.member.role.value) for m in self.machines.values()}
         self._fail(f"no progress within {self.schedule.limit:g} s: {where}")
 
-    def _note(self) -> None:
+    def _fill_report(self) -> None:
         self.report.seconds = self.now
         self.report.views = max((m.member.log.view.number for m in self.machines.values() if m.member.log), default=0)
 
@@ -418,5 +417,5 @@ class World:
 
 
 def run(schedule: Schedule, member_class: type[Member] = Member, options: Options | None = None) -> Report:
-    """Runs a schedule; raises Violation."""
-    return World(schedule, member_class, options).run()
+    """Simulate a schedule, or raise InvariantViolationError."""
+    return Simulator(schedule, member_class, options).run()

@@ -1,4 +1,4 @@
-"""Who counts as gone: the silent, but not those who had no reason to speak."""
+"""Silent members are suspected, but only if they were expected to send heartbeats."""
 
 from types import SimpleNamespace
 
@@ -11,51 +11,51 @@ VIEW = View(2, ("leader", "newcomer"), (1, 2))
 
 def silent_for(seconds: int) -> tuple[FailureDetector, SimpleNamespace]:
     context = SimpleNamespace(options=Options(), me="newcomer", down=set())
-    presence = FailureDetector(context)
-    presence.enter(VIEW, 0.0)
+    failure_detector = FailureDetector(context)
+    failure_detector.enter(VIEW, 0.0)
     for half in range(2 * seconds + 1):
-        presence.time(half / 2)
-    return presence, context
+        failure_detector.advance_clock(half / 2)
+    return failure_detector, context
 
 
-def test_a_silent_member_is_missed() -> None:
-    presence, context = silent_for(10)
-    assert presence.watch(VIEW, 10.0)
+def test_silent_member_is_suspected() -> None:
+    failure_detector, context = silent_for(10)
+    assert failure_detector.check_timeouts(VIEW, 10.0)
     assert context.down == {"leader"}
 
 
-def test_silence_before_one_had_a_vote_says_nothing() -> None:
-    presence, context = silent_for(10)
-    presence.begin(10.0)
-    assert not presence.watch(VIEW, 10.0)
+def test_silence_before_becoming_a_voter_is_ignored() -> None:
+    failure_detector, context = silent_for(10)
+    failure_detector.reset(10.0)
+    assert not failure_detector.check_timeouts(VIEW, 10.0)
     assert not context.down
 
 
-def test_one_that_was_cut_off_for_long_is_missed_as_soon_the_next_time() -> None:
-    presence, context = silent_for(10)
-    presence.watch(VIEW, 10.0)
+def test_long_partition_does_not_inflate_the_timeout() -> None:
+    failure_detector, context = silent_for(10)
+    failure_detector.check_timeouts(VIEW, 10.0)
     for half in range(20, 31):
-        presence.time(half / 2)
-        presence.heard("leader", half / 2)
-        presence.note_run(VIEW, "leader", 1)
+        failure_detector.advance_clock(half / 2)
+        failure_detector.observe("leader", half / 2)
+        failure_detector.observe_incarnation(VIEW, "leader", 1)
     assert not context.down
     for half in range(31, 35):
-        presence.time(half / 2)
-    assert presence.watch(VIEW, 17.0) and context.down == {"leader"}
+        failure_detector.advance_clock(half / 2)
+    assert failure_detector.check_timeouts(VIEW, 17.0) and context.down == {"leader"}
 
 
-def test_one_that_joined_again_is_missed_as_soon_as_anybody() -> None:
-    presence, context = silent_for(0)
-    presence.enter(View(3, ("newcomer",), (2,)), 1.0)
+def test_rejoined_member_gets_the_default_timeout() -> None:
+    failure_detector, context = silent_for(0)
+    failure_detector.enter(View(3, ("newcomer",), (2,)), 1.0)
     for half in range(2, 18):
-        presence.time(half / 2)
+        failure_detector.advance_clock(half / 2)
         if half % 6 == 0:
-            presence.heard("leader", half / 2)
-    presence.enter(View(4, ("newcomer", "leader"), (2, 3)), 9.0)
+            failure_detector.observe("leader", half / 2)
+    failure_detector.enter(View(4, ("newcomer", "leader"), (2, 3)), 9.0)
     for half in range(18, 23):
-        presence.time(half / 2)
-        presence.heard("leader", half / 2)
+        failure_detector.advance_clock(half / 2)
+        failure_detector.observe("leader", half / 2)
     for half in range(23, 26):
-        assert not presence.watch(VIEW, 12.0)
-        presence.time(half / 2)
-    assert presence.watch(VIEW, 12.5) and context.down == {"leader"}
+        assert not failure_detector.check_timeouts(VIEW, 12.0)
+        failure_detector.advance_clock(half / 2)
+    assert failure_detector.check_timeouts(VIEW, 12.5) and context.down == {"leader"}

@@ -1,4 +1,4 @@
-"""Without a chain, too, a swarm whose members have forgotten their votes goes on, once all of them are back."""
+"""Without a chain, a swarm whose members lost their votes resumes once all of them have restarted."""
 
 import itertools
 import random
@@ -9,55 +9,57 @@ from hydra_node.collective.membership.quorum_recovery import MINUTE
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol.workload import CommittedStep
-from hydra_node.testing.collective.schedule import Cut, Death, Schedule
-from hydra_node.testing.collective.simulator import KEPT_STEPS, Machine, World
-from tests.support.collective.simultaneous_crashes import AtOnce, Waves
+from hydra_node.testing.collective.schedule import Crash, Partition, Schedule
+from hydra_node.testing.collective.simulator import CHECKPOINT_STEPS, Machine, Simulator
+from tests.support.collective.simultaneous_crashes import CrashWaves, SimultaneousCrashes
 
 
-def views(world: World) -> set[tuple[int, int]]:
-    """(epoch, members) of each one's view."""
-    logs = [machine.member.log for machine in world.machines.values() if machine.alive]
+def views(sim: Simulator) -> set[tuple[int, int]]:
+    """Return (epoch, members) of each member's view."""
+    logs = [machine.member.log for machine in sim.machines.values() if machine.alive]
     return {(log.view.epoch, len(log.view.members)) for log in logs if log is not None}
 
 
-@pytest.mark.parametrize(("peers", "dying"), [(3, (0, 2)), (3, (1, 2)), (5, (0, 1, 3)), (4, (0, 1, 2))])
-def test_who_stayed_passes_on_what_the_others_have_forgotten(peers: int, dying: tuple[int, ...]) -> None:
+@pytest.mark.parametrize(("peers", "victims"), [(3, (0, 2)), (3, (1, 2)), (5, (0, 1, 3)), (4, (0, 1, 2))])
+def test_survivor_restores_the_restarted_majority(peers: int, victims: tuple[int, ...]) -> None:
     for seed in range(6):
-        world = AtOnce(Schedule(seed, peers, 60), Options(min_members=peers), dying, back=2.0)
-        report = world.run()
+        sim = SimultaneousCrashes(Schedule(seed, peers, 60), Options(min_members=peers), victims, restart_after=2.0)
+        report = sim.run()
         assert not report.waits and report.steps == 60
-        assert views(world) == {(1, peers)}
+        assert views(sim) == {(1, peers)}
 
 
-class Keeping(AtOnce):
-    """Each has a state on its disk."""
+class Checkpointing(SimultaneousCrashes):
+    """Every member has a local checkpoint."""
 
-    keeps = True
+    uses_checkpoints = True
 
 
 @pytest.mark.parametrize("peers", [1, 2, 3, 5])
-def test_all_die_at_once_and_go_on_from_what_they_kept(peers: int) -> None:
+def test_total_outage_resumes_from_checkpoints(peers: int) -> None:
     for seed in range(6):
-        world = Keeping(Schedule(seed, peers, 60), Options(min_members=peers), tuple(range(peers)), back=2.0, at=7.0)
-        assert world.run().steps == 60
-        assert views(world) == {(1, peers)}
-        log = world.machines["peer00"].member.log
+        sim = Checkpointing(
+            Schedule(seed, peers, 60), Options(min_members=peers), tuple(range(peers)), restart_after=2.0, at=7.0
+        )
+        assert sim.run().steps == 60
+        assert views(sim) == {(1, peers)}
+        log = sim.machines["peer00"].member.log
         assert log is not None
         (begun,) = (entry.record.step for entry in log.lineage if entry.record.takes_over)
-        assert 0 < world.reached - 2 * KEPT_STEPS < begun <= world.reached
+        assert 0 < sim.reached - 2 * CHECKPOINT_STEPS < begun <= sim.reached
 
 
-def test_nobody_goes_on_while_somebody_is_missing_who_may_know_more() -> None:
-    world = Keeping(Schedule(1, 3, 60, limit=60.0), Options(min_members=3), (0, 1), back=2.0, at=7.0)
-    world._at(7.1, lambda: world._die(2, Death(2, 0, silent=False, back=None)))
-    report = world.run()
-    assert report.waits and views(world) == {(0, 3)}
+def test_recovery_waits_for_a_member_that_may_be_ahead() -> None:
+    sim = Checkpointing(Schedule(1, 3, 60, limit=60.0), Options(min_members=3), (0, 1), restart_after=2.0, at=7.0)
+    sim._at(7.1, lambda: sim._crash(2, Crash(2, 0, silent=False, restart_after=None)))
+    report = sim.run()
+    assert report.waits and views(sim) == {(0, 3)}
 
 
-def test_the_only_member_is_killed_before_it_has_let_the_second_in() -> None:
-    """Both know of a view in which nobody has a vote any more; the second may know more of it than the first."""
+def test_sole_member_crashes_before_admitting_the_second() -> None:
+    """Both know a view without voters, and the second may have the longer log."""
 
-    class Founded(World):
+    class Founded(Simulator):
         met = False
 
         def _start(self, index: int) -> None:
@@ -68,37 +70,39 @@ def test_the_only_member_is_killed_before_it_has_let_the_second_in() -> None:
             first, second = (self.machines.get(name) for name in ("peer00", "peer01"))
             if not self.met and first is not None and second is not None and second.member.log is not None:
                 self.met = True
-                self._at(self.schedule.seed / 50, lambda: self._kill(first, Death(0, 0, silent=False, back=1.0)))
+                self._at(
+                    self.schedule.seed / 50, lambda: self._kill(first, Crash(0, 0, silent=False, restart_after=1.0))
+                )
             super()._transmit(source, action)
 
     for seed in range(40):
-        world = Founded(Schedule(seed=seed, peers=1, steps=40, late=1))
-        assert world.run().steps == 40
-        assert views(world) <= {(0, 2), (1, 1), (1, 2)}
+        sim = Founded(Schedule(seed=seed, peers=1, steps=40, late=1))
+        assert sim.run().steps == 40
+        assert views(sim) <= {(0, 2), (1, 1), (1, 2)}
 
 
-class KeepingWaves(Waves):
-    keeps = True
+class CheckpointingWaves(CrashWaves):
+    uses_checkpoints = True
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_swarm_outlives_waves_of_deaths(seed: int) -> None:
-    """The oracle sees to it that no epoch has two beginnings, and no step two results in it."""
+def test_swarm_survives_crash_waves(seed: int) -> None:
+    """The invariant checker verifies that each epoch has one start and one result per step."""
     rng = random.Random(seed)
     peers, loss = rng.choice((1, 2, 3, 4)), rng.choice((0.0, 0.1))
-    world = KeepingWaves(
+    sim = CheckpointingWaves(
         Schedule(seed, peers, 60, limit=400.0, loss=loss, lossy_until=50.0), Options(min_members=peers)
     )
-    world.runs = itertools.count(100 * MINUTE, MINUTE)
-    report = world.run()
+    sim.incarnations = itertools.count(100 * MINUTE, MINUTE)
+    report = sim.run()
     assert report.steps == 60 and not report.waits
 
 
-class Plain(World):
-    """Each keeps its newest state every second, as in a plain loop; `link_breaks` cuts all off from each other."""
+class Plain(Simulator):
+    """Checkpoints every second, like a plain training loop; `link_breaks` isolates all members."""
 
-    keeps = True
-    kept_steps = 1
+    uses_checkpoints = True
+    checkpoint_steps = 1
     heals_at = 0.0
 
     def __init__(self, schedule: Schedule, options: Options) -> None:
@@ -108,22 +112,22 @@ class Plain(World):
     def _save(self) -> None:
         for machine in self.machines.values():
             if machine.alive:
-                super()._keep(machine)
+                super()._save_checkpoint(machine)
         self._at(1.0, self._save)
 
-    def _keep(self, machine: Machine) -> None:
-        """Not step by step."""
+    def _save_checkpoint(self, machine: Machine) -> None:
+        """Disable per-step checkpoints."""
 
     def link_breaks(self, seconds: float) -> None:
         self.heals_at = self.now + seconds
 
-    def _tell(self, target: str, event: ev.Event) -> None:
+    def _notify(self, target: str, event: ev.Event) -> None:
         if self.now >= self.heals_at or not isinstance(event, ev.Received):
-            super()._tell(target, event)
+            super()._notify(target, event)
 
 
-def test_of_two_the_one_that_comes_back_is_a_step_ahead() -> None:
-    """Only what it has on its disk tells of that step."""
+def test_member_of_a_pair_restarts_one_step_ahead() -> None:
+    """That step exists only in its checkpoint."""
 
     class Ahead(Plain):
         def _apply(self, machine: Machine, committed: CommittedStep) -> ev.Event:
@@ -131,17 +135,17 @@ def test_of_two_the_one_that_comes_back_is_a_step_ahead() -> None:
             others = [other for other in self.machines.values() if other is not machine]
             if not self.heals_at and machine.step >= 10 and all(other.step < machine.step for other in others):
                 self.link_breaks(6.0)
-                self._at(3.0, lambda: self._kill(machine, Death(machine.index, 0, silent=False, back=1.0)))
+                self._at(3.0, lambda: self._kill(machine, Crash(machine.index, 0, silent=False, restart_after=1.0)))
             return event
 
     for seed in range(6):
-        world = Ahead(Schedule(seed, 2, 60), Options(min_members=2))
-        report = world.run()
-        assert world.heals_at and report.steps == 60 and not report.waits
+        sim = Ahead(Schedule(seed, 2, 60), Options(min_members=2))
+        report = sim.run()
+        assert sim.heals_at and report.steps == 60 and not report.waits
 
 
-def test_who_comes_back_late_to_those_who_went_on_does_not_begin_an_epoch() -> None:
-    """It was alone when it kept its state, and does not reach the others at first."""
+def test_late_restart_does_not_start_a_competing_epoch() -> None:
+    """The member checkpointed while alone and initially cannot reach the others."""
 
     class Early(Plain):
         def _start(self, index: int) -> None:
@@ -153,9 +157,9 @@ def test_who_comes_back_late_to_those_who_went_on_does_not_begin_an_epoch() -> N
                 super()._save()
 
     first, others = frozenset({0}), frozenset({1, 2, 3})
-    cuts = Cut(first, others, 18.0, 26.0), Cut(others, first, 18.0, 26.0)
-    world = Early(Schedule(1, 1, 200, late=3, cuts=cuts), Options())
-    world._at(0.04, world._save)
-    world._at(8.0, lambda: world._kill(world.machines["peer00"], Death(0, 0, silent=False, back=10.0)))
-    report = world.run()
-    assert report.steps == 200 and {epoch for epoch, _ in views(world)} == {0}
+    partitions = Partition(first, others, 18.0, 26.0), Partition(others, first, 18.0, 26.0)
+    sim = Early(Schedule(1, 1, 200, late=3, partitions=partitions), Options())
+    sim._at(0.04, sim._save)
+    sim._at(8.0, lambda: sim._kill(sim.machines["peer00"], Crash(0, 0, silent=False, restart_after=10.0)))
+    report = sim.run()
+    assert report.steps == 200 and {epoch for epoch, _ in views(sim)} == {0}

@@ -1,4 +1,4 @@
-"""What came of a contribution stays good for every attempt at its step, and is not sent again."""
+"""Received chunks stay valid across the attempts at a step and are not retransmitted."""
 
 import msgspec
 import numpy as np
@@ -7,29 +7,29 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective.protocol.context import Offer
+from hydra_node.collective.protocol.context import SignedContribution
 from hydra_node.collective.protocol.contribution_buffer import ContributionBuffer
-from hydra_node.collective.protocol.record import Binding
+from hydra_node.collective.protocol.record import Commitment
 from hydra_node.collective.tensor.piece import Piece, measure
 from hydra_node.collective.tensor.vectors import Vector
-from hydra_node.testing.collective.invariants import ToyKeys
+from hydra_node.testing.collective.invariants import FakeKeys
 
 SIZE = 5000
 CHUNK = 1024
 SWARM = b"swarm"
 
 
-def offer(fill: float = 1.0) -> Offer:
+def signed_contribution(fill: float = 1.0) -> SignedContribution:
     vector: Vector = np.full(SIZE, fill, dtype="<f4")
     piece = measure(vector, SIZE)
-    bare = Binding(SWARM, 3, "a", 7, ((0, 10),), 10, SIZE, piece.digests)
-    binding = msgspec.structs.replace(bare, signature=ToyKeys("a").sign(bare.message()))
-    return Offer(3, ((0, 10),), binding, piece, Telemetry(10, 0.1))
+    bare = Commitment(SWARM, 3, "a", 7, ((0, 10),), 10, SIZE, piece.digests)
+    commitment = msgspec.structs.replace(bare, signature=FakeKeys("a").sign(bare.message()))
+    return SignedContribution(3, ((0, 10),), commitment, piece, Telemetry(10, 0.1))
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5)).map(sorted), min_size=1, max_size=6))
-def test_an_owner_gets_each_number_once_however_often_shards_are_cut(cuts: list[list[int]]) -> None:
-    made, got = offer(), [0] * SIZE
+def test_owner_receives_each_element_once_despite_resharding(cuts: list[list[int]]) -> None:
+    made, got = signed_contribution(), [0] * SIZE
     for first, last in cuts:
         shard = (min(first * CHUNK, SIZE), min(last * CHUNK, SIZE))
         for start, stop in made.unsent(("b", 1), shard):
@@ -37,55 +37,55 @@ def test_an_owner_gets_each_number_once_however_often_shards_are_cut(cuts: list[
         assert all(got[shard[0] : shard[1]]) and max(got, default=0) <= 1
 
 
-def test_shards_of_several_attempts_make_one() -> None:
-    made, shelf = offer(), ContributionBuffer(SWARM, ToyKeys("b"))
-    shelf.put(made.binding, 2 * CHUNK, made.vector.part(2 * CHUNK, 3 * CHUNK))
-    held = shelf.find(3, "a", 7, ((0, 10),))
+def test_shards_from_several_attempts_are_combined() -> None:
+    made, contributions = signed_contribution(), ContributionBuffer(SWARM, FakeKeys("b"))
+    contributions.put(made.commitment, 2 * CHUNK, made.vector.part(2 * CHUNK, 3 * CHUNK))
+    held = contributions.find(3, "a", 7, ((0, 10),))
     assert held is not None and held.part(CHUNK, 3 * CHUNK) is None
-    shelf.put(made.binding, CHUNK, made.vector.part(CHUNK, 2 * CHUNK))
-    shelf.put(made.binding, 3 * CHUNK, made.vector.part(3 * CHUNK, SIZE))
+    contributions.put(made.commitment, CHUNK, made.vector.part(CHUNK, 2 * CHUNK))
+    contributions.put(made.commitment, 3 * CHUNK, made.vector.part(3 * CHUNK, SIZE))
     whole = held.part(CHUNK, SIZE)
-    assert whole is not None and sum(len(numbers) for numbers, _ in whole) == SIZE - CHUNK and not held.fault
-    shelf.forget(before=4)
-    assert shelf.find(3, "a", 7, ((0, 10),)) is None
+    assert whole is not None and sum(len(values) for values, _ in whole) == SIZE - CHUNK and not held.fault
+    contributions.prune(before=4)
+    assert contributions.find(3, "a", 7, ((0, 10),)) is None
 
 
-def other_bytes(made: Offer) -> tuple[Binding, int, Piece]:
-    return made.binding, 0, offer(2.0).vector.part(0, CHUNK)
+def other_bytes(made: SignedContribution) -> tuple[Commitment, int, Piece]:
+    return made.commitment, 0, signed_contribution(2.0).vector.part(0, CHUNK)
 
 
-def too_short(made: Offer) -> tuple[Binding, int, Piece]:
-    return made.binding, 4 * CHUNK, made.vector.part(0, CHUNK)
+def too_short(made: SignedContribution) -> tuple[Commitment, int, Piece]:
+    return made.commitment, 4 * CHUNK, made.vector.part(0, CHUNK)
 
 
-def unsigned(made: Offer) -> tuple[Binding, int, Piece]:
-    return msgspec.structs.replace(made.binding, signature=b""), 0, made.vector.part(0, CHUNK)
+def unsigned(made: SignedContribution) -> tuple[Commitment, int, Piece]:
+    return msgspec.structs.replace(made.commitment, signature=b""), 0, made.vector.part(0, CHUNK)
 
 
-def too_many_samples(made: Offer) -> tuple[Binding, int, Piece]:
-    return msgspec.structs.replace(made.binding, samples=11), 0, made.vector.part(0, CHUNK)
+def too_many_samples(made: SignedContribution) -> tuple[Commitment, int, Piece]:
+    return msgspec.structs.replace(made.commitment, samples=11), 0, made.vector.part(0, CHUNK)
 
 
 @pytest.mark.parametrize(
-    ("lie", "fault"),
+    ("tamper", "fault"),
     [
-        (other_bytes, "not those that it signed"),
+        (other_bytes, "does not match the signed digests"),
         (too_short, "wrong length"),
         (unsigned, "signature"),
         (too_many_samples, "more samples"),
     ],
 )
-def test_what_does_not_fit_is_a_named_fault(lie: object, fault: str) -> None:
-    shelf = ContributionBuffer(SWARM, ToyKeys("b"))
-    assert callable(lie)
-    shelf.put(*lie(offer()))
-    held = shelf.find(3, "a", 7, ((0, 10),))
+def test_invalid_shard_reports_its_fault(tamper: object, fault: str) -> None:
+    contributions = ContributionBuffer(SWARM, FakeKeys("b"))
+    assert callable(tamper)
+    contributions.put(*tamper(signed_contribution()))
+    held = contributions.find(3, "a", 7, ((0, 10),))
     assert held is not None and fault in held.fault and not held.chunks
 
 
-def test_two_contributions_for_the_same_samples_are_a_fault_whatever_their_sender_says_later() -> None:
-    shelf = ContributionBuffer(SWARM, ToyKeys("b"))
-    for made in (offer(1.0), offer(2.0), offer(1.0)):
-        shelf.put(made.binding, 0, made.vector.part(0, CHUNK))
-    held = shelf.find(3, "a", 7, ((0, 10),))
+def test_equivocation_is_a_permanent_fault() -> None:
+    contributions = ContributionBuffer(SWARM, FakeKeys("b"))
+    for made in (signed_contribution(1.0), signed_contribution(2.0), signed_contribution(1.0)):
+        contributions.put(made.commitment, 0, made.vector.part(0, CHUNK))
+    held = contributions.find(3, "a", 7, ((0, 10),))
     assert held is not None and "two different" in held.fault

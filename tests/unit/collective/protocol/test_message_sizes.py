@@ -1,23 +1,23 @@
-"""Everything that members say fits on the wire, also in the largest swarm with a large model."""
+"""Every message fits in a frame, even with the maximum swarm size and a large model."""
 
 import pytest
 
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.record import Binding, StepRecord
+from hydra_node.collective.protocol.record import Commitment, StepRecord
 from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.sharding import LARGEST as GROUP
+from hydra_node.collective.tensor.sharding import MAX_GROUP_SIZE as GROUP
 from hydra_node.collective.tensor.vectors import MAX_CHUNKS
 from hydra_node.p2p.transport.frames import MAX_HEADER
 
-MEMBERS = tuple(f"12D3KooW{place:044}" for place in range(Options().max_members))
+MEMBERS = tuple(f"12D3KooW{index:044}" for index in range(Options().max_members))
 RANGES = ((10**9, 10**9 + 500), (10**9 + 700, 10**9 + 800))
 FENCE = {"height": 10**6, "view": 10**4, "attempt": 100}
 DIGEST = b"d" * 32
 
 
-def binding(peer: str) -> Binding:
-    return Binding(DIGEST, 10**6, peer, 2**40, RANGES, 600, 10**8, (DIGEST,) * MAX_CHUNKS, b"s" * 64)
+def commitment(peer: str) -> Commitment:
+    return Commitment(DIGEST, 10**6, peer, 2**40, RANGES, 600, 10**8, (DIGEST,) * MAX_CHUNKS, b"s" * 64)
 
 
 def record() -> StepRecord:
@@ -48,13 +48,13 @@ def record() -> StepRecord:
 
 LARGEST = [
     msg.Plan(**FENCE, step=10**6, participants=MEMBERS, owners=MEMBERS, ranges=dict.fromkeys(MEMBERS, RANGES)),
-    msg.Shard(binding=binding(MEMBERS[0])),
+    msg.Shard(commitment=commitment(MEMBERS[0])),
     msg.Report(
         **FENCE,
-        received=tuple(msg.Received.of(binding(peer), 0.123) for peer in MEMBERS[:GROUP]),
+        received=tuple(msg.ShardReceipt.of(commitment(peer), 0.123) for peer in MEMBERS[:GROUP]),
         state_digest=DIGEST,
     ),
-    msg.Decide(**FENCE, record=record()),
+    msg.Accept(**FENCE, record=record()),
     msg.Promise(**FENCE, voted_attempt=99, voted=record(), ranges=dict.fromkeys(MEMBERS, RANGES)),
     msg.Value(**FENCE, record=record()),
     msg.Status(incarnation=2**40, genesis=DIGEST, height=10**6, view=10**4, shards=MEMBERS, parts=MEMBERS),

@@ -1,4 +1,4 @@
-"""Records, certificates and the log refuse what does not follow or is not proven."""
+"""Validation of records, certificates and log entries."""
 
 import msgspec
 import numpy as np
@@ -61,18 +61,18 @@ def grow(log: Log) -> Entry:
     return entry
 
 
-def test_a_record_survives_its_canonical_form() -> None:
+def test_record_encoding_round_trips() -> None:
     record, _ = step(new_log())
     assert records.decode(records.encode(record)) == record
 
 
-def test_bytes_that_are_not_canonical_are_refused() -> None:
+def test_non_canonical_encoding_is_rejected() -> None:
     record, _ = step(new_log())
     with pytest.raises(InvalidRecordError):
         records.decode(msgspec.msgpack.encode({**msgspec.to_builtins(record), "type": "step", "more": 1}))
 
 
-def test_a_majority_is_enough_and_a_minority_is_not() -> None:
+def test_certificate_requires_a_quorum() -> None:
     log = new_log()
     record, result = step(log)
     with pytest.raises(InvalidCertificateError):
@@ -81,14 +81,14 @@ def test_a_majority_is_enough_and_a_minority_is_not() -> None:
     assert log.step == 1
 
 
-def test_votes_of_strangers_do_not_count() -> None:
+def test_votes_of_non_members_are_ignored() -> None:
     log = new_log()
     record, result = step(log)
     with pytest.raises(InvalidCertificateError):
         log.append(Entry(record, certify(record, (NAMES[0], NAMES[3])), result))
 
 
-def test_votes_of_two_attempts_do_not_add_up() -> None:
+def test_votes_from_different_attempts_do_not_combine() -> None:
     log = new_log()
     record, result = step(log)
     mixed = certify(record, NAMES[:1], 0).votes | certify(record, NAMES[1:2], 3).votes
@@ -96,32 +96,32 @@ def test_votes_of_two_attempts_do_not_add_up() -> None:
         log.append(Entry(record, msgspec.structs.replace(certify(record, ()), votes=mixed), result))
 
 
-def test_the_first_view_needs_all_of_its_members() -> None:
+def test_genesis_requires_all_signatures() -> None:
     record = first().record
     with pytest.raises(InvalidCertificateError):
         Log(SWARM, KEYS, 10**6, Entry(record, certify(record, NAMES[:2])))
 
 
-def test_a_first_view_with_forged_signatures_is_refused() -> None:
+def test_genesis_with_forged_signatures_is_rejected() -> None:
     record, proof = first().record, first().certificate
     for forged in (dict.fromkeys(proof.votes, bytes(64)), {**proof.votes, NAMES[2]: proof.votes[NAMES[1]]}):
         entry = Entry(record, msgspec.structs.replace(proof, votes=forged))
         with pytest.raises(InvalidCertificateError):
             Log(SWARM, KEYS, 10**6, entry)
         with pytest.raises(InvalidCertificateError):
-            Log.at_border(SWARM, KEYS, 10**6, [entry])
+            Log.from_proof(SWARM, KEYS, 10**6, [entry])
 
 
 @pytest.mark.parametrize(
     "view", [View(1, (), ()), View(1, (NAMES[0], NAMES[0]), (1, 1)), View(1, NAMES[:2], (1,)), View(2, NAMES, (1,) * 4)]
 )
-def test_a_first_view_that_makes_no_sense_is_refused(view: View) -> None:
+def test_malformed_genesis_is_rejected(view: View) -> None:
     record = msgspec.structs.replace(first().record, next=view)
     with pytest.raises(InvalidRecordError):
         Log(SWARM, KEYS, 10**6, Entry(record, certify(record, tuple(set(view.members)))))
 
 
-def test_a_next_view_that_makes_no_sense_is_refused() -> None:
+def test_malformed_view_change_is_rejected() -> None:
     log = new_log()
     for view in (View(2, (), ()), View(2, NAMES[:2], (1,)), View(2, (NAMES[0],) * 2, (1, 1))):
         change = ViewRecord(
@@ -134,21 +134,21 @@ def test_a_next_view_that_makes_no_sense_is_refused() -> None:
 @pytest.mark.parametrize(
     "wrong", [{"previous_digest": b"x" * 32}, {"step": 4}, {"height": 7}, {"view": 2}, {"members": NAMES}]
 )
-def test_what_does_not_follow_is_refused(wrong: dict[str, object]) -> None:
+def test_record_that_does_not_extend_the_log_is_rejected(wrong: dict[str, object]) -> None:
     log = new_log()
     record, result = step(log, **wrong)
     with pytest.raises(InvalidRecordError):
         log.append(Entry(record, certify(record, NAMES[:3]), result))
 
 
-def test_another_result_than_the_recorded_is_refused() -> None:
+def test_result_digest_mismatch_is_rejected() -> None:
     log = new_log()
     record, result = step(log)
     with pytest.raises(InvalidRecordError):
         log.append(Entry(record, certify(record, NAMES[:3]), memoryview(bytes(result[:-4]) + bytes(4))))
 
 
-def test_a_proof_brings_a_stranger_to_the_border() -> None:
+def test_proof_rebuilds_the_log_at_a_commit_point() -> None:
     log = new_log()
     grow(log)
     view = View(2, NAMES, (1, 1, 1, 1))
@@ -158,18 +158,18 @@ def test_a_proof_brings_a_stranger_to_the_border() -> None:
     log.append(Entry(change, certify(change, NAMES[:2])))
     record, result = step(log)
     log.append(Entry(record, certify(record, NAMES[:3]), result))
-    border = log.border(2)
-    assert border is not None
-    proof = log.proof(border)
-    other = Log.at_border(SWARM, KEYS, 10**6, proof)
+    commit_point = log.commit_point(2)
+    assert commit_point is not None
+    proof = log.proof(commit_point)
+    other = Log.from_proof(SWARM, KEYS, 10**6, proof)
     assert (other.height, other.head, other.step, other.view) == (log.height, log.head, log.step, view)
     entry = grow(log)
     other.append(entry)
     with pytest.raises(InvalidRecordError):
-        Log.at_border(SWARM, KEYS, 10**6, [proof[0], proof[2]])
+        Log.from_proof(SWARM, KEYS, 10**6, [proof[0], proof[2]])
 
 
-def test_history_is_bounded_and_says_when_it_does_not_reach_back() -> None:
+def test_history_is_bounded_and_reports_compaction() -> None:
     log = Log(SWARM, KEYS, 100, first())
     for _ in range(20):
         grow(log)
@@ -177,9 +177,9 @@ def test_history_is_bounded_and_says_when_it_does_not_reach_back() -> None:
     assert [entry.record.height for entry in log.since(log.height - 2, 10**6) or ()] == [19, 20]
 
 
-def test_contributions_are_vouched_for_by_their_senders() -> None:
+def test_contributions_are_signed_by_their_senders() -> None:
     peer = NAMES[0]
-    message = records.binding_message(SWARM, 0, peer, 1, ((0, 4),), 4, b"d" * 32)
+    message = records.commitment_message(SWARM, 0, peer, 1, ((0, 4),), 4, b"d" * 32)
     signature = IdentityKeys(IDENTITIES[peer]).sign(message)
     record, _ = step(
         new_log(),

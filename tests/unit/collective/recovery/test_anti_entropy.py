@@ -1,4 +1,4 @@
-"""A member that others have passed asks for what it lacks: not at once, but again and again."""
+"""A lagging member requests missing entries after a grace period, then retries."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -10,15 +10,15 @@ from hydra_node.collective.protocol.log import Log
 from hydra_node.collective.recovery.anti_entropy import AntiEntropy
 
 
-def test_what_does_not_come_is_asked_for_at_the_same_pace() -> None:
+def test_requests_are_retried_at_a_constant_interval() -> None:
     asked: list[float] = []
     now = 10.0
     context = SimpleNamespace(incarnation=1, options=Options(), send=lambda *_: asked.append(now))
     own = SimpleNamespace(genesis=b"", height=5, view=SimpleNamespace(number=1))
-    slot = SimpleNamespace(round=SimpleNamespace(started=6.0), lacking=dict[str, Any])
+    slot = SimpleNamespace(round=SimpleNamespace(started=6.0), status_fields=dict[str, Any])
     others = AntiEntropy(cast(Context, context))
     while now < 30.0:
-        others.beat()
-        others.ask_entries("ahead", 6, cast(Log, own), cast(Slot, slot), now)
+        others.on_heartbeat()
+        others.request_entries("ahead", 6, cast(Log, own), cast(Slot, slot), now)
         now += 0.5
     assert asked == [14.0, 18.0, 22.0, 26.0]

@@ -1,4 +1,4 @@
-"""Somebody catches up: each entry comes to it about once, however far behind it is and however long applying takes."""
+"""A learner receives each entry about once, regardless of its lag and apply time."""
 
 import numpy as np
 import pytest
@@ -8,12 +8,12 @@ from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.record import StepRecord
-from hydra_node.testing.collective.schedule import Death, Schedule
-from hydra_node.testing.collective.simulator import Machine, World
+from hydra_node.testing.collective.schedule import Crash, Schedule
+from hydra_node.testing.collective.simulator import Machine, Simulator
 
 
-class Watched(World):
-    """Counts what is sent to those who catch up."""
+class Watched(Simulator):
+    """Counts the data sent to learners."""
 
     def __init__(self, schedule: Schedule) -> None:
         super().__init__(schedule)
@@ -31,17 +31,17 @@ class Watched(World):
         super()._transmit(source, action)
 
 
-def test_a_member_that_returns_far_behind_is_sent_each_entry_once_or_twice() -> None:
-    world = Watched(Schedule(seed=21, peers=4, steps=120, deaths=(Death(2, 150, False, 15.0),)))
-    report = world.run()
-    log = world.machines["peer00"].member.log
+def test_lagging_member_receives_each_entry_at_most_twice() -> None:
+    sim = Watched(Schedule(seed=21, peers=4, steps=120, crashes=(Crash(2, 150, False, 15.0),)))
+    report = sim.run()
+    log = sim.machines["peer00"].member.log
     assert log is not None and report.views == 3
-    assert world.entries <= 2 * log.height
-    assert world.asked <= log.height
+    assert sim.entries <= 2 * log.height
+    assert sim.asked <= log.height
 
 
-class SlowState(World):
-    """A state takes as long to arrive as ten steps to be taken."""
+class SlowState(Simulator):
+    """A snapshot transfer takes ten steps."""
 
     states = 0
 
@@ -53,38 +53,38 @@ class SlowState(World):
         self._at(late, lambda: super(SlowState, self)._deliver(source, target, message))
 
 
-FORGETFUL = Options(min_members=4, history_bytes=0)
-"""Nobody keeps more than the newest result for long."""
+NO_HISTORY = Options(min_members=4, history_bytes=0)
+"""Retains only the latest result."""
 
 
-def test_a_state_travels_once_though_the_others_go_on_meanwhile() -> None:
-    world = SlowState(Schedule(seed=3, peers=4, steps=80, deaths=(Death(2, 150, False, 2.0),)), options=FORGETFUL)
-    assert world.run().views == 3
-    assert world.states == 1
+def test_snapshot_is_sent_once_while_training_continues() -> None:
+    sim = SlowState(Schedule(seed=3, peers=4, steps=80, crashes=(Crash(2, 150, False, 2.0),)), options=NO_HISTORY)
+    assert sim.run().views == 3
+    assert sim.states == 1
 
 
 @pytest.mark.parametrize("odd", [0, 2])
-def test_who_differs_comes_to_the_others_state_though_they_go_on_meanwhile(odd: int) -> None:
-    """The leader and another one; the world checks that all end alike."""
-    world = SlowState(Schedule(seed=3, peers=4, steps=80), options=FORGETFUL)
-    world.machines[f"peer{odd:02d}"].parameters += np.float32(1)
-    world.run()
-    assert world.states <= 2
-    log = world.machines["peer01"].member.log
+def test_diverged_member_resyncs_while_training_continues(odd: int) -> None:
+    """Covers the leader and a follower; the simulator checks convergence."""
+    sim = SlowState(Schedule(seed=3, peers=4, steps=80), options=NO_HISTORY)
+    sim.machines[f"peer{odd:02d}"].parameters += np.float32(1)
+    sim.run()
+    assert sim.states <= 2
+    log = sim.machines["peer01"].member.log
     assert log is not None and len(log.view.members) == 4
 
 
-def test_a_newcomer_whose_connection_to_the_leader_broke_once_is_admitted_all_the_same() -> None:
-    class Broken(World):
+def test_learner_is_admitted_after_a_disconnect_from_the_leader() -> None:
+    class Broken(Simulator):
         def _deliver(self, source: str, target: str, message: msg.Message) -> None:
             super()._deliver(source, target, message)
             if target == "peer04" and isinstance(message, msg.Committed):
-                self._tell(target, ev.PeerDown("peer00"))
+                self._notify(target, ev.PeerDown("peer00"))
 
     assert Broken(Schedule(seed=9, peers=4, steps=60, late=1)).run().views == 2
 
 
-def test_a_newcomer_waits_for_those_who_had_no_reason_to_speak_to_it_before() -> None:
+def test_new_member_does_not_suspect_peers_for_earlier_silence() -> None:
     records: list[StepRecord] = []
 
     class Recording(Member):
@@ -94,15 +94,15 @@ def test_a_newcomer_waits_for_those_who_had_no_reason_to_speak_to_it_before() ->
             return actions
 
     for seed in range(5):
-        World(Schedule(seed=seed, peers=4, steps=120, deaths=(Death(2, 150, False, 15.0),)), Recording).run()
+        Simulator(Schedule(seed=seed, peers=4, steps=120, crashes=(Crash(2, 150, False, 15.0),)), Recording).run()
     together = [record for record in records if len(record.members) == 4 and record.view > 0]
     assert together
     assert all(set(record.contributors) == set(record.members) for record in together)
 
 
-def test_two_who_join_one_at_the_same_time_do_not_wait_for_each_other() -> None:
-    class Founded(World):
-        """The first begins alone, which those who come later never do."""
+def test_concurrent_learners_do_not_wait_for_each_other() -> None:
+    class Founded(Simulator):
+        """Only the first peer may bootstrap alone."""
 
         def _start(self, index: int) -> None:
             self.options = Options(min_members=min(2, index + 1))
@@ -112,9 +112,9 @@ def test_two_who_join_one_at_the_same_time_do_not_wait_for_each_other() -> None:
         assert Founded(Schedule(seed=seed, peers=1, steps=100, late=2, limit=60.0)).run().steps == 100
 
 
-def test_a_slow_donor_whose_chunk_comes_when_others_were_asked_is_not_taken_for_a_liar() -> None:
-    class Late(World):
-        """The first chunk takes longer than its receiver waits."""
+def test_slow_donor_is_not_distrusted_for_a_late_chunk() -> None:
+    class Late(Simulator):
+        """The first chunk arrives after the receiver's timeout."""
 
         slow = 30.0
 
@@ -124,6 +124,6 @@ def test_a_slow_donor_whose_chunk_comes_when_others_were_asked_is_not_taken_for_
                 late, self.slow = self.slow, 0.0
             self._at(late, lambda: super(Late, self)._deliver(source, target, message))
 
-    world = Late(Schedule(seed=3, peers=4, steps=200, deaths=(Death(2, 150, False, 2.0),)), options=FORGETFUL)
-    world.run()
-    assert not any(machine.member.context.distrusted for machine in world.machines.values())
+    sim = Late(Schedule(seed=3, peers=4, steps=200, crashes=(Crash(2, 150, False, 2.0),)), options=NO_HISTORY)
+    sim.run()
+    assert not any(machine.member.context.distrusted for machine in sim.machines.values())

@@ -1,4 +1,4 @@
-"""A state comes whole, whatever becomes of those who send it, and from several of them at a time."""
+"""Snapshots download from several donors in parallel and survive donor failures."""
 
 import heapq
 import random
@@ -18,36 +18,36 @@ from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.recovery import state_download, state_transfer
-from hydra_node.collective.recovery.state_download import MIN_CHUNK, Question, StateDownload
-from hydra_node.testing.collective.invariants import ToyKeys
-from hydra_node.testing.collective.schedule import Death, Schedule
-from hydra_node.testing.collective.simulator import World
+from hydra_node.collective.recovery.state_download import MIN_CHUNK, RangeRequest, StateDownload
+from hydra_node.testing.collective.invariants import FakeKeys
+from hydra_node.testing.collective.schedule import Crash, Schedule
+from hydra_node.testing.collective.simulator import Simulator
 
 
 def some_log() -> Log:
     record = records.genesis(b"swarm", ("a",), (1,), 0)
     digest = records.digest(record)
-    vote = ToyKeys("a").sign(certificates.ballot(b"swarm", record.view, 0, 0, digest))
-    return Log(b"swarm", ToyKeys("a"), 0, Entry(record, Certificate(digest, 0, record.view, 0, {"a": vote})))
+    vote = FakeKeys("a").sign(certificates.ballot(b"swarm", record.view, 0, 0, digest))
+    return Log(b"swarm", FakeKeys("a"), 0, Entry(record, Certificate(digest, 0, record.view, 0, {"a": vote})))
 
 
 @given(st.integers(0, 40 * MIN_CHUNK), st.integers(0, 2**32))
-def test_a_state_comes_whole_from_sources_that_come_and_go(size: int, seed: int) -> None:
+def test_download_completes_under_donor_churn(size: int, seed: int) -> None:
     rng = random.Random(seed)
     state = np.random.default_rng(seed).integers(0, 256, size, np.uint8)
     download = StateDownload(some_log(), size, 0.0)
-    under_way: list[Question] = []
+    under_way: list[RangeRequest] = []
     for turn in range(10_000):
         if not download.sources or rng.random() < 0.1:
             download.add(f"source {turn}")
         elif rng.random() < 0.1:
             download.drop(rng.choice(download.sources))
-        under_way += download.questions(turn)
+        under_way += download.next_requests(turn)
         if not under_way:
             continue
         source, start, stop = under_way.pop(rng.randrange(len(under_way)))
         wrong = rng.random() < 0.05
-        download.take(source, start + wrong, state[start:stop].data, turn)
+        download.on_chunk(source, start + wrong, state[start:stop].data, turn)
         if download.done:
             break
     assert download.done
@@ -56,12 +56,12 @@ def test_a_state_comes_whole_from_sources_that_come_and_go(size: int, seed: int)
 
 @pytest.fixture
 def many_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The simulator's small state has a few dozen."""
+    """Split the simulator's small state into a few dozen chunks."""
     monkeypatch.setattr(state_download, "MIN_CHUNK", 256)
 
 
-class LongSteps(World):
-    """A step takes much longer than a state, whose chunks come one second apart from each member."""
+class LongSteps(Simulator):
+    """Steps take much longer than a snapshot transfer, and each donor sends one chunk per second."""
 
     gradient_seconds = (20.0, 30.0)
 
@@ -80,20 +80,20 @@ class LongSteps(World):
 
 
 def returning(kind: type[LongSteps] = LongSteps) -> LongSteps:
-    """One member comes back when nobody keeps the entries that it lacks."""
-    schedule = Schedule(seed=1, peers=4, steps=12, deaths=(Death(3, 120, False, 90.0),), limit=1000.0)
-    world = kind(schedule, Options(min_members=4, history_bytes=0, floor=60.0))
-    world.run()
-    return world
+    """Restart one member after the entries it needs were compacted."""
+    schedule = Schedule(seed=1, peers=4, steps=12, crashes=(Crash(3, 120, False, 90.0),), limit=1000.0)
+    sim = kind(schedule, Options(min_members=4, history_bytes=0, min_timeout=60.0))
+    sim.run()
+    return sim
 
 
 @pytest.mark.usefixtures("many_chunks")
-def test_where_a_state_takes_long_several_members_send_it() -> None:
+def test_slow_download_uses_several_donors() -> None:
     assert len(returning().chunks) > 1
 
 
 @pytest.mark.usefixtures("many_chunks")
-def test_a_state_need_not_begin_anew_if_its_sender_dies(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_download_resumes_after_its_donor_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[StateDownload] = []
 
     class Counted(StateDownload):
@@ -102,11 +102,11 @@ def test_a_state_need_not_begin_anew_if_its_sender_dies(monkeypatch: pytest.Monk
             begun.append(self)
 
     class Dying(LongSteps):
-        """The first to send a chunk dies when it has arrived."""
+        """The first donor crashes once its chunk is delivered."""
 
         def _deliver(self, source: str, target: str, message: msg.Message) -> None:
             if isinstance(message, msg.Chunk) and not self.chunks:
-                self._at(1.1, lambda: self._kill(self.machines[source], Death(0, 0, False, None)))
+                self._at(1.1, lambda: self._kill(self.machines[source], Crash(0, 0, False, None)))
             super()._deliver(source, target, message)
 
     monkeypatch.setattr(state_transfer, "StateDownload", Counted)
@@ -115,53 +115,53 @@ def test_a_state_need_not_begin_anew_if_its_sender_dies(monkeypatch: pytest.Monk
 
 
 @pytest.mark.usefixtures("many_chunks")
-def test_after_a_false_state_the_next_comes_from_one_alone_and_nobody_honest_is_distrusted() -> None:
+def test_corrupt_snapshot_falls_back_to_one_donor_without_distrusting_honest_peers() -> None:
     class Poisoned(LongSteps):
-        """Whoever helps the first one sends something else."""
+        """Every donor after the first sends corrupt chunks."""
 
         def _deliver(self, source: str, target: str, message: msg.Message) -> None:
-            if isinstance(message, msg.Chunk) and self.chunks and source not in self.chunks and not self.liars:
-                self.liars.add(source)
-            if isinstance(message, msg.Chunk) and source in self.liars:
+            if isinstance(message, msg.Chunk) and self.chunks and source not in self.chunks and not self.byzantine:
+                self.byzantine.add(source)
+            if isinstance(message, msg.Chunk) and source in self.byzantine:
                 message = msgspec.structs.replace(message, payload=(memoryview(b"\xff" * len(message.payload[0])),))
             super()._deliver(source, target, message)
 
-    world = returning(Poisoned)
-    assert world.liars
-    for machine in world.machines.values():
-        assert machine.member.context.distrusted <= world.liars
+    sim = returning(Poisoned)
+    assert sim.byzantine
+    for machine in sim.machines.values():
+        assert machine.member.context.distrusted <= sim.byzantine
 
 
-def run_until(world: World, step: int) -> None:
-    while world.machines["peer00"].step < step:
-        world.now, _, action = heapq.heappop(world._queue)
+def run_until(sim: Simulator, step: int) -> None:
+    while sim.machines["peer00"].step < step:
+        sim.now, _, action = heapq.heappop(sim._queue)
         action()
 
 
-def test_one_newcomer_does_not_take_anothers_state_away() -> None:
-    """One still fetches the state of the step before when another one comes."""
-    world = World(Schedule(seed=1, peers=3, steps=10**6, late=2), options=Options(min_members=3))
-    giver = world.machines["peer00"].member
-    said: list[ev.Send] = []
+def test_new_request_does_not_evict_a_snapshot_in_use() -> None:
+    """One learner is still downloading the previous step's snapshot when another arrives."""
+    sim = Simulator(Schedule(seed=1, peers=3, steps=10**6, late=2), options=Options(min_members=3))
+    giver = sim.machines["peer00"].member
+    outgoing: list[ev.Send] = []
 
     def hear(peer: str, message: msg.Message) -> None:
-        for action in giver.handle(ev.Received(peer, message), world.now):
-            if isinstance(action, ev.AskState):
-                state = ev.StateTaken(world.machines["peer00"].step, bytes(100))
-                said.extend(each for each in giver.handle(state, world.now) if isinstance(each, ev.Send))
+        for action in giver.handle(ev.Received(peer, message), sim.now):
+            if isinstance(action, ev.RequestSnapshot):
+                state = ev.SnapshotTaken(sim.machines["peer00"].step, bytes(100))
+                outgoing.extend(each for each in giver.handle(state, sim.now) if isinstance(each, ev.Send))
             elif isinstance(action, ev.Send):
-                said.append(action)
+                outgoing.append(action)
 
     def offers() -> dict[str, int]:
-        return {each.to: each.message.step for each in said if isinstance(each.message, msg.StateOffer)}
+        return {each.to: each.message.step for each in outgoing if isinstance(each.message, msg.StateOffer)}
 
-    run_until(world, 5)
+    run_until(sim, 5)
     hear("first", msg.StateRequest())
-    run_until(world, 8)
+    run_until(sim, 8)
     hear("second", msg.StateRequest())
     first, second = offers()["first"], offers()["second"]
     assert first < second
     for peer, step in (("first", first), ("second", second)):
         hear(peer, msg.ChunkRequest(step=step, start=0, stop=100))
-        assert isinstance(said[-1].message, msg.Chunk)
-        assert said[-1].to == peer
+        assert isinstance(outgoing[-1].message, msg.Chunk)
+        assert outgoing[-1].to == peer

@@ -1,4 +1,4 @@
-"""What a workload answers is checked where it is made: nobody else could say whose mistake it was."""
+"""Workload outputs are validated on the member that produces them."""
 
 from typing import Any
 
@@ -10,32 +10,32 @@ from hydra_node.collective.errors import InvalidContributionError, InvalidPlanne
 from hydra_node.collective.protocol.workload import Contribution
 from hydra_node.collective.runtime import validation
 
-NUMBERS = np.ones(3, np.float32)
+VALUES = np.ones(3, np.float32)
 
 
 @pytest.mark.parametrize(
     "vector", [[1.0, 2.0], np.ones(3), np.ones((3, 1), np.float32), np.ones(0, np.float32), None], ids=str
 )
-def test_a_vector_must_be_one_dimension_of_float32(vector: Any) -> None:
+def test_vector_must_be_1d_float32(vector: Any) -> None:
     with pytest.raises(InvalidContributionError, match="contribution to step 4"):
-        validation.contribution(Contribution(vector, 1, Telemetry(1, 0.1)), 4)
+        validation.validate_contribution(Contribution(vector, 1, Telemetry(1, 0.1)), 4)
 
 
 @pytest.mark.parametrize("samples", [3.0, -1, None, "3"])
-def test_samples_must_be_counted(samples: Any) -> None:
+def test_sample_count_must_be_a_non_negative_integer(samples: Any) -> None:
     with pytest.raises(InvalidContributionError, match="samples"):
-        validation.contribution(Contribution(NUMBERS, samples, Telemetry(1, 0.1)), 4)
+        validation.validate_contribution(Contribution(VALUES, samples, Telemetry(1, 0.1)), 4)
 
 
-def test_counts_of_numpy_are_as_good_as_others() -> None:
+def test_numpy_integers_are_accepted() -> None:
     counted: Any = np.int64(3)
-    given = validation.contribution(Contribution(NUMBERS, counted, Telemetry(counted, 0.1)), 4)
+    given = validation.validate_contribution(Contribution(VALUES, counted, Telemetry(counted, 0.1)), 4)
     assert type(given.samples) is type(given.telemetry.samples) is int
-    planned = validation.plan({"a": ((counted, counted + 1),)}, 4)
+    planned = validation.validate_plan({"a": ((counted, counted + 1),)}, 4)
     assert planned == {"a": ((3, 4),)} and type(planned["a"][0][0]) is int
 
 
-def test_a_plan_has_whole_numbers() -> None:
+def test_plan_bounds_must_be_integers() -> None:
     halves: Any = {"a": ((0, 5 / 2),)}
     with pytest.raises(InvalidPlannedRangesError, match="plan of step 4"):
-        validation.plan(halves, 4)
+        validation.validate_plan(halves, 4)

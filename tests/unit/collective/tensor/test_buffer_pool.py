@@ -1,10 +1,10 @@
-"""Memory is used again when, and only when, nobody can see it any more."""
+"""Buffers are reused if and only if they are no longer referenced."""
 
 import numpy as np
 
-from hydra_node.collective.protocol.events import Place
+from hydra_node.collective.protocol.events import ResultPosition
 from hydra_node.collective.runtime.result_buffer import ResultBuffer
-from hydra_node.collective.tensor.buffer_pool import Buffers
+from hydra_node.collective.tensor.buffer_pool import BufferPool
 from hydra_node.collective.tensor.piece import join, measure
 from hydra_node.collective.tensor.vectors import raw
 
@@ -13,8 +13,8 @@ def address(vector: np.ndarray) -> int:
     return vector.__array_interface__["data"][0]
 
 
-def test_a_buffer_comes_again_when_its_last_view_is_gone() -> None:
-    buffers = Buffers()
+def test_buffer_is_reused_after_its_last_view_is_released() -> None:
+    buffers = BufferPool()
     vector = buffers.take(1000)
     where = address(vector)
     view = raw(vector[10:20])
@@ -25,18 +25,18 @@ def test_a_buffer_comes_again_when_its_last_view_is_gone() -> None:
     assert address(buffers.take(1000)) == where
 
 
-def test_lengths_that_are_used_no_more_are_not_kept() -> None:
-    buffers = Buffers()
+def test_unused_lengths_are_evicted() -> None:
+    buffers = BufferPool()
     for length in range(1000, 1100):
         buffers.take(length)
-    assert len(buffers._all) == 1
+    assert len(buffers._buffers) == 1
 
 
-def test_parts_of_a_result_land_side_by_side_and_none_is_written_twice() -> None:
-    landing = ResultBuffer()
-    landing.size = 4096
-    parts = [landing.take(Place(1, 1, 0, 4096, at), 1024) for at in range(0, 4096, 1024)]
-    again = landing.take(Place(1, 1, 0, 4096, 1024), 1024)
+def test_result_parts_are_contiguous_and_never_overwritten() -> None:
+    results = ResultBuffer()
+    results.size = 4096
+    parts = [results.take(ResultPosition(1, 1, 0, 4096, at), 1024) for at in range(0, 4096, 1024)]
+    again = results.take(ResultPosition(1, 1, 0, 4096, 1024), 1024)
     for number, part in enumerate(parts):
         part[:] = number
     again[:] = 99
@@ -45,10 +45,10 @@ def test_parts_of_a_result_land_side_by_side_and_none_is_written_twice() -> None
     assert np.array_equal(whole, np.repeat(np.arange(4, dtype="<f4"), 1024))
 
 
-def test_places_outside_the_result_get_memory_of_their_own() -> None:
-    landing = ResultBuffer()
-    landing.size = 4096
-    inside = landing.take(Place(1, 1, 0, 4096, 0), 4096)
-    for place, length in ((Place(1, 1, 0, 4096, 4000), 1024), (Place(1, 1, 0, 9999, 0), 1024)):
-        room = landing.take(place, length)
+def test_out_of_range_positions_get_separate_memory() -> None:
+    results = ResultBuffer()
+    results.size = 4096
+    inside = results.take(ResultPosition(1, 1, 0, 4096, 0), 4096)
+    for index, length in ((ResultPosition(1, 1, 0, 4096, 4000), 1024), (ResultPosition(1, 1, 0, 9999, 0), 1024)):
+        room = results.take(index, length)
         assert len(room) == length and not np.shares_memory(room, inside)

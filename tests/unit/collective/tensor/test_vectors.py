@@ -14,7 +14,7 @@ from hydra_node.collective.tensor.piece import join, measure
 
 @given(st.integers(1, 300_000), st.integers(1, 40))
 def test_shards_cover_a_vector_once_and_in_order(size: int, count: int) -> None:
-    peers = tuple(f"p{place}" for place in range(count))
+    peers = tuple(f"p{index}" for index in range(count))
     layout = list(vectors.shards(size, peers).values())
     assert layout[0][0] == 0 and layout[-1][1] == size
     assert all(one[1] == two[0] for one, two in pairwise(layout))
@@ -22,7 +22,7 @@ def test_shards_cover_a_vector_once_and_in_order(size: int, count: int) -> None:
     assert max(stop - start for start, stop in layout) <= (size // chunk // count + 2) * chunk
 
 
-def test_a_digest_is_that_of_length_and_chunk_hashes() -> None:
+def test_digest_covers_length_and_chunk_hashes() -> None:
     vector = np.arange(3000, dtype="<f4")
     data = vector.tobytes()
     chunks = [blake3(data[at : at + 4096]).digest() for at in range(0, len(data), 4096)]
@@ -30,7 +30,7 @@ def test_a_digest_is_that_of_length_and_chunk_hashes() -> None:
     assert vectors.vector_digest(vector) == wanted
 
 
-def test_pieces_are_measured_once_for_all_their_owners() -> None:
+def test_pieces_are_hashed_once_for_all_owners() -> None:
     vector = np.random.default_rng(1).standard_normal(200_000).astype("<f4")
     whole = measure(vector, len(vector))
     assert vectors.combine(len(vector), whole.digests) == vectors.vector_digest(vector)
@@ -40,17 +40,17 @@ def test_pieces_are_measured_once_for_all_their_owners() -> None:
         assert sum(own.norms) == pytest.approx(float(np.square(vector[start:stop].astype(float)).sum()), rel=1e-5)
 
 
-def test_pieces_that_lie_side_by_side_are_joined_without_a_copy() -> None:
+def test_contiguous_pieces_are_joined_without_a_copy() -> None:
     buffer = np.arange(5000, dtype="<f4")
     pieces = [measure(buffer[at : at + 1024], 4096) for at in range(0, 4096, 1024)]
     whole = join(pieces)
     assert np.shares_memory(whole, buffer) and np.array_equal(whole, buffer[:4096])
-    pieces[2] = measure(pieces[2].numbers.copy(), 4096)
+    pieces[2] = measure(pieces[2].values.copy(), 4096)
     assert np.array_equal(join(pieces), buffer[:4096]) and not np.shares_memory(join(pieces), buffer)
 
 
 @given(st.lists(st.integers(0, 3), min_size=2, max_size=9), st.integers(0, 2**32), st.data())
-def test_a_sum_in_several_turns_has_the_same_bits(samples: list[int], seed: int, data: st.DataObject) -> None:
+def test_split_sum_is_bit_identical(samples: list[int], seed: int, data: st.DataObject) -> None:
     rng = np.random.default_rng(seed)
     parts = [(rng.integers(-1, 2, 50) * rng.standard_normal(50)).astype("<f4") for _ in samples]
     weights = vectors.weights(samples, [1.0] * len(samples))
@@ -62,7 +62,7 @@ def test_a_sum_in_several_turns_has_the_same_bits(samples: list[int], seed: int,
 
 
 @given(st.lists(st.integers(0, 100), min_size=1, max_size=9), st.integers(0, 2**32))
-def test_the_mean_is_the_float64_one(samples: list[int], seed: int) -> None:
+def test_mean_matches_the_float64_reference(samples: list[int], seed: int) -> None:
     rng = np.random.default_rng(seed)
     parts = [rng.standard_normal(50).astype("<f4") for _ in samples]
     got = vectors.weighted_mean(parts, samples, [1.0] * len(samples))
@@ -80,7 +80,7 @@ def test_honest_contributions_are_not_clipped() -> None:
         assert vectors.clip_factors(norms, samples, 4.0) == (1.0,) * 6
 
 
-def test_a_huge_contribution_is_cut_to_its_radius() -> None:
+def test_huge_contribution_is_clipped_to_its_radius() -> None:
     factors = vectors.clip_factors([1.0, 1.0, 1e9, 1.0], [16, 16, 16, 16], 4.0)
     assert factors == (1.0, 1.0, pytest.approx(4.0 * 2.0 / 1e9), 1.0)
 
@@ -89,7 +89,7 @@ def test_a_tiny_minority_cannot_clip_the_honest() -> None:
     assert vectors.clip_factors([0.0, 1.0, 1.1, 1.2], [8, 8, 8, 8], 4.0) == (1.0,) * 4
 
 
-def test_no_finite_looking_sum_hides_what_is_not_finite() -> None:
+def test_squared_norm_detects_non_finite_values() -> None:
     for bad in (np.nan, np.inf, -np.inf):
         part = np.ones(10, dtype="<f4")
         part[3] = bad
