@@ -197,8 +197,8 @@ def test_forged_entries_do_not_count() -> None:
     assert "another swarm" in refused(swarm, forge(entry, record=other))[0]
     assert "not of step 1" in refused(swarm, forge(entry, step=1))[0]
     assert "no step 8" in refused(swarm, forge(entry, step=8))[0]
-    assert "cannot be read" in refused(swarm, forge(entry, record=b"\xff"))[0]
-    assert "cannot be read" in refused(swarm, forge(entry, certificate=b""))[0]
+    assert "cannot decode record" in refused(swarm, forge(entry, record=b"\xff"))[0]
+    assert "cannot decode certificate" in refused(swarm, forge(entry, certificate=b""))[0]
 
 
 def test_a_false_certificate_beside_a_true_one_harms_nobody() -> None:
