@@ -1,7 +1,7 @@
-"""How this process asks the system for memory.
+"""glibc malloc tuning.
 
-Every step of a training needs the same large vectors again. The C library of Linux gives each back to the system as
-soon as it is free, and gets new pages for the next one, which the system clears one by one: a fifth of a step's time.
+Every training step allocates the same large buffers. By default glibc returns each one to the kernel when it is freed,
+so the next step faults in and zeroes new pages, which takes about 20% of the step time.
 """
 
 import ctypes
@@ -11,17 +11,16 @@ _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 """Parameters of `mallopt`, from glibc's malloc.h."""
 
 
-def keep_freed() -> None:
-    """From now on freed memory stays with this process, for whatever it needs next: it holds what it once needed.
+def retain_freed_memory() -> None:
+    """Make malloc retain freed memory for reuse, so that the resident set stays at its peak.
 
-    Best called first of all: threads that run already may keep to the old way. Does nothing where the C library has
-    no such setting.
+    Call this at startup: running threads may keep their own arenas. Does nothing if the C library lacks `mallopt`.
     """
     if sys.platform != "linux":
         return
     library = ctypes.CDLL(None)
     if hasattr(library, "mallopt"):
-        # one heap for all threads: only that one can grow without bound, and what a thread frees another can use
+        # Only the main arena can grow without bound, and sharing it lets threads reuse each other's freed memory.
         library.mallopt(_ARENA_MAX, 1)
         library.mallopt(_MMAP_THRESHOLD, 2**30)
         library.mallopt(_TRIM_THRESHOLD, 2**31 - 1)

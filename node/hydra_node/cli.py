@@ -1,4 +1,4 @@
-"""`hydra-node`: everything a sponsor, a contributor or a trainer does."""
+"""The `hydra-node` CLI for sponsors, data contributors and trainers."""
 
 from __future__ import annotations
 
@@ -29,9 +29,8 @@ app = typer.Typer(
     no_args_is_help=True,
     add_completion=True,
     pretty_exceptions_enable=False,
-    # Plain help: the other form cuts names of options on a narrow terminal.
+    # Rich help truncates option names on narrow terminals.
     rich_markup_mode=None,
-    help="Train a model together with people you do not have to trust; be paid for what was verified.",
     epilog=entry.EXIT_STATUS,
 )
 app.command("demo")(demo.demo)
@@ -58,8 +57,8 @@ app.command("stake-and-train")(train.stake_and_train)
 
 
 @app.callback()
-def top(*, version: entry.VersionOption = False) -> None:
-    """Train a model together with people you do not have to trust; be paid for what was verified."""
+def root(*, version: entry.VersionOption = False) -> None:
+    """Train models with untrusted peers and earn rewards for verified data and compute."""
 
 
 def main() -> None:

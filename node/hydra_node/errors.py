@@ -1,4 +1,4 @@
-"""The base of every error that a person may see."""
+"""The base class of user-facing errors."""
 
 from __future__ import annotations
 
@@ -11,10 +11,15 @@ if TYPE_CHECKING:
 
 
 class HydraError(Exception):
-    """Something a user can understand and act on.
+    """Base class of all errors that a user can act on.
 
-    `what` says what happened, `expected` what should have been there, `remedy` what to do next. The command
-    line prints the three in one line and exits with status 2.
+    `str(error)` is "{what}; expected {expected}; {remedy}", omitting empty parts. The CLI prints it and exits with
+    status 2. Each argument is also available as an attribute.
+
+    Args:
+        what: What went wrong, including the offending value.
+        expected: The expected value or condition, such as "an amount above 0 HYDRA".
+        remedy: How to fix the problem, such as a command to run.
     """
 
     def __init__(self, what: str, *, expected: str = "", remedy: str = "") -> None:
@@ -32,15 +37,15 @@ class HydraError(Exception):
         return "; ".join(parts)
 
 
-def first_fault(error: ValidationError, fields: Iterable[str]) -> tuple[str, str]:
-    """Where a document is wrong, and how. `fields` are those it may have at its top.
+def first_validation_error(error: ValidationError, fields: Iterable[str]) -> tuple[str, str]:
+    """Return the field path and message of the most relevant error, given the valid top-level `fields`.
 
-    An unknown field comes before all others: a misspelt name is why another one is missing.
+    Unknown fields take priority, because a misspelled name also causes a "missing field" error.
     """
-    faults = error.errors(include_url=False, include_context=False, include_input=False)
-    first = min(faults, key=lambda each: each["type"] != "extra_forbidden")
+    errors = error.errors(include_url=False, include_context=False, include_input=False)
+    first = min(errors, key=lambda each: each["type"] != "extra_forbidden")
     what = first["msg"].removeprefix("Value error, ")
     if first["type"] == "extra_forbidden":
         near = difflib.get_close_matches(str(first["loc"][-1]), fields, n=1) if len(first["loc"]) == 1 else []
-        what = f"there is no such field; did you mean {near[0]}?" if near else "there is no such field"
+        what = f"unknown field; did you mean {near[0]}?" if near else "unknown field"
     return ".".join(str(part) for part in first["loc"]), what

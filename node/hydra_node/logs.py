@@ -1,4 +1,4 @@
-"""Log lines that say which job, round and step they belong to: for people at a terminal, as JSON everywhere else."""
+"""Structured logging with job, round and step context: text on a terminal, JSON Lines otherwise."""
 
 from __future__ import annotations
 
@@ -12,49 +12,49 @@ from typing import TextIO
 
 LEVELS = ("debug", "info", "warning", "error")
 
-Fact = int | str | None
-_ABOUT: ContextVar[Mapping[str, Fact | Callable[[], Fact]]] = ContextVar("about", default=MappingProxyType({}))
+Value = int | str | None
+_CONTEXT: ContextVar[Mapping[str, Value | Callable[[], Value]]] = ContextVar("context", default=MappingProxyType({}))
 
 
-def about(**facts: Fact | Callable[[], Fact]) -> None:
-    """From now on the lines of this task, and of those that it starts, carry `facts`; a function is asked each time."""
-    _ABOUT.set({**_ABOUT.get(), **facts})
+def bind_context(**fields: Value | Callable[[], Value]) -> None:
+    """Add `fields` to later log records of this task and the tasks it starts. Callables are evaluated per record."""
+    _CONTEXT.set({**_CONTEXT.get(), **fields})
 
 
 def configure(level: str, stream: TextIO) -> None:
-    """Write the lines of this program from `level` (one of LEVELS) on to `stream`, unless it has seen to that."""
+    """Log to `stream` at `level` (one of LEVELS) and above, unless logging is already configured."""
     if logging.getLogger().handlers:
         return
     handler = logging.StreamHandler(stream)
-    handler.setFormatter(_ForPeople() if stream.isatty() else _ForPrograms())
+    handler.setFormatter(_TextFormatter() if stream.isatty() else _JsonFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
-    # The libraries below keep to warnings: what they tell beyond that is about themselves.
+    # Third-party loggers stay at WARNING: their lower levels are noise to Hydra's users.
     for package in ("hydra_node", "hydra_validator"):
         logging.getLogger(package).setLevel(level.upper())
 
 
-def _facts() -> dict[str, Fact]:
-    asked = {name: fact() if callable(fact) else fact for name, fact in _ABOUT.get().items()}
-    return {name: fact for name, fact in asked.items() if fact is not None}
+def _context() -> dict[str, Value]:
+    fields = {name: value() if callable(value) else value for name, value in _CONTEXT.get().items()}
+    return {name: value for name, value in fields.items() if value is not None}
 
 
-class _ForPeople(logging.Formatter):
+class _TextFormatter(logging.Formatter):
     def __init__(self) -> None:
-        super().__init__("%(asctime)s %(levelname)s %(message)s%(about)s", "%H:%M:%S")
+        super().__init__("%(asctime)s %(levelname)s %(message)s%(context)s", "%H:%M:%S")
 
     def format(self, record: logging.LogRecord) -> str:
-        facts = ", ".join(f"{name} {fact}" for name, fact in _facts().items())
-        record.about = f" ({facts})" if facts else ""
+        context = ", ".join(f"{name} {value}" for name, value in _context().items())
+        record.context = f" ({context})" if context else ""
         return super().format(record)
 
 
-class _ForPrograms(logging.Formatter):
+class _JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         line = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
             "source": record.name,
-            **_facts(),
+            **_context(),
             "message": record.getMessage(),
         }
         if record.exc_info:

@@ -1,4 +1,4 @@
-"""A visitor gives data from a browser wallet and is paid; everybody can read every page."""
+"""Browser tests: data submission with a browser wallet, and accessibility."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from tests.support.browser import (
 from tests.support.validator.validators import HYDRA, WINDOW, World, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
-PATIENCE_MS = 90_000
+TIMEOUT_MS = 90_000
 PAGES = ("overview", "swarm", "training", "data", "money")
 
 
 @dataclass
 class Scene:
-    """A campaign that takes data, the dashboard's link, and a browser."""
+    """An open campaign, the dashboard URL and a browser."""
 
     world: World
     campaign: int
@@ -41,7 +41,7 @@ class Scene:
 
     def open(self, **options: Any) -> Page:
         page = self.browser.new_context(**options).new_page()
-        page.set_default_timeout(PATIENCE_MS)
+        page.set_default_timeout(TIMEOUT_MS)
         page.goto(self.url)
         return page
 
@@ -65,13 +65,13 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
 
 
 def sign(page: Page, title: str) -> None:
-    """Read what a transaction does, then let the wallet sign it."""
-    expect(page.locator("#dialog-title")).to_have_text(title, timeout=PATIENCE_MS)
+    """Wait for the transaction dialog, then sign with the wallet."""
+    expect(page.locator("#dialog-title")).to_have_text(title, timeout=TIMEOUT_MS)
     page.get_by_role("button", name="Open the wallet").click()
 
 
 def connected(scene: Scene, wallet: BrowserWallet) -> Page:
-    """The dashboard with this wallet, on the page where data is given."""
+    """Open the Data page with `wallet` connected."""
     page = scene.open()
     page.on("dialog", lambda _: pytest.fail("a script in a name was run"))
     page.expose_function("askTheTest", wallet.answer)
@@ -79,11 +79,11 @@ def connected(scene: Scene, wallet: BrowserWallet) -> Page:
     page.reload()
     page.get_by_role("button", name="Connect wallet").click()
     page.get_by_role("link", name="Data", exact=True).click()
-    expect(page.locator("#campaign option")).to_have_text(f"{scene.campaign}: {TITLE}", timeout=PATIENCE_MS)
+    expect(page.locator("#campaign option")).to_have_text(f"{scene.campaign}: {TITLE}", timeout=TIMEOUT_MS)
     return page
 
 
-def test_a_file_of_another_kind_is_refused_in_words(scene: Scene) -> None:
+def test_unsupported_file_type_is_rejected(scene: Scene) -> None:
     wallet = browser_wallet(scene.world, "visitor")
     page = connected(scene, wallet)
     name = "<img src=x onerror=alert(1)>.txt"
@@ -93,11 +93,11 @@ def test_a_file_of_another_kind_is_refused_in_words(scene: Scene) -> None:
     refusal = (
         "_img src_x onerror_alert_1_.txt is of an unknown kind; expected .npz, .csv, .jsonl, or a folder of images"
     )
-    expect(page.locator("#give-status")).to_contain_text(refusal, timeout=PATIENCE_MS)
+    expect(page.locator("#give-status")).to_contain_text(refusal, timeout=TIMEOUT_MS)
     assert wallet.signed == []
 
 
-def test_a_visitor_submits_data_sees_its_score_and_is_paid(scene: Scene) -> None:
+def test_submit_score_and_claim(scene: Scene) -> None:
     world, client = scene.world, scene.world.client("visitor")
     wallet = browser_wallet(world, "visitor")
     page = connected(scene, wallet)
@@ -106,39 +106,39 @@ def test_a_visitor_submits_data_sees_its_score_and_is_paid(scene: Scene) -> None
     page.get_by_label("File").set_input_files(named)
     page.get_by_label("I made these digits myself").check()
     page.get_by_role("button", name="Check the file").click()
-    sign(page, "Allow the bond")
-    expect(page.locator("#dialog-body")).to_contain_text("A bond of 1 HYDRA leaves your account", timeout=PATIENCE_MS)
+    sign(page, "Approve the bond")
+    expect(page.locator("#dialog-body")).to_contain_text("You deposit a bond of 1 HYDRA", timeout=TIMEOUT_MS)
     page.screenshot(path=SCREENSHOTS / "before-the-wallet.png")
     sign(page, "Submit your data")
-    expect(page.locator("#dialog-title")).to_have_text("Done", timeout=PATIENCE_MS)
+    expect(page.locator("#dialog-title")).to_have_text("Done", timeout=TIMEOUT_MS)
     page.get_by_role("button", name="Close").click()
     numbers = client.submissions.submissions_of(scene.campaign)
     assert [client.submissions.submission(number).contributor for number in numbers] == [client.address]
 
-    # Closed and opened again, the page knows where it was.
+    # The submission resumes after a reload.
     page.reload()
     world.rpc.request("evm_increaseTime", WINDOW)
     page.get_by_role("button", name="Reveal …").click()
     sign(page, "Reveal your data")
-    expect(page.locator("#dialog-title")).to_have_text("Done", timeout=PATIENCE_MS)
+    expect(page.locator("#dialog-title")).to_have_text("Done", timeout=TIMEOUT_MS)
     page.get_by_role("button", name="Close").click()
     assert client.submissions.submission(numbers[0]).item_count == 120
 
     world.rpc.request("evm_increaseTime", WINDOW)
     expect(page.locator("#mine")).to_contain_text(
-        re.compile("of 120 items accepted.*; the reward is yours"), timeout=PATIENCE_MS
+        re.compile("of 120 items accepted.*; ready to claim"), timeout=TIMEOUT_MS
     )
     before = client.token.balance_of(client.address)
     page.get_by_role("button", name="Claim …").click()
     sign(page, "Claim your reward")
-    expect(page.locator("#mine")).to_contain_text("; paid", timeout=PATIENCE_MS)
+    expect(page.locator("#mine")).to_contain_text("; paid", timeout=TIMEOUT_MS)
     paid = client.rewards.claimed(scene.campaign, client.address)
     assert client.token.balance_of(client.address) - before == paid > 900 * HYDRA
     assert len(wallet.signed) == 4, "allow the bond, submit, reveal, claim"
 
 
-def barriers(page: Page) -> list[str]:
-    """What axe finds that keeps people out, and whether the page is wider than its window."""
+def accessibility_issues(page: Page) -> list[str]:
+    """Return serious axe violations and horizontal overflow."""
     wider = page.evaluate("document.documentElement.scrollWidth > innerWidth")
     found = page.evaluate("axe.run()")["violations"]
     serious = [each for each in found if each["impact"] in {"serious", "critical"}]
@@ -146,7 +146,7 @@ def barriers(page: Page) -> list[str]:
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_every_page_can_be_read_by_everybody_on_a_phone_too(scene: Scene, scheme: str) -> None:
+def test_pages_are_accessible_on_mobile_and_desktop(scene: Scene, scheme: str) -> None:
     axe = (ROOT / "node_modules" / "axe-core" / "axe.min.js").read_text(encoding="utf-8")
     page = scene.open(color_scheme=scheme)
     page.locator("#happened li").first.wait_for()
@@ -157,21 +157,21 @@ def test_every_page_can_be_read_by_everybody_on_a_phone_too(scene: Scene, scheme
             page.get_by_role("link", name=name.capitalize(), exact=True).click()
             page.locator(f"#{name}").wait_for()
             page.screenshot(path=SCREENSHOTS / f"{name}-{width}-{scheme}.png", full_page=True)
-            assert (name, width, barriers(page)) == (name, width, [])
+            assert (name, width, accessibility_issues(page)) == (name, width, [])
     page.context.clear_cookies()
     page.goto(scene.url.partition("/login")[0])
     page.get_by_label("Password").wait_for()
     page.evaluate(axe)
     for width in (360, 1200):
         page.set_viewport_size({"width": width, "height": 800})
-        assert ("login", width, barriers(page)) == ("login", width, [])
+        assert ("login", width, accessibility_issues(page)) == ("login", width, [])
 
 
-def test_the_keyboard_alone_is_enough(scene: Scene) -> None:
+def test_keyboard_navigation(scene: Scene) -> None:
     page = scene.open()
     page.locator("#happened li").first.wait_for()
     page.keyboard.press("Tab")
-    expect(page.get_by_role("link", name="Skip to the page")).to_be_focused()
+    expect(page.get_by_role("link", name="Skip to content")).to_be_focused()
     for _ in range(6):
         page.keyboard.press("Tab")
     page.keyboard.press("Enter")

@@ -1,4 +1,4 @@
-"""Running the commands as a person would."""
+"""Helpers for running CLI commands."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ TITLE = "digits of many hands"
 def run_in(
     home: Path, *arguments: str, password: str | None = PASSWORD, columns: int = 400, timeout: float = 90
 ) -> subprocess.CompletedProcess[str]:
-    """Run `hydra-node` with its state in `home`; its status and what it printed."""
+    """Run `hydra-node` with its state in `home` and capture its output."""
     environment = {**os.environ, "HYDRA_HOME": str(home), "COLUMNS": str(columns)}
     environment.pop("HYDRA_PASSWORD_FILE", None)
     if password is not None:
@@ -47,7 +47,7 @@ def run_in(
 
 
 def node(store: BlockStore, value: Any) -> Cid:
-    """Store a dag-cbor node as a participant would keep it."""
+    """Store and pin a DAG-CBOR node."""
     data = dag.encode(value)
     cid = Cid.of(Codec.DAG_CBOR, data)
     with store.batch() as batch:
@@ -57,7 +57,7 @@ def node(store: BlockStore, value: Any) -> Cid:
 
 
 def entry_of(payload: Cid, submission: int, accepted: tuple[int, ...]) -> Entry:
-    """A submission's part in a dataset."""
+    """Build a submission's manifest entry."""
     return Entry(
         payload=payload,
         contributor="0x" + str(submission) * 40,
@@ -71,7 +71,7 @@ def entry_of(payload: Cid, submission: int, accepted: tuple[int, ...]) -> Entry:
 
 @contextlib.contextmanager
 def started(home: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-    """`hydra-node` running beside the test; whatever happens, it is gone afterwards."""
+    """Run `hydra-node` in the background and kill it on exit."""
     command = [sys.executable, "-m", "hydra_node", *arguments, "--json", "--yes"]
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as run:
@@ -82,7 +82,7 @@ def started(home: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
 
 
 def until(stream: IO[str] | None, kind: str) -> list[Event]:
-    """The events up to the first of that kind."""
+    """Read events up to and including the first one of `kind`."""
     assert stream is not None
     seen: list[Event] = []
     for line in stream:
@@ -93,14 +93,14 @@ def until(stream: IO[str] | None, kind: str) -> list[Event]:
 
 
 def save(path: Path, start: int, end: int) -> str:
-    """Some of scikit-learn's digits as a contributor's file."""
+    """Save a slice of scikit-learn's digits as an .npz file."""
     digits = load_digits()
     np.savez(path, X=digits.images[start:end].astype(np.uint8), y=digits.target[start:end])
     return str(path)
 
 
 def stored_digits(participant: Path, *, scale: float) -> str:
-    """The CID of a dataset of 200 digits in the store of a participant's folder."""
+    """Store a dataset of 200 digits in a node's data directory and return its CID."""
     store = BlockStore(participant / "store")
     digits = load_digits()
     schema = items.Schema("u1", (8, 8), scale, 10)

@@ -1,4 +1,4 @@
-"""What a process freed it need not ask the system for again."""
+"""Freed memory is reused without new page faults."""
 
 import platform
 import subprocess
@@ -10,7 +10,7 @@ PROGRAM = """
 import resource, threading
 from hydra_node import allocator
 
-allocator.keep_freed()
+allocator.retain_freed_memory()
 
 
 def work():
@@ -28,7 +28,7 @@ print(max(faults))
 """
 
 
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc can be told so")
-def test_large_vectors_are_made_again_without_new_pages() -> None:
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="requires glibc")
+def test_reallocating_large_buffers_avoids_page_faults() -> None:
     output = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
     assert int(output.stdout) < 100

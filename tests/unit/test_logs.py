@@ -1,4 +1,4 @@
-"""Log lines name the job, the round and the step that they are about."""
+"""Log records carry job, round and step context."""
 
 import asyncio
 import io
@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from hydra_node.logs import about, configure
+from hydra_node.logs import bind_context, configure
 
 log = logging.getLogger("hydra_node.somewhere")
 
@@ -19,7 +19,7 @@ class Terminal(io.StringIO):
 
 
 @pytest.fixture(autouse=True)
-def _as_before() -> Iterator[None]:
+def _restore_logging() -> Iterator[None]:
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     yield
@@ -27,15 +27,15 @@ def _as_before() -> Iterator[None]:
     root.setLevel(level)
 
 
-def begin(level: str, stream: io.StringIO) -> None:
-    """As in a program that has set up no logging of its own."""
+def configure_fresh(level: str, stream: io.StringIO) -> None:
+    """Configure logging as in a process with no existing handlers."""
     logging.getLogger().handlers[:] = []
     configure(level, stream)
 
 
 async def work(job: int) -> None:
     step = 0
-    about(job=job, step=lambda: step, round=None)
+    bind_context(job=job, step=lambda: step, round=None)
     for _ in range(2):
         step += 1
         await asyncio.sleep(0)
@@ -47,9 +47,9 @@ async def two_jobs_at_once() -> None:
     log.warning("both are done")
 
 
-def test_a_program_reads_an_object_a_line() -> None:
+def test_json_format() -> None:
     stream = io.StringIO()
-    begin("info", stream)
+    configure_fresh("info", stream)
     asyncio.run(two_jobs_at_once())
     log.debug("too much")
     lines = [json.loads(line) for line in stream.getvalue().splitlines()]
@@ -64,17 +64,17 @@ def test_a_program_reads_an_object_a_line() -> None:
     }
 
 
-def test_a_person_reads_a_sentence() -> None:
+def test_text_format() -> None:
     stream = Terminal()
-    begin("warning", stream)
+    configure_fresh("warning", stream)
     log.info("too much")
     asyncio.run(work(7))
     assert stream.getvalue().splitlines()[0].endswith(' WARNING a peer said "né" (job 7, step 1)')
 
 
-def test_an_error_brings_its_trace_in_the_same_line() -> None:
+def test_traceback_stays_in_one_json_line() -> None:
     stream = io.StringIO()
-    begin("warning", stream)
+    configure_fresh("warning", stream)
     try:
         raise ValueError("of 3")
     except ValueError:

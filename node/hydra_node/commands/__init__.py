@@ -1,1 +1,1 @@
-"""The commands of `hydra-node`, one module a subject; `hydra_node.cli` puts them together."""
+"""The subcommands of `hydra-node`, registered in `hydra_node.cli`. Heavy imports are lazy to keep startup fast."""

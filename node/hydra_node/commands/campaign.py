@@ -1,4 +1,4 @@
-"""`hydra-node campaign`: ask for data, and get a dataset."""
+"""`hydra-node campaign`: create and manage data campaigns."""
 
 from __future__ import annotations
 
@@ -11,6 +11,19 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from hydra_node.chain.amounts import format_hydra, parse_hydra
+from hydra_node.console import session
+from hydra_node.console.confirm import confirm
+from hydra_node.console.jobs import (
+    ESCROW_COLUMNS,
+    FETCH_TIMEOUT,
+    UNAVAILABLE,
+    ephemeral_host,
+    list_jobs,
+    refund_job,
+    require_job,
+)
+from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
@@ -23,8 +36,12 @@ from hydra_node.console.options import (
     UploadLimitOption,
     WalletOption,
     YesOption,
+    positive_amount,
+    require_tokens,
 )
 from hydra_node.console.output import Output
+from hydra_node.console.progress import waiting_for
+from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
     from hydra_node.campaigns.sponsor import Sponsor
@@ -32,65 +49,61 @@ if TYPE_CHECKING:
     from hydra_node.datasets.tables import Table
     from hydra_node.host import Host
 
-app = typer.Typer(no_args_is_help=True, help="Open data campaigns, see them, and take back what they did not spend.")
+app = typer.Typer(no_args_is_help=True, help="Create and manage data campaigns.")
 
-UNSERVED = "nobody serves it now"
-NumberArgument = Annotated[int, typer.Argument(min=1, help="Number of the campaign.")]
+NumberArgument = Annotated[int, typer.Argument(min=1, help="Campaign ID.")]
 
 
 @app.command()
 def create(
     reference: Annotated[
-        Path, typer.Option("--reference", help="Your clean reference set: .npz, .csv, .jsonl or a folder of images.")
+        Path, typer.Option("--reference", help="Clean reference set for scoring: .npz, .csv, .jsonl or image folder.")
     ],
-    reward: Annotated[str, typer.Option("--reward", help='What the campaign pays in all, such as "1000 HYDRA".')],
-    title: Annotated[str, typer.Option("--title", help="What the data shows.")] = "labelled data",
+    reward: Annotated[str, typer.Option("--reward", help='Total reward to escrow, such as "1000 HYDRA".')],
+    title: Annotated[str, typer.Option("--title", help="Short description of the requested data.")] = "labelled data",
     classes: Annotated[int, typer.Option("--classes", min=2, help="Number of classes.")] = 10,
     text_bytes: Annotated[
         int | None,
-        typer.Option("--text-bytes", min=1, help="Most bytes of one text; default: the reference's longest."),
+        typer.Option("--text-bytes", min=1, help="Maximum text length in bytes. Default: the longest reference text."),
     ] = None,
     scale: Annotated[
         float | None,
-        typer.Option("--scale", help="Features are divided by this; default: 255 for a folder of images, else 1."),
+        typer.Option("--scale", help="Divide features by this value. Default: 255 for an image folder, otherwise 1."),
     ] = None,
-    licence: Annotated[list[str], typer.Option("--licence", help="An accepted licence; several times.")] = ["CC0-1.0"],
+    licence: Annotated[list[str], typer.Option("--licence", help="Accepted data license. Repeatable.")] = ["CC0-1.0"],
     consent: Annotated[
-        str, typer.Option("--consent", help="What a contributor agrees to.")
+        str, typer.Option("--consent", help="Consent statement that contributors must accept.")
     ] = "I made this data or may give it away, and it shows nobody against their will.",
-    max_items: Annotated[int, typer.Option("--max-items", min=12, help="Most items of one submission.")] = 10_000,
+    max_items: Annotated[int, typer.Option("--max-items", min=12, help="Maximum items per submission.")] = 10_000,
     max_items_each: Annotated[
-        int | None, typer.Option("--max-items-each", min=1, help="Most items of one contributor that are paid.")
+        int | None, typer.Option("--max-items-each", min=1, help="Maximum paid items per contributor.")
     ] = None,
-    price: Annotated[
-        str, typer.Option("--price", help="Most that one item earns; default: all of the reward is shared.")
-    ] = "",
+    price: Annotated[str, typer.Option("--price", help="Maximum reward per item. Default: no cap.")] = "",
     weight: Annotated[
-        list[str],
-        typer.Option("--weight", help="What items of a class are worth in percent, such as 3=50; several times."),
+        list[str], typer.Option("--weight", help="Reward weight as CLASS=PERCENT, such as 3=50. Repeatable.")
     ] = [],
-    bond: Annotated[str, typer.Option("--bond", help="What a contributor deposits until the reveal.")] = "2 HYDRA",
-    commit_seconds: Annotated[int, typer.Option("--commit-seconds", min=1, help="Window for commitments.")] = 3600,
-    reveal_seconds: Annotated[int, typer.Option("--reveal-seconds", min=1, help="Window for reveals.")] = 3600,
+    bond: Annotated[str, typer.Option("--bond", help="Deposit per submission, returned on reveal.")] = "2 HYDRA",
+    commit_seconds: Annotated[int, typer.Option("--commit-seconds", min=1, help="Length of the commit phase.")] = 3600,
+    reveal_seconds: Annotated[int, typer.Option("--reveal-seconds", min=1, help="Length of the reveal phase.")] = 3600,
     score_commit_seconds: Annotated[
-        int, typer.Option("--score-commit-seconds", min=1, help="Window for the validators' commitments.")
+        int, typer.Option("--score-commit-seconds", min=1, help="Length of the validators' commit phase.")
     ] = 3600,
     score_reveal_seconds: Annotated[
-        int, typer.Option("--score-reveal-seconds", min=1, help="Window for the validators' reveals.")
+        int, typer.Option("--score-reveal-seconds", min=1, help="Length of the validators' reveal phase.")
     ] = 3600,
-    validator_fee: Annotated[str, typer.Option("--validator-fee", help="Fee of each honest validator.")] = "10 HYDRA",
+    validator_fee: Annotated[str, typer.Option("--validator-fee", help="Fee per honest validator.")] = "10 HYDRA",
     validator_penalty: Annotated[
-        str, typer.Option("--validator-penalty", help="Stake a lying or silent validator loses.")
+        str, typer.Option("--validator-penalty", help="Stake slashed from a dishonest or unresponsive validator.")
     ] = "40 HYDRA",
     relay_fee: Annotated[
-        str, typer.Option("--relay-fee", help="Most that whoever sends a contributor's signed commitment gets for it.")
+        str, typer.Option("--relay-fee", help="Maximum fee paid for relaying a contributor's signed commitment.")
     ] = "0 HYDRA",
-    gas_pool: Annotated[str, typer.Option("--gas-pool", help="Most that all relay fees take together.")] = "0 HYDRA",
-    civil: Annotated[bool, typer.Option("--civil", help="Refuse hateful and offensive texts.")] = False,
+    gas_pool: Annotated[str, typer.Option("--gas-pool", help="Total budget for relay fees.")] = "0 HYDRA",
+    civil: Annotated[bool, typer.Option("--civil", help="Reject hateful or offensive text.")] = False,
     sealed: Annotated[
-        bool, typer.Option("--sealed", help="Only the drawn validators, and you once you pay, can read the data.")
+        bool, typer.Option("--sealed", help="Encrypt submissions for the selected validators and, once paid, for you.")
     ] = False,
-    wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Serve until scored and build the dataset.")] = True,
+    wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Wait for scoring and build the dataset.")] = True,
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
@@ -103,19 +116,17 @@ def create(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Escrow a reward and ask for data; once it is scored, get back the unspent rest and the accepted dataset.
+    """Create a data campaign and escrow its reward.
+
+    Serves the reference set until scoring ends, builds a dataset from the accepted items, and refunds unspent escrow.
 
     Example: hydra-node campaign create --reference clean.npz --reward "1000 HYDRA" --title "handwritten digits"
     """
     from hydra_node.campaigns.policy import CampaignPolicy
     from hydra_node.campaigns.sponsor import Sponsor, read_reference
     from hydra_node.campaigns.terms import check_campaign
-    from hydra_node.chain.amounts import format_hydra, parse_hydra
     from hydra_node.chain.bindings.structs import CampaignTerms
-    from hydra_node.console import pixel_scale, session
-    from hydra_node.console.confirm import confirm
-    from hydra_node.console.node_options import NodeOptions
-    from hydra_node.console.options import positive_amount, require_tokens
+    from hydra_node.console import pixel_scale
     from hydra_node.datasets import tables
 
     wei = positive_amount(reward)
@@ -132,7 +143,7 @@ def create(
         gas_pool=parse_hydra(gas_pool),
     )
     table = tables.read_file(reference, shape=(text_bytes,) if text_bytes else None)
-    policy = CampaignPolicy.checked(
+    policy = CampaignPolicy.from_fields(
         title=title,
         item_schema={
             "modality": _modality(reference, table),
@@ -147,7 +158,7 @@ def create(
         max_items=max_items,
         max_items_each=max_items_each,
         price_wei=positive_amount(price) if price else None,
-        weights=_weights(weight),
+        weights=_parse_weights(weight),
         civil=civil,
         sealed=sealed,
     )
@@ -156,12 +167,12 @@ def create(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
     )
     client = options.client()
-    # The sponsor checks again before it pays; here so that nobody says yes to what is then refused.
+    # Sponsor repeats these checks; running them here makes the command fail before the prompt.
     check_campaign(client, terms, wei)
     require_tokens(client, wei)
     output = Output(as_json)
-    if wrong := pixel_scale.misfit(table.features, policy.item_schema.scale):
-        text = f"{wrong}: give --scale the largest value that a pixel can have"
+    if warning := pixel_scale.check_range(table.features, policy.item_schema.scale):
+        text = f"{warning}: set --scale to the maximum pixel value"
         output.event("unusual_scale", text, scale=policy.item_schema.scale)
     confirm(f"Escrow {format_hydra(wei)} for '{title}'?", yes=yes, as_json=as_json)
 
@@ -173,40 +184,40 @@ def create(
             if wait:
                 await _finish(sponsor, output, campaign, wallet)
             else:
-                output.event("not_serving", _UNSERVED.format(campaign, wallet), campaign=campaign)
+                output.event("not_serving", _OFFLINE_HINT.format(campaign, wallet), campaign=campaign)
 
     session.run(main())
 
 
-def _weights(options: list[str]) -> dict[int, int]:
-    """What `--weight` says, by class. Raises InvalidPolicyError."""
+def _parse_weights(options: list[str]) -> dict[int, int]:
+    """Parse `--weight` values into percentages by class. Raises InvalidPolicyError."""
     from hydra_node.campaigns.policy import InvalidPolicyError
 
     found = [re.fullmatch(r"(\d{1,6})=(\d{1,3})", option) for option in options]
     for option, match in zip(options, found, strict=True):
         if match is None:
-            raise InvalidPolicyError(f"--weight {option}", expected="a class and its percent, such as 3=50")
+            raise InvalidPolicyError(f"invalid --weight {option}", expected="CLASS=PERCENT, such as 3=50")
     return {int(match[1]): int(match[2]) for match in found if match is not None}
 
 
 def _modality(reference: Path, table: Table) -> str:
-    """What kind of data the sponsor's own reference set is."""
+    """Infer the data modality from the reference set."""
     if reference.suffix.lower() == ".jsonl":
         return "text"
     return "image" if table.features.dtype == "uint8" and table.features.ndim > 2 else "tabular"
 
 
-_UNSERVED = (
-    "nobody can fetch the reference set while this node is down; serve it, and get the dataset, with: "
+_OFFLINE_HINT = (
+    "the reference set is unavailable while this node is offline; to serve it and build the dataset, run: "
     "hydra-node campaign wait {} --wallet {}"
 )
 
 
 async def _finish(sponsor: Sponsor, output: Output, number: int, wallet: str) -> None:
-    text = f"keep this running until it is scored; until when that is, says: hydra-node campaign show {number}"
+    text = f"keep this running until the campaign is scored; for deadlines, run: hydra-node campaign show {number}"
     output.event("keep_running", text, campaign=number)
-    with output.if_interrupted(f"go on with: hydra-node campaign wait {number} --wallet {wallet}", campaign=number):
-        await sponsor.dataset_of(number)
+    with output.if_interrupted(f"resume with: hydra-node campaign wait {number} --wallet {wallet}", campaign=number):
+        await sponsor.build_dataset(number)
         await sponsor.refund(number)
 
 
@@ -224,15 +235,14 @@ def wait(
     upload_limit: UploadLimitOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Go on with a campaign of yours: serve its reference until it is scored, build the dataset, take back the rest.
+    """Resume a campaign and wait for its dataset.
+
+    Serves the reference set until scoring ends, builds the dataset, and refunds unspent escrow.
 
     Example: hydra-node campaign wait 1
     """
     from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.chain.enums import Kind
-    from hydra_node.console import session
-    from hydra_node.console.jobs import require_job
-    from hydra_node.console.node_options import NodeOptions
 
     options = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
@@ -258,15 +268,13 @@ def refund(
     password_file: PasswordFileOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take back what a campaign of yours did not spend, once it is over.
+    """Refund the unspent escrow of a finished campaign.
 
     Example: hydra-node campaign refund 1
     """
     from hydra_node.chain.enums import Kind
-    from hydra_node.console import session
-    from hydra_node.console.jobs import refund_job
 
-    client = session.chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     refund_job(client, number, Kind.CAMPAIGN, as_json)
 
 
@@ -277,28 +285,23 @@ def list_campaigns(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """List the campaigns on this chain; titles are fetched from whoever serves them.
+    """List the campaigns on this chain. Titles are fetched from peers.
 
     Example: hydra-node campaign list
     """
     from hydra_node.chain.enums import Kind
-    from hydra_node.console import session
-    from hydra_node.console.jobs import MONEY, jobs_of
 
-    client = session.chain(rpc, deployment)
-    found = jobs_of(client, Kind.CAMPAIGN)
-    titles = session.run(_titles(client, bootstrap, found)) if found else {}
-    rows = [(number, titles.get(number, UNSERVED), *row) for number, row in found.items()]
-    empty = "no campaigns yet; open one: hydra-node campaign create --help"
-    Output(as_json).table("campaigns", ("campaign", "title", *MONEY), rows, empty)
+    client = session.open_chain(rpc, deployment)
+    found = list_jobs(client, Kind.CAMPAIGN)
+    titles = session.run(_fetch_titles(client, bootstrap, found)) if found else {}
+    rows = [(number, titles.get(number, UNAVAILABLE), *row) for number, row in found.items()]
+    empty = "no campaigns yet; to create one, see: hydra-node campaign create --help"
+    Output(as_json).table("campaigns", ("campaign", "title", *ESCROW_COLUMNS), rows, empty)
 
 
-async def _titles(client: ChainClient, bootstrap: list[str], campaigns: Iterable[int]) -> dict[int, str]:
-    """The titles of those campaigns whose policy somebody serves now."""
+async def _fetch_titles(client: ChainClient, bootstrap: list[str], campaigns: Iterable[int]) -> dict[int, str]:
+    """Fetch campaign titles, skipping campaigns whose policy is unavailable."""
     from hydra_node.campaigns.submit import fetch_policy
-    from hydra_node.console.jobs import VISIT_SECONDS, visiting_host
-    from hydra_node.console.progress import waiting_for
-    from hydra_node.errors import HydraError
 
     titles = {}
 
@@ -306,10 +309,10 @@ async def _titles(client: ChainClient, bootstrap: list[str], campaigns: Iterable
         with contextlib.suppress(HydraError):
             titles[number] = (await fetch_policy(client, host, client.history, number)).title
 
-    async with visiting_host(bootstrap, client) as host:
+    async with ephemeral_host(bootstrap, client) as host:
         reading = [asyncio.create_task(read(host, number)) for number in campaigns]
         with waiting_for("the titles"):
-            _done, late = await asyncio.wait(reading, timeout=VISIT_SECONDS)
+            _done, late = await asyncio.wait(reading, timeout=FETCH_TIMEOUT)
         for task in late:
             task.cancel()
     return titles
@@ -323,18 +326,15 @@ def show(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Show one campaign: what it asks for, its money, its windows, its submissions.
+    """Show a campaign's policy, escrow, deadlines and submissions.
 
     Example: hydra-node campaign show 1
     """
     from hydra_node.campaigns.submit import fetch_policy
     from hydra_node.chain.enums import Kind
-    from hydra_node.console import session
-    from hydra_node.console.jobs import VISIT_SECONDS, require_job, visiting_host
-    from hydra_node.errors import HydraError
 
-    client = session.chain(rpc, deployment)
-    facts = require_job(client, number, Kind.CAMPAIGN)
+    client = session.open_chain(rpc, deployment)
+    fields = require_job(client, number, Kind.CAMPAIGN)
     campaign = client.submissions.campaign(number)
     terms = campaign.terms
     known = {
@@ -348,23 +348,23 @@ def show(
         "relay_fee_wei": terms.relay_fee,
         "gas_pool_wei": terms.gas_pool,
     }
-    # They come in the transaction after the one that opens the escrow.
-    facts |= known if campaign.commit_end else dict.fromkeys(known)
-    facts |= {
+    # The terms are set by a second transaction after the escrow opens, so they may be missing.
+    fields |= known if campaign.commit_end else dict.fromkeys(known)
+    fields |= {
         "submissions": len(client.submissions.submissions_of(number)),
         "revealed": client.submissions.revealed_count(number),
     }
 
     async def main() -> None:
-        async with visiting_host(bootstrap, client) as host:
+        async with ephemeral_host(bootstrap, client) as host:
             try:
-                async with asyncio.timeout(VISIT_SECONDS):
+                async with asyncio.timeout(FETCH_TIMEOUT):
                     policy = await fetch_policy(client, host, client.history, number)
             except (HydraError, TimeoutError):
-                facts["policy"] = UNSERVED
+                fields["policy"] = UNAVAILABLE
             else:
-                facts.update(policy.model_dump(mode="json", exclude={"item_schema", "version"}))
-                facts.update(policy.item_schema.model_dump(mode="json"))
-        Output(as_json).facts("campaign", facts)
+                fields.update(policy.model_dump(mode="json", exclude={"item_schema", "version"}))
+                fields.update(policy.item_schema.model_dump(mode="json"))
+        Output(as_json).details("campaign", fields)
 
     session.run(main())

@@ -1,4 +1,4 @@
-"""`hydra-node config`: defaults that need not be typed each time."""
+"""`hydra-node config`: manage default settings."""
 
 from __future__ import annotations
 
@@ -11,47 +11,47 @@ from hydra_node.console import settings
 from hydra_node.console.options import JsonOption
 from hydra_node.console.output import Output
 
-app = typer.Typer(no_args_is_help=True, help="Keep defaults, so that they need not be typed each time.")
+app = typer.Typer(no_args_is_help=True, help="View and change default settings.")
 
-NameArgument = Annotated[str, typer.Argument(help="Name of the setting; see: hydra-node config show.")]
+NameArgument = Annotated[str, typer.Argument(help="Setting name, as listed by `config show`.")]
 
 
 @app.command()
 def show(as_json: JsonOption = False) -> None:
-    """List the settings, their values, and where each comes from.
+    """List all settings with their values and sources.
 
     Example: hydra-node config show
     """
-    kept = settings.stored()
+    saved = settings.load()
     rows = []
     for name, setting in settings.SETTINGS.items():
         value = os.environ.get(setting.variable)
-        source = "default" if value is None else "file" if kept.get(name) == value else setting.variable
-        rows.append((name, value or "", source, setting.meaning))
+        source = "default" if value is None else "file" if saved.get(name) == value else setting.variable
+        rows.append((name, value or "", source, setting.description))
     output = Output(as_json)
     output.table("settings", ("setting", "value", "from", "meaning"), rows, "")
-    output.event("file", f"kept in {settings.config_file()}", file=str(settings.config_file()))
+    output.event("file", f"configuration file: {settings.config_file()}", file=str(settings.config_file()))
 
 
 @app.command("set")
 def set_(
     name: NameArgument,
-    value: Annotated[str, typer.Argument(help="Its value from now on.")],
+    value: Annotated[str, typer.Argument(help="New value.")],
     as_json: JsonOption = False,
 ) -> None:
-    """Keep a default for all commands.
+    """Save a setting to the configuration file.
 
     Example: hydra-node config set wallet ada
     """
-    kept = settings.store(name, value)
-    Output(as_json).event("set", f"{name} is {kept}", setting=name, value=kept)
+    saved = settings.save(name, value)
+    Output(as_json).event("set", f"{name} set to {saved}", setting=name, value=saved)
 
 
 @app.command()
 def unset(name: NameArgument, as_json: JsonOption = False) -> None:
-    """Forget a default.
+    """Remove a setting from the configuration file.
 
     Example: hydra-node config unset wallet
     """
-    settings.store(name, None)
+    settings.save(name, None)
     Output(as_json).event("unset", f"{name} is no longer set", setting=name)

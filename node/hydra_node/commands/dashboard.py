@@ -1,4 +1,4 @@
-"""`hydra-node dashboard`: the network in the browser."""
+"""`hydra-node dashboard`: serve the web dashboard."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from typing import Annotated
 
 import typer
 
+from hydra_node.console import session
+from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
@@ -24,30 +26,30 @@ from hydra_node.console.options import (
     UploadLimitOption,
     home,
     keystore_dir,
-    refuse_beside,
+    reject_conflicts,
 )
 from hydra_node.console.output import Output
 from hydra_node.errors import HydraError
 
-MIN_PASSWORD = 12
+MIN_PASSWORD_LENGTH = 12
 
 
-class PasswordNeededError(HydraError):
-    """The page would be open to a network without a password worth the name."""
+class PasswordRequiredError(HydraError):
+    """The dashboard password is missing or too short."""
 
 
 def dashboard(
     context: typer.Context,
     web: Annotated[
-        str, typer.Option("--web", envvar="HYDRA_WEB", help="HOST:PORT of the page; port 0 lets the system choose.")
+        str, typer.Option("--web", envvar="HYDRA_WEB", help="HOST:PORT of the dashboard; port 0 picks a free port.")
     ] = "127.0.0.1:8470",
     web_password_file: Annotated[
         Path | None,
-        typer.Option("--web-password-file", help="File with the page's password; needed beyond this machine."),
+        typer.Option("--web-password-file", help="File with the dashboard password. Required unless on loopback."),
     ] = None,
-    browser: Annotated[bool, typer.Option("--browser/--no-browser", help="Open the page in your browser.")] = True,
+    browser: Annotated[bool, typer.Option("--browser/--no-browser", help="Open the dashboard in a browser.")] = True,
     demo: Annotated[
-        Path | None, typer.Option("--demo", help="Watch the demo with its files in this folder: see what it prints.")
+        Path | None, typer.Option("--demo", help="Watch a running demo, given the directory that it prints.")
     ] = None,
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
@@ -58,16 +60,14 @@ def dashboard(
     upload_limit: UploadLimitOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the network in your browser, live, and submit data there from a browser wallet.
+    """Serve the web dashboard.
 
-    The page is for you alone: the link that is printed holds a secret. A node of its own keeps and serves the data
-    that you submit.
+    Shows live network activity and lets you submit data with a browser wallet. The dashboard runs its own node to store
+    and serve your submissions. Do not share the printed URL: it contains an access token.
 
     Example: hydra-node dashboard
     """
     from hydra_node.campaigns.keys import KeyExchange
-    from hydra_node.console import session
-    from hydra_node.console.node_options import NodeOptions
     from hydra_node.dashboard.server import Dashboard
     from hydra_node.dashboard.submissions import Submissions
     from hydra_node.dashboard.watcher import Watcher
@@ -75,17 +75,17 @@ def dashboard(
     from hydra_node.host import parse_listen
 
     address, port = parse_listen(web)
-    password = page_password(address, web_password_file)
+    password = read_web_password(address, web_password_file)
     secret = password or secrets.token_urlsafe(24)
     nodes, keystores = home() / "nodes", [keystore_dir(keystore)]
     if demo is not None:
-        refuse_beside(context, "--demo", "rpc", "deployment", "keystore", "bootstrap")
+        reject_conflicts(context, "--demo", "rpc", "deployment", "keystore", "bootstrap")
         running = network_file.read(demo)
         if running is None:
-            raise session.NoNetworkError(f"no demo runs in {demo}", remedy="start one: hydra-node demo")
+            raise session.NoNetworkError(f"no demo is running in {demo}", remedy="start one: hydra-node demo")
         rpc, deployment, bootstrap = running.rpc, demo / "deployment.json", list(running.bootstrap)
         nodes, keystores = demo, sorted(demo.glob("*/keystore"))
-    client = session.chain(rpc, deployment)
+    client = session.open_chain(rpc, deployment)
     options = NodeOptions(
         "dashboard", data_dir=data_dir, bootstrap=tuple(bootstrap), listen=listen, upload_limit=upload_limit
     )
@@ -99,33 +99,31 @@ def dashboard(
             async with Dashboard(watcher, submissions, secret).running(address, port) as chosen:
                 shown = f"[{address}]" if ":" in address else address
                 url = f"http://{shown}:{chosen}/" + ("" if password else f"login?secret={secret}")
-                text = f"until Ctrl-C the dashboard is at {url}"
+                text = f"press Ctrl-C to stop; the dashboard is at {url}"
                 if password:
-                    text += (
-                        "\nwho knows its password can use it; without TLS in front of it, the network can read along"
-                    )
+                    text += "\nanyone with the password has access; traffic is unencrypted unless you add a TLS proxy"
                 Output(as_json).event("dashboard", text, url=url)
-                if browser and not as_json and _has_windows():
+                if browser and not as_json and _has_desktop():
                     await asyncio.to_thread(webbrowser.open, url)
                 await asyncio.Event().wait()
 
     session.run(main())
 
 
-def _has_windows() -> bool:
-    """Without a desktop a browser would be one for text, in this very terminal."""
+def _has_desktop() -> bool:
+    """Return whether a desktop is available. Without one, a text browser would take over this terminal."""
     return sys.platform in {"darwin", "win32"} or bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
 
 
-def page_password(address: str, file: Path | None) -> str:
-    """The page's password, empty for none. Raises PasswordNeededError for a page beyond this machine without a good one."""
+def read_web_password(address: str, file: Path | None) -> str:
+    """Return the dashboard password, which may be omitted ("") only on loopback. Raises PasswordRequiredError."""
     password = file.read_text(encoding="utf-8").strip() if file else ""
     if ipaddress.ip_address(address).is_loopback and file is None:
         return ""
-    if len(password) < MIN_PASSWORD:
-        raise PasswordNeededError(
-            f"the page at {address} needs a password",
-            expected=f"at least {MIN_PASSWORD} characters",
-            remedy="write one to a file and give --web-password-file, or keep the page on 127.0.0.1",
+    if len(password) < MIN_PASSWORD_LENGTH:
+        raise PasswordRequiredError(
+            f"the dashboard at {address} needs a password",
+            expected=f"at least {MIN_PASSWORD_LENGTH} characters",
+            remedy="pass --web-password-file, or listen on 127.0.0.1",
         )
     return password

@@ -1,4 +1,4 @@
-"""`hydra-node dataset`: make datasets, look at them, take them home, make new versions."""
+"""`hydra-node dataset`: create, inspect, download and version datasets."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.chain.amounts import counted
+from hydra_node.chain.amounts import pluralize
+from hydra_node.console import session
+from hydra_node.console.confirm import confirm
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     BootstrapOption,
@@ -24,51 +26,43 @@ from hydra_node.console.options import (
     wallet_address,
 )
 from hydra_node.console.output import Output
+from hydra_node.console.progress import download_progress
 
 if TYPE_CHECKING:
     from hydra_node.campaigns.keyring import KeyRing
     from hydra_node.storage.ipld.cid import Cid
 
-app = typer.Typer(no_args_is_help=True, help="Make datasets, look at them, take them home, make new versions.")
+app = typer.Typer(no_args_is_help=True, help="Create, inspect, download and version datasets.")
 
-DatasetArgument = Annotated[
-    str, typer.Argument(help="CID of the dataset, as `dataset create` and `campaign create` print it.")
-]
+DatasetArgument = Annotated[str, typer.Argument(help="Dataset CID, from `dataset create` or `campaign create`.")]
 GatewayOption = Annotated[
-    str, typer.Option("--gateway", help="Read from this IPFS gateway, such as https://ipfs.io, not from peers.")
+    str, typer.Option("--gateway", help="Read from an IPFS gateway, such as https://ipfs.io, instead of from peers.")
 ]
-PULL_SECONDS = 3600.0
-KEY_SECONDS = 30.0
-"""How long the keys to one submission are asked for."""
+PULL_TIMEOUT = 3600.0
+KEY_TIMEOUT = 30.0
+"""Timeout for fetching the keys of one submission."""
 
 
 @app.command()
 def create(
-    file: Annotated[
-        Path,
-        typer.Argument(
-            help="An .npz with arrays X and y, as `dataset pull` writes it, a .csv, a .jsonl of texts, or a folder of "
-            "images."
-        ),
-    ],
+    file: Annotated[Path, typer.Argument(help="Input: .npz (arrays X and y), .csv, .jsonl (text) or image folder.")],
     scale: Annotated[
         float | None,
-        typer.Option("--scale", help="Features are divided by this; default: 255 for a folder of images, else 1."),
+        typer.Option("--scale", help="Divide features by this value. Default: 255 for an image folder, otherwise 1."),
     ] = None,
     classes: Annotated[
-        int | None, typer.Option("--classes", min=1, help="Number of classes; default: as many as the labels need.")
+        int | None, typer.Option("--classes", min=1, help="Number of classes. Default: inferred from the labels.")
     ] = None,
-    licence: Annotated[
-        str, typer.Option("--licence", help="Licence under which you give the data, such as CC0-1.0.")
-    ] = "none",
+    licence: Annotated[str, typer.Option("--licence", help="License of the data, such as CC0-1.0.")] = "none",
     wallet: WalletOption = "me",
     keystore: KeystoreOption = None,
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a dataset of your own data, without a campaign, and keep it in your node's store for a training job.
+    """Create a dataset from local data, without a campaign.
 
-    Others can read it while your node runs, and `job create` with the same wallet runs it until the job is settled.
+    The dataset is pinned in the local block store, and peers can read it while your node is running. `job create` with
+    the same wallet serves it until the job is settled.
 
     Example: hydra-node dataset create digits.npz --scale 16
     """
@@ -82,13 +76,13 @@ def create(
         scale = 255 if file.is_dir() else 1
     schema, found = local.read_items(table, file, scale=scale, classes=classes)
     output = Output(as_json)
-    if wrong := pixel_scale.misfit(table.features, scale):
-        text = f"{wrong}: give --scale the largest value that a pixel can have"
+    if warning := pixel_scale.check_range(table.features, scale):
+        text = f"{warning}: set --scale to the maximum pixel value"
         output.event("unusual_scale", text, scale=scale)
     store = BlockStore(NodeOptions(wallet, data_dir=data_dir).folder / "store")
     cid = str(local.create(store, schema, found, owner, licence))
     shape = list(schema.shape)
-    text = f"dataset {cid}: {counted(len(found), 'item')} of shape {shape}, classes: {schema.classes}"
+    text = f"dataset {cid}: {pluralize(len(found), 'item')} of shape {shape}, classes: {schema.classes}"
     output.event("created", text, cid=cid, items=len(found), shape=shape, classes=schema.classes)
 
 
@@ -101,20 +95,19 @@ def show(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Show what a dataset holds, under which licence, and who contributed it.
+    """Show a dataset's size, schema, license and contributors.
 
     Example: hydra-node dataset show bafyrei...
     """
-    from hydra_node.console import session
-    from hydra_node.console.dataset_source import manifest_of, reading
+    from hydra_node.console.dataset_source import fetch_manifest, open_source
 
     options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
 
     async def main() -> None:
-        async with reading(options, gateway) as content:
-            manifest = await manifest_of(content, dataset)
+        async with open_source(options, gateway) as content:
+            manifest = await fetch_manifest(content, dataset)
         output = Output(as_json)
-        facts = {
+        fields = {
             "cid": dataset,
             "version": manifest.version,
             "previous": str(manifest.previous) if manifest.previous else None,
@@ -124,7 +117,7 @@ def show(
             "licence": manifest.licence,
             "rule": manifest.rule,
         }
-        output.facts("dataset", facts)
+        output.details("dataset", fields)
         columns = ("submission", "contributor", "items", "lowest_score", "highest_score", "payload")
         rows = [
             (each.submission, each.contributor, len(each.accepted), min(each.scores), max(each.scores), each.payload)
@@ -146,19 +139,18 @@ def diff(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Show which submissions gained or lost items from one dataset to another.
+    """Show the items added and removed between two datasets. Counts are per submission.
 
     Example: hydra-node dataset diff bafyrei...old bafyrei...new
     """
-    from hydra_node.console import session
-    from hydra_node.console.dataset_source import manifest_of, reading
-    from hydra_node.datasets.versions import difference
+    from hydra_node.console.dataset_source import fetch_manifest, open_source
+    from hydra_node.datasets.versions import diff_manifests
 
     options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
 
     async def main() -> None:
-        async with reading(options, gateway) as content:
-            changes = difference(await manifest_of(content, old), await manifest_of(content, new))
+        async with open_source(options, gateway) as content:
+            changes = diff_manifests(await fetch_manifest(content, old), await fetch_manifest(content, new))
         rows = [(each.submission, each.contributor, each.added, each.removed) for each in changes]
         Output(as_json).table("changes", ("submission", "contributor", "added", "removed"), rows, "no difference")
 
@@ -168,7 +160,7 @@ def diff(
 @app.command()
 def pull(
     dataset: DatasetArgument,
-    out: Annotated[Path, typer.Option("--out", help="The .npz file to write: arrays X, as contributed, and y.")],
+    out: Annotated[Path, typer.Option("--out", help="Output .npz file, with arrays X (unscaled) and y.")],
     gateway: GatewayOption = "",
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -179,16 +171,15 @@ def pull(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Fetch a dataset, check every byte, keep it in your node's store, and write it as a file that NumPy reads.
+    """Download, verify and pin a dataset, and save it as .npz.
 
-    For a sealed one the keys are asked for in the name of your wallet; an open one needs no wallet.
+    The keys of a sealed dataset are requested with your wallet. A public dataset requires no wallet.
 
     Example: hydra-node dataset pull bafyrei... --out digits.npz
     """
-    from hydra_node.console import session
-    from hydra_node.console.dataset_source import key_ring, reading
+    from hydra_node.console.dataset_source import key_ring, open_source
     from hydra_node.datasets.dataset import write_npz
-    from hydra_node.storage.disk import appearing
+    from hydra_node.storage.disk import atomic_create
     from hydra_node.storage.ipld.cid import Cid
 
     options = NodeOptions(wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap))
@@ -196,36 +187,35 @@ def pull(
     ring = key_ring(options)
 
     async def main() -> None:
-        with appearing(out) as fresh:
+        with atomic_create(out) as temp_path:
             if not gateway:
-                await _bring(options, cid, ring)
-            async with reading(options, gateway) as content:
-                count = await asyncio.to_thread(write_npz, content, cid, fresh, ring.keys_to)
+                await _download(options, cid, ring)
+            async with open_source(options, gateway) as content:
+                count = await asyncio.to_thread(write_npz, content, cid, temp_path, ring.get_keys)
         Output(as_json).event(
-            "pulled", f"{counted(count, 'item')} written to {out}", cid=dataset, items=count, path=str(out)
+            "pulled", f"{pluralize(count, 'item')} written to {out}", cid=dataset, items=count, path=str(out)
         )
 
     session.run(main())
 
 
-async def _bring(options: NodeOptions, dataset: Cid, ring: KeyRing) -> None:
-    """Fetch a dataset into this participant's store, and the keys to what is sealed in it."""
-    from hydra_node.console.dataset_source import manifest_of, own_storage
-    from hydra_node.console.progress import arriving
+async def _download(options: NodeOptions, dataset: Cid, ring: KeyRing) -> None:
+    """Pin a dataset in the local block store and fetch the keys of its sealed entries."""
+    from hydra_node.console.dataset_source import fetch_manifest, local_ipfs
     from hydra_node.datasets.dataset import locked_entries
     from hydra_node.storage.blockstore.store import BlockStore
 
-    async with own_storage(options) as ipfs:
-        manifest = await manifest_of(ipfs, str(dataset))
-        async with arriving(BlockStore(options.folder / "store")):
-            await asyncio.to_thread(partial(ipfs.pin, dataset, timeout=PULL_SECONDS))
-        locked = await asyncio.to_thread(locked_entries, ipfs, manifest, ring.keys_to)
+    async with local_ipfs(options) as ipfs:
+        manifest = await fetch_manifest(ipfs, str(dataset))
+        async with download_progress(BlockStore(options.folder / "store")):
+            await asyncio.to_thread(partial(ipfs.pin, dataset, timeout=PULL_TIMEOUT))
+        locked = await asyncio.to_thread(locked_entries, ipfs, manifest, ring.get_keys)
     if locked:
         from hydra_node.campaigns.keys import KeyExchange
 
         client = options.client()
         async with options.host(client) as host:
-            await KeyExchange(host, client).unlock(manifest, KEY_SECONDS)
+            await KeyExchange(host, client).unlock(manifest, KEY_TIMEOUT)
 
 
 @app.command()
@@ -238,33 +228,32 @@ def renew(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Make the next version of a dataset, without what its contributors have revoked meanwhile.
+    """Create a new dataset version without revoked submissions.
 
     Example: hydra-node dataset renew bafyrei...
     """
-    from hydra_node.console import session
-    from hydra_node.console.dataset_source import manifest_of, own_storage
+    from hydra_node.console.dataset_source import fetch_manifest, local_ipfs
     from hydra_node.datasets.dataset import save
-    from hydra_node.datasets.versions import without
+    from hydra_node.datasets.versions import remove_submissions
     from hydra_node.storage.ipld.cid import Cid
 
     options = NodeOptions(wallet, rpc, deployment, None, None, data_dir, tuple(bootstrap))
-    client = session.chain(rpc, deployment)
+    client = session.open_chain(rpc, deployment)
 
     async def main() -> None:
         await asyncio.to_thread(client.history.refresh)
         revoked = {int(event.args["submissionId"]) for event in client.history.find("Revoked", "SubmissionRegistry")}
         output = Output(as_json)
-        async with own_storage(options, client) as ipfs:
-            manifest = await manifest_of(ipfs, dataset)
+        async with local_ipfs(options, client) as ipfs:
+            manifest = await fetch_manifest(ipfs, dataset)
             gone = revoked & {entry.submission for entry in manifest.entries}
             if not gone:
-                output.event("unchanged", "nothing in it was revoked", cid=dataset)
+                output.event("unchanged", "dataset unchanged: no submissions were revoked", cid=dataset)
                 return
-            newer = without(manifest, Cid.parse(dataset), frozenset(gone))
+            newer = remove_submissions(manifest, Cid.parse(dataset), frozenset(gone))
             cid = str(await asyncio.to_thread(save, ipfs, newer))
-        size, loss = counted(len(newer), "item"), counted(len(gone), "submission")
-        text = f"dataset {cid}: version {newer.version}, {size}, {loss} fewer"
+        size, loss = pluralize(len(newer), "item"), pluralize(len(gone), "submission")
+        text = f"dataset {cid}: version {newer.version}, {size}, {loss} removed"
         output.event("renewed", text, cid=cid, version=newer.version, items=len(newer), removed=len(gone))
 
     session.run(main())
@@ -279,28 +268,26 @@ def open_dataset(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a version of a sealed dataset that anybody can read, as a training job needs it. It cannot be taken back.
+    """Publish a decrypted version of a sealed dataset. Training jobs require this. It cannot be undone.
 
     Example: hydra-node dataset open bafyrei...
     """
-    from hydra_node.console import session
-    from hydra_node.console.confirm import confirm
-    from hydra_node.console.dataset_source import key_ring, manifest_of, own_storage
+    from hydra_node.console.dataset_source import fetch_manifest, key_ring, local_ipfs
     from hydra_node.datasets.dataset import save
-    from hydra_node.datasets.versions import opened
+    from hydra_node.datasets.versions import unseal
     from hydra_node.storage.ipld.cid import Cid
 
     options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
     ring = key_ring(options)
     confirm(
-        "Let everybody read it, for good? Its contributors agreed to the campaign's terms.", yes=yes, as_json=as_json
+        "Make the dataset public permanently? Its contributors accepted the campaign's terms.", yes=yes, as_json=as_json
     )
 
     async def main() -> None:
-        async with own_storage(options) as ipfs:
-            manifest = await manifest_of(ipfs, dataset)
-            newer = await asyncio.to_thread(opened, ipfs, manifest, Cid.parse(dataset), ring.keys_to)
+        async with local_ipfs(options) as ipfs:
+            manifest = await fetch_manifest(ipfs, dataset)
+            newer = await asyncio.to_thread(unseal, ipfs, manifest, Cid.parse(dataset), ring.get_keys)
             cid = str(await asyncio.to_thread(save, ipfs, newer))
-        Output(as_json).event("opened", f"dataset {cid}: {counted(len(newer), 'item')}", cid=cid, items=len(newer))
+        Output(as_json).event("opened", f"dataset {cid}: {pluralize(len(newer), 'item')}", cid=cid, items=len(newer))
 
     session.run(main())

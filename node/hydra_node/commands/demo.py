@@ -1,4 +1,4 @@
-"""`hydra-node demo`: the whole story on this machine."""
+"""`hydra-node demo`: run the end-to-end demo locally."""
 
 from __future__ import annotations
 
@@ -9,35 +9,36 @@ from typing import Annotated, Any
 
 import typer
 
+from hydra_node.console import session
 from hydra_node.console.options import JsonOption
 
-PATIENCE = 3.0
-"""How many times longer than on a usual machine the story may take on a slow or busy one before it counts as stuck."""
+TIMEOUT_SCALE = 3.0
+"""Multiplier for the demo's timeouts, to allow for slow or busy machines."""
 
 
 def demo(
     chain: Annotated[
-        str, typer.Option("--chain", help="embedded, ganache, anvil, or the URL of a chain with developer accounts.")
+        str, typer.Option("--chain", help="embedded, ganache, anvil, or the RPC URL of a chain with dev accounts.")
     ] = "embedded",
-    seed: Annotated[int, typer.Option("--seed", min=0, help="How the data is cut.")] = 1,
-    out: Annotated[Path, typer.Option("--out", help="Where the report goes; logs go to NAME.files beside it.")] = Path(
+    seed: Annotated[int, typer.Option("--seed", min=0, help="Random seed for the data split.")] = 1,
+    out: Annotated[Path, typer.Option("--out", help="Report file. Logs are written to NAME.files next to it.")] = Path(
         "build/demo-report.json"
     ),
     without: Annotated[
         list[str],
-        typer.Option("--without", help="Leave out a participant, a kind of them, or contract:NAME; checks then fail."),
+        typer.Option("--without", help="Omit a participant, a role or contract:NAME, so that checks fail. Repeatable."),
     ] = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Play the whole story: chain, campaign, scoring, training with a death and a cheat, claims, balanced books.
+    """Run the end-to-end demo on this machine.
 
-    Exits with status 1 if any check of the report fails.
+    Starts a chain, runs and scores a data campaign, trains a model while one trainer crashes and another cheats, claims
+    the rewards, and reconciles the balances. Exits with status 1 if any check fails.
 
     Example: hydra-node demo --seed 2
     """
     from rich.console import Console
 
-    from hydra_node.console import session
     from hydra_node.demo import workspace
     from hydra_node.demo.runner import Demo, DemoOptions
     from hydra_node.demo.screen import Screen, print_report
@@ -46,15 +47,15 @@ def demo(
 
     options = DemoOptions(chain=chain, seed=seed, out=out, without=frozenset(without))
     if chains.parse_kind(chain) is None:
-        chains.attach(chain)  # a chain that does not answer is named before anything is touched
+        chains.attach(chain)  # Fail on an unreachable chain before changing any files.
     report: dict[str, Any] = {}
 
     async def main() -> None:
         with Screen(Console(stderr=as_json)) as screen:
-            supervisor = Supervisor(options.workspace / "logs", screen.event, patience=PATIENCE)
+            supervisor = Supervisor(options.workspace / "logs", screen.event, timeout_scale=TIMEOUT_SCALE)
             report.update(await Demo(options, supervisor, screen.stage).run())
 
-    with workspace.held(out):
+    with workspace.locked(out):
         session.run(main())
     if as_json:
         sys.stdout.write(json.dumps(report) + "\n")

@@ -1,4 +1,4 @@
-"""`hydra-node devnet`: a network of your own on this machine."""
+"""`hydra-node devnet`: manage a local development network."""
 
 from __future__ import annotations
 
@@ -7,26 +7,27 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.console.options import JsonOption, KeystoreOption, account_address, default_devnet
+from hydra_node.chain.amounts import format_hydra
+from hydra_node.console.options import JsonOption, KeystoreOption, account_address, default_devnet, positive_amount
 from hydra_node.console.output import Output
 
-app = typer.Typer(no_args_is_help=True, help="Start and stop a network of your own on this machine.")
+app = typer.Typer(no_args_is_help=True, help="Manage a local development network.")
 
-DirectoryOption = Annotated[Path | None, typer.Option("--dir", help="Folder of the devnet; default: your data folder.")]
+DirectoryOption = Annotated[Path | None, typer.Option("--dir", help="Devnet directory. Default: HYDRA_HOME/devnet.")]
 
 
 @app.command()
 def up(
-    chain: Annotated[str, typer.Option("--chain", help="embedded, ganache or anvil.")] = "embedded",
+    chain: Annotated[str, typer.Option("--chain", help="Chain backend: embedded, ganache or anvil.")] = "embedded",
     port: Annotated[
         int | None,
-        typer.Option("--port", min=0, max=65535, help="Port of the chain's JSON-RPC; 0: any; default: 8545 if free."),
+        typer.Option("--port", min=0, max=65535, help="JSON-RPC port; 0 picks a free port. Default: 8545 if free."),
     ] = None,
     block_time: Annotated[int, typer.Option("--block-time", min=0, help="Seconds between blocks.")] = 1,
     directory: DirectoryOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Start a chain with the contracts and a first peer, in the background.
+    """Start the devnet in the background. It consists of a chain, the contracts and a bootstrap peer.
 
     Example: hydra-node devnet up
     """
@@ -34,7 +35,7 @@ def up(
 
     kind = chains.parse_kind(chain)
     if kind is None:
-        raise chains.UnknownChainError(f"{chain} runs already, or not here", expected=", ".join(chains.PROGRAMS))
+        raise chains.UnknownChainError(f"cannot start external chain {chain}", expected=", ".join(chains.PROGRAMS))
     folder = directory or default_devnet()
     status = lifecycle.up(folder, kind, block_time=block_time, port=port)
     address = bootstrap_peer.up(folder)
@@ -46,7 +47,7 @@ def up(
 
 @app.command()
 def down(directory: DirectoryOption = None, as_json: JsonOption = False) -> None:
-    """Stop the devnet; what it holds stays for the next time.
+    """Stop the devnet and keep its state.
 
     Example: hydra-node devnet down
     """
@@ -60,7 +61,7 @@ def down(directory: DirectoryOption = None, as_json: JsonOption = False) -> None
 
 @app.command()
 def status(directory: DirectoryOption = None, as_json: JsonOption = False) -> None:
-    """Say what runs and what is deployed.
+    """Show the devnet's processes and contract addresses.
 
     Example: hydra-node devnet status
     """
@@ -70,10 +71,10 @@ def status(directory: DirectoryOption = None, as_json: JsonOption = False) -> No
     if not now.running:
         Output(as_json).event("status", "no devnet is running; start one: hydra-node devnet up", running=False)
         return
-    peer = bootstrap_peer.running(now.directory)
+    peer = bootstrap_peer.running_address(now.directory)
     peers = [peer] if peer else []
     lines = [f"{now.kind} chain {now.chain_id} at {now.rpc}, block {now.block}, process {now.pid}"]
-    lines += [f"peer at {peer}" if peer else "the first peer does not run; start it: hydra-node devnet up"]
+    lines += [f"peer at {peer}" if peer else "the bootstrap peer is not running; start it: hydra-node devnet up"]
     lines += [f"  {name} {address}" for name, address in (now.contracts or {}).items()]
     Output(as_json).event(
         "status",
@@ -91,18 +92,16 @@ def status(directory: DirectoryOption = None, as_json: JsonOption = False) -> No
 
 @app.command()
 def fund(
-    wallet: Annotated[str, typer.Argument(help="Who gets tokens: the name of a wallet here, or an address.")],
-    amount: Annotated[str, typer.Option("--amount", help="Tokens to give.")] = "1000 HYDRA",
+    wallet: Annotated[str, typer.Argument(help="Recipient: a local wallet name or an address.")],
+    amount: Annotated[str, typer.Option("--amount", help="Amount of tokens to send.")] = "1000 HYDRA",
     directory: DirectoryOption = None,
     keystore: KeystoreOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Give a wallet tokens, and ether for gas, on the running devnet.
+    """Fund an account with devnet tokens and ether for gas.
 
     Example: hydra-node devnet fund me
     """
-    from hydra_node.chain.amounts import format_hydra
-    from hydra_node.console.options import positive_amount
     from hydra_node.devnet import lifecycle
 
     wei = positive_amount(amount)
@@ -113,11 +112,11 @@ def fund(
 
 @app.command("data")
 def sample_data(
-    folder: Annotated[Path, typer.Argument(help="Folder for the files; made if it is not there.")],
-    seed: Annotated[int, typer.Option("--seed", min=0, help="How the data is cut.")] = 1,
+    folder: Annotated[Path, typer.Argument(help="Output directory, created if missing.")],
+    seed: Annotated[int, typer.Option("--seed", min=0, help="Random seed for the data split.")] = 1,
     as_json: JsonOption = False,
 ) -> None:
-    """Write data to try things with: handwritten digits, cut as the demo's, one .npz file a participant.
+    """Write sample data. The demo's handwritten digits are split into one .npz file per participant.
 
     Example: hydra-node devnet data build/digits
     """

@@ -1,4 +1,4 @@
-"""`hydra-node doctor`: whether this machine is ready to take part, and what to do if not."""
+"""`hydra-node doctor`: diagnose setup problems."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from hydra_node.chain.amounts import format_coin, format_hydra
 from hydra_node.console import session
 from hydra_node.console.options import (
     BootstrapOption,
@@ -36,10 +37,10 @@ if TYPE_CHECKING:
     from hydra_node.p2p.address import PeerAddress
     from hydra_node.p2p.node.peer import PeerNode
 
-FREE_BYTES = 2 * 10**9
-CLOCK_SECONDS = 120
-GAS = 1_000_000
-"""What some ten transactions take: docs/reference/gas.md."""
+MIN_FREE_BYTES = 2 * 10**9
+MAX_CLOCK_SKEW = 120
+MIN_GAS = 1_000_000
+"""Gas for about ten transactions; see docs/reference/gas.md."""
 
 
 class UnhealthyError(HydraError):
@@ -48,7 +49,7 @@ class UnhealthyError(HydraError):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What one check found; `problem` is empty when all is well."""
+    """The result of one check. `problem` is empty if it passed."""
 
     check: str
     found: str
@@ -65,15 +66,17 @@ def doctor(
     wallet: WalletOption = "me",
     as_json: JsonOption = False,
 ) -> None:
-    """Check disk, keys, chain, clock, money, ports and peers; status 1 when something needs attention.
+    """Diagnose setup problems.
+
+    Checks disk space, wallets, chain, clock, balances, ports and peers. Exits with status 1 if any check fails.
 
     Example: hydra-node doctor --listen 0.0.0.0:4001
     """
     findings = [
-        checked("disk", lambda: disk(data_dir or home())),
-        checked("keys", lambda: keys(keystore_dir(keystore))),
-        *chain(rpc, deployment, keystore, wallet),
-        *asyncio.run(network(listen, session.bootstrap(list(bootstrap)) or announced(rpc, deployment))),
+        run_check("disk", lambda: check_disk(data_dir or home())),
+        run_check("keys", lambda: check_keys(keystore_dir(keystore))),
+        *check_chain(rpc, deployment, keystore, wallet),
+        *asyncio.run(check_network(listen, session.bootstrap(list(bootstrap)) or announced(rpc, deployment))),
     ]
     rows = [[each.check, not each.problem, each.found, each.problem] for each in findings]
     Output(as_json).table("doctor", ["check", "well", "found", "problem"], rows, "")
@@ -81,129 +84,126 @@ def doctor(
         raise typer.Exit(1)
 
 
-def checked(check: str, look: Callable[[], str]) -> Finding:
-    """The finding of a check that says what it found or raises what is wrong."""
+def run_check(check: str, probe: Callable[[], str]) -> Finding:
+    """Run `probe`, which returns a summary on success and raises on failure."""
     try:
-        return Finding(check, look())
+        return Finding(check, probe())
     except (HydraError, OSError) as error:
         return Finding(check, "", str(error))
 
 
-def disk(folder: Path) -> str:
-    """Whether there is room where the node keeps its files."""
+def check_disk(folder: Path) -> str:
+    """Check that the data directory is writable and has enough free space."""
     existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
     if not existing.is_dir():
-        raise UnhealthyError(f"{existing} is no folder", remedy="choose another with --data-dir or HYDRA_HOME")
+        raise UnhealthyError(f"{existing} is not a directory", remedy="change --data-dir or HYDRA_HOME")
     if not os.access(existing, os.W_OK):
-        raise UnhealthyError(
-            f"{existing} cannot be written to", remedy="choose another folder with --data-dir or HYDRA_HOME"
-        )
+        raise UnhealthyError(f"{existing} is not writable", remedy="change --data-dir or HYDRA_HOME")
     free = shutil.disk_usage(existing).free
-    if free < FREE_BYTES:
-        raise UnhealthyError(f"{free / 1e9:.1f} GB are free at {existing}", expected=f"{FREE_BYTES / 1e9:.0f} GB")
+    if free < MIN_FREE_BYTES:
+        raise UnhealthyError(f"only {free / 1e9:.1f} GB free at {existing}", expected=f"{MIN_FREE_BYTES / 1e9:.0f} GB")
     return f"{free / 1e9:.0f} GB free at {existing}"
 
 
-def keys(folder: Path) -> str:
-    """Whether there is a wallet and all are whole and private."""
+def check_keys(folder: Path) -> str:
+    """Check that a wallet exists and that all keystore files are valid and private."""
     from hydra_node.chain.wallet.keystore import WalletStore
 
     store = WalletStore(folder)
     names = [entry.name for entry in store.list()]
-    if damaged := store.damaged():
-        raise UnhealthyError(f"{damaged[0]} is no keystore", remedy="restore it from a copy, or move it away")
+    if damaged := store.list_corrupt():
+        raise UnhealthyError(f"{damaged[0]} is not a valid keystore", remedy="restore it from a backup, or move it")
     if not names:
         raise UnhealthyError(f"no wallet in {folder}", remedy="run: hydra-node wallet new me")
-    open_ones = [entry.path for entry in store.list() if os.name == "posix" and entry.path.stat().st_mode & 0o077]
-    if open_ones:
-        raise UnhealthyError(f"others can read {open_ones[0]}", remedy=f"run: chmod 600 {open_ones[0]}")
+    exposed = [entry.path for entry in store.list() if os.name == "posix" and entry.path.stat().st_mode & 0o077]
+    if exposed:
+        raise UnhealthyError(f"{exposed[0]} is accessible to other users", remedy=f"run: chmod 600 {exposed[0]}")
     return f"wallets: {', '.join(names)}"
 
 
-def chain(rpc: str, deployment: Path | None, keystore: Path | None, wallet: str) -> list[Finding]:
-    """Whether the chain answers and holds the contracts, its clock agrees with this machine's, the wallet has money."""
+def check_chain(rpc: str, deployment: Path | None, keystore: Path | None, wallet: str) -> list[Finding]:
+    """Check the RPC connection and deployment, then the clock skew and the wallet's balances."""
     from hydra_node.chain.rpc.clock import chain_time
 
     try:
-        client = session.chain(rpc, deployment)
+        client = session.open_chain(rpc, deployment)
     except HydraError as error:
         return [Finding("chain", "", str(error))]
-    found = f"chain {client.deployment.chain_id} answers, with {len(client.deployment.addresses)} contracts"
+    found = f"connected to chain {client.deployment.chain_id} with {len(client.deployment.addresses)} contracts"
     return [
         Finding("chain", found),
-        checked("clock", lambda: clock(time.time() - chain_time(client.rpc))),
-        checked("money", lambda: money(client, wallet, wallet_address(keystore, wallet))),
+        run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
+        run_check("money", lambda: check_balance(client, wallet, wallet_address(keystore, wallet))),
     ]
 
 
-def money(client: ChainClient, wallet: str, address: str) -> str:
-    """Whether the wallet can pay for transactions, and has something to stake or to deposit."""
-    from hydra_node.chain.amounts import format_coin, format_hydra
+def check_balance(client: ChainClient, wallet: str, address: str) -> str:
+    """Check that the wallet can pay for gas and has tokens to stake or deposit."""
     from hydra_node.chain.tx.fees import market_fees
 
     tokens = client.token.balance_of(address)
     coin = int(client.rpc.request("eth_getBalance", address, "latest"), 16)
-    enough = GAS * market_fees(client.rpc).limit
+    enough = MIN_GAS * market_fees(client.rpc).limit
     found = f"{wallet} has {format_hydra(tokens)}, and {format_coin(coin)} for gas"
     if not tokens or coin < enough:
         raise UnhealthyError(
             found,
             expected=f"some HYDRA, and at least {format_coin(enough)} for gas",
-            remedy=f"on a devnet run: hydra-node devnet fund {address}; elsewhere ask whoever runs the network",
+            remedy=f"on a devnet run: hydra-node devnet fund {address}; otherwise ask the network operator",
         )
     return found
 
 
 def announced(rpc: str, deployment: Path | None) -> list[str]:
-    """The peers that are announced on chain; none if it cannot be asked, which another check tells."""
+    """Return the peers announced on chain. Connection errors are left to the chain check."""
     from hydra_node.jobs import rendezvous
 
     try:
-        return [str(address) for address in rendezvous.announced(session.chain(rpc, deployment))]
+        return [str(address) for address in rendezvous.announced_peers(session.open_chain(rpc, deployment))]
     except HydraError:
         return []
 
 
-def clock(behind: float) -> str:
-    """Whether the newest block is about as old as it should be; peers refuse records of a clock that is wrong."""
-    if abs(behind) > CLOCK_SECONDS:
+def check_clock(behind: float) -> str:
+    """Check the local clock against the latest block, because peers reject records with skewed timestamps."""
+    if abs(behind) > MAX_CLOCK_SKEW:
         raise UnhealthyError(
-            f"the newest block is {abs(behind):.0f} s {'old' if behind > 0 else 'ahead of this clock'}",
-            expected=f"at most {CLOCK_SECONDS} s",
-            remedy="set this machine's clock, or look whether the chain makes blocks",
+            f"the latest block is {abs(behind):.0f} s {'old' if behind > 0 else 'ahead of the local clock'}",
+            expected=f"at most {MAX_CLOCK_SKEW} s",
+            remedy="synchronize the system clock, or check that the chain is producing blocks",
         )
-    return f"within {abs(behind):.0f} s of the newest block"
+    return f"within {abs(behind):.0f} s of the latest block"
 
 
-async def network(listen: str, bootstrap: list[str]) -> list[Finding]:
-    """Whether the port is free, and what the peers to start from say of it."""
-    from hydra_node.host import listening, parse_listen
+async def check_network(listen: str, bootstrap: list[str]) -> list[Finding]:
+    """Check that the listen port is available, then check connectivity."""
+    from hydra_node.host import default_listen_address, parse_listen
     from hydra_node.p2p.address import PeerAddress
     from hydra_node.p2p.identity import Identity
     from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 
     try:
         start = [PeerAddress.parse(text) for text in bootstrap]
-        host, port = parse_listen(listen or listening(address.host for address in start))
-        async with PeerNode.start(Identity.generate(), host, port, options=NodeOptions(visiting=True)) as node:
+        host, port = parse_listen(listen or default_listen_address(address.host for address in start))
+        async with PeerNode.start(Identity.generate(), host, port, options=NodeOptions(client_mode=True)) as node:
             assert node.address is not None
-            port_found = Finding("port", f"{node.address.host} port {node.address.port} can be used")
-            return [port_found, *await _heard(node, start)]
+            port_found = Finding("port", f"{node.address.host} port {node.address.port} is available")
+            return [port_found, *await _check_peers(node, start)]
     except HydraError as error:
         return [Finding("port", "", str(error))]
 
 
-async def _heard(node: PeerNode, start: list[PeerAddress]) -> list[Finding]:
-    """What the peers to start from say."""
+async def _check_peers(node: PeerNode, start: list[PeerAddress]) -> list[Finding]:
+    """Check that the bootstrap peers respond and can dial this node back."""
     from hydra_node.p2p.errors import PeerError
-    from hydra_node.p2p.node.reachability import Seen
+    from hydra_node.p2p.node.reachability import DialBackResult
 
     if not start:
-        return [Finding("peers", "none is named to start from or announced on chain: this node would be the first")]
-    answers = await asyncio.gather(*(node.seen_by(address) for address in start), return_exceptions=True)
-    seen = [answer for answer in answers if isinstance(answer, Seen)]
+        return [Finding("peers", "no bootstrap peers configured or announced on chain: this node would be the first")]
+    answers = await asyncio.gather(*(node.request_dial_back(address) for address in start), return_exceptions=True)
+    seen = [answer for answer in answers if isinstance(answer, DialBackResult)]
     failures = [answer for answer in answers if isinstance(answer, PeerError)]
-    found = f"{len(seen)} of {len(start)} answer"
+    found = f"{len(seen)} of {len(start)} responded"
     if not seen:
         return [Finding("peers", found, "; ".join(map(str, failures)))]
     assert node.address is not None
@@ -211,8 +211,8 @@ async def _heard(node: PeerNode, start: list[PeerAddress]) -> list[Finding]:
         return [Finding("peers", found), Finding("reachable", "from this machine only; see --listen")]
     reached = [answer.host for answer in seen if not answer.failure]
     if reached:
-        return [Finding("peers", found), Finding("reachable", f"others dial it at {reached[0]}")]
+        return [Finding("peers", found), Finding("reachable", f"directly at {reached[0]}")]
     relays = sum(answer.relays for answer in seen)
-    way = f"through a relay, of {relays}" if relays else ""
-    why = f"{seen[0].failure}; open the port in router and firewall, TCP and UDP"
-    return [Finding("peers", found), Finding("reachable", way, why)]
+    route = f"through a relay ({relays} available)" if relays else ""
+    problem = f"{seen[0].failure}; open the port for TCP and UDP in your router and firewall"
+    return [Finding("peers", found), Finding("reachable", route, problem)]

@@ -1,4 +1,4 @@
-"""`hydra-node keys`: who may read sealed datasets besides those whom the chain entitles."""
+"""`hydra-node keys`: grant access to sealed datasets beyond what the contracts authorize."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.chain.amounts import counted
+from hydra_node.chain.amounts import pluralize
+from hydra_node.console import session
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     BootstrapOption,
@@ -21,18 +22,18 @@ from hydra_node.console.options import (
 )
 from hydra_node.console.output import Output
 
-app = typer.Typer(no_args_is_help=True, help="Say who may read sealed datasets, and serve the keys.")
+app = typer.Typer(no_args_is_help=True, help="Manage access to sealed (encrypted) datasets.")
 
-DatasetArgument = Annotated[str, typer.Argument(help="CID of a sealed dataset that you can open.")]
+DatasetArgument = Annotated[str, typer.Argument(help="CID of a sealed dataset whose keys you hold.")]
 
 
 def _address(text: str) -> str:
     if not re.fullmatch("0x[0-9a-fA-F]{40}", text):
-        raise typer.BadParameter("not an address: 0x and 40 hexadecimal digits")
+        raise typer.BadParameter("not an address: expected 0x followed by 40 hexadecimal digits")
     return text
 
 
-AddressArgument = Annotated[str, typer.Argument(help="Address of a wallet.", callback=_address)]
+AddressArgument = Annotated[str, typer.Argument(help="Account address.", callback=_address)]
 
 
 @app.command()
@@ -43,17 +44,17 @@ def grant(
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Let a wallet open a sealed dataset that you can open. It gets the keys while you run: hydra-node keys serve.
+    """Grant an account access to a sealed dataset. It can fetch the keys while you run `keys serve`.
 
     Example: hydra-node keys grant bafyrei... 0x52908400098527886E0F7030069857D2E4169EE7
     """
-    from hydra_node.console.dataset_source import key_ring, opened_here
+    from hydra_node.console.dataset_source import decryptable_payloads, key_ring
 
     options = NodeOptions(wallet, data_dir=data_dir)
-    ring, payloads = key_ring(options), opened_here(options, dataset)
+    ring, payloads = key_ring(options), decryptable_payloads(options, dataset)
     for payload in payloads:
         ring.grant(payload, address)
-    text = f"{address} may open {counted(len(payloads), 'submission')} of {dataset}"
+    text = f"granted {address} access to {pluralize(len(payloads), 'submission')} of {dataset}"
     Output(as_json).event("granted", text, cid=dataset, address=address, submissions=len(payloads))
 
 
@@ -65,17 +66,17 @@ def revoke(
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Give a wallet no more keys to a sealed dataset. Keys that it has got already stay with it.
+    """Revoke an account's access to a sealed dataset. Keys that it has already fetched remain usable.
 
     Example: hydra-node keys revoke bafyrei... 0x52908400098527886E0F7030069857D2E4169EE7
     """
-    from hydra_node.console.dataset_source import key_ring, opened_here
+    from hydra_node.console.dataset_source import decryptable_payloads, key_ring
 
     options = NodeOptions(wallet, data_dir=data_dir)
-    ring, payloads = key_ring(options), opened_here(options, dataset)
+    ring, payloads = key_ring(options), decryptable_payloads(options, dataset)
     for payload in payloads:
         ring.revoke(payload, address)
-    text = f"{address} gets no more keys to {dataset}"
+    text = f"revoked access to {dataset} for {address}"
     Output(as_json).event("revoked", text, cid=dataset, address=address, submissions=len(payloads))
 
 
@@ -90,15 +91,14 @@ def serve(
     upload_limit: UploadLimitOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Serve your data, and the keys to sealed data to those who may open it, until stopped. Needs no password.
+    """Serve your data, and its keys to authorized accounts. Runs until stopped. No password is required.
 
     Example: hydra-node keys serve --wallet sponsor
     """
     from hydra_node.campaigns.keys import KeyExchange
-    from hydra_node.console import session
 
     options = NodeOptions(wallet, rpc, deployment, None, None, data_dir, tuple(bootstrap), listen, upload_limit)
-    client = session.chain(rpc, deployment)
+    client = session.open_chain(rpc, deployment)
 
     async def main() -> None:
         async with options.host(client) as host:

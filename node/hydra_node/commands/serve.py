@@ -1,4 +1,4 @@
-"""`hydra-node serve`: a peer that others start from."""
+"""`hydra-node serve`: run a bootstrap, relay and storage node."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from hydra_node.console import session
+from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     BootstrapOption,
     DataDirOption,
@@ -17,6 +19,7 @@ from hydra_node.console.options import (
     RpcOption,
     UploadLimitOption,
     WalletOption,
+    positive_amount,
 )
 from hydra_node.console.output import Output
 
@@ -31,23 +34,22 @@ def serve(
     bootstrap: BootstrapOption = [],
     upload_limit: UploadLimitOption = None,
     relay_limit: Annotated[
-        float, typer.Option("--relay-limit", min=0, help="Most megabytes a second passed on between other peers.")
+        float, typer.Option("--relay-limit", min=0, help="Maximum rate for relaying other peers' traffic, in MB/s.")
     ] = 2.0,
     min_stake: Annotated[
-        str, typer.Option("--min-stake", help="Refuse peers whose wallet has staked less, such as '100 HYDRA'.")
+        str, typer.Option("--min-stake", help='Reject peers with less than this stake, such as "100 HYDRA".')
     ] = "",
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Run your node: others find each other through it, it serves what you have added and fetches what you keep.
+    """Run a bootstrap, relay and storage node.
 
-    It needs no password: nothing is signed with the wallet, whose name only says which node is meant.
+    Helps peers discover each other, serves pinned content, and fetches content requested with `data keep`. No password
+    is required: --wallet only selects the data directory.
 
     Example: hydra-node serve --listen 127.0.0.1:4001
     """
-    from hydra_node.console import session
-    from hydra_node.console.node_options import NodeOptions
     from hydra_node.host import Host
     from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
     from hydra_node.p2p.transport.manager import TransportOptions
@@ -72,8 +74,6 @@ def serve(
 
 
 def _gate(min_stake: str, rpc: str, deployment: Path | None) -> StakeGate:
-    from hydra_node.console import session
-    from hydra_node.console.options import positive_amount
     from hydra_node.jobs.stake_gate import StakeGate
 
-    return StakeGate(session.chain(rpc, deployment), positive_amount(min_stake))
+    return StakeGate(session.open_chain(rpc, deployment), positive_amount(min_stake))

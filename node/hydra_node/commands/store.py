@@ -1,4 +1,4 @@
-"""What `hydra-node data` does with a node's own store: archives, upkeep, content to keep."""
+"""The `hydra-node data` subcommands that manage the local block store."""
 
 from __future__ import annotations
 
@@ -9,26 +9,27 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from hydra_node.console import session
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import BootstrapOption, DataDirOption, JsonOption, WalletOption
 from hydra_node.console.output import Output
-from hydra_node.console.progress import arriving, counted, progress
+from hydra_node.console.progress import download_progress, progress, with_progress
 
 if TYPE_CHECKING:
     from hydra_node.storage.blockstore.store import BlockStore
     from hydra_node.storage.ipld.cid import Cid
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
-FETCH_SECONDS = 3600.0
+FETCH_TIMEOUT = 3600.0
 
 
 def add(
-    path: Annotated[Path, typer.Argument(help="A file or a folder.")],
+    path: Annotated[Path, typer.Argument(help="File or directory to add.")],
     wallet: WalletOption = "me",
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Put a file or a folder into your node's store; its CID is the one that IPFS gives it.
+    """Add a file or directory to the block store. Its CID is the same as in IPFS.
 
     Example: hydra-node data add photos
     """
@@ -37,31 +38,31 @@ def add(
     size = size_of(path)
     store = _store(NodeOptions(wallet, data_dir=data_dir))
     with store.batch() as batch, progress(f"adding {path.name}", size) as done:
-        entry = import_tree(path, counted(batch.put_verified, done))
+        entry = import_tree(path, with_progress(batch.put_verified, done))
         batch.pin(entry.cid)
-    text = f"added {entry.cid}; your node serves it while it runs: hydra-node serve --wallet {wallet}"
+    text = f"added {entry.cid}; to serve it, run: hydra-node serve --wallet {wallet}"
     Output(as_json).event("added", text, cid=str(entry.cid), path=str(path))
 
 
 def get(
     content: ContentArgument,
-    path: Annotated[Path, typer.Argument(help="The file or folder to make.")],
+    path: Annotated[Path, typer.Argument(help="Output file or directory.")],
     wallet: WalletOption = "me",
     data_dir: DataDirOption = None,
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Write a file or a folder out of your node's store, fetched from peers first if need be.
+    """Save a file or directory by CID. Missing blocks are fetched from peers.
 
     Example: hydra-node data get bafybei... photos
     """
-    from hydra_node.storage.disk import appearing
+    from hydra_node.storage.disk import atomic_create
     from hydra_node.storage.ipld.cid import Cid
     from hydra_node.storage.ipld.filesystem import export_tree
 
     root = Cid.parse(content)
-    with appearing(path) as fresh:
-        store = _complete(NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap)), root)
+    with atomic_create(path) as temp_path:
+        store = _ensure_local(NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap)), root)
         with progress(f"writing {path.name}") as done:
 
             def read(cid: Cid) -> bytes:
@@ -69,33 +70,33 @@ def get(
                 done(len(data))
                 return data
 
-            size = export_tree(root, read, fresh)
+            size = export_tree(root, read, temp_path)
     Output(as_json).event("written", f"{size} bytes written to {path}", cid=content, path=str(path), size=size)
 
 
 def export(
     content: ContentArgument,
-    file: Annotated[Path, typer.Argument(help="The archive to write, such as digits.car.")],
+    file: Annotated[Path, typer.Argument(help="Output archive, such as digits.car.")],
     wallet: WalletOption = "me",
     data_dir: DataDirOption = None,
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Write content, with all that it links to, as a CAR archive that any IPFS tool reads.
+    """Export content as an IPFS CAR archive.
 
-    What is not in your node's store is fetched from peers first.
+    The archive includes all linked blocks. Missing blocks are fetched from peers.
 
     Example: hydra-node data export bafyrei... digits.car
     """
     from hydra_node.storage.blockstore.car import export_car
-    from hydra_node.storage.disk import appearing
+    from hydra_node.storage.disk import atomic_create
     from hydra_node.storage.ipld.cid import Cid
 
     root = Cid.parse(content)
     size = 0
-    with appearing(file) as fresh:
-        store = _complete(NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap)), root)
-        with fresh.open("wb") as out, progress(f"writing {file.name}") as done:
+    with atomic_create(file) as temp_path:
+        store = _ensure_local(NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap)), root)
+        with temp_path.open("wb") as out, progress(f"writing {file.name}") as done:
             for piece in export_car(store, root):
                 size += out.write(piece)
                 done(len(piece))
@@ -103,12 +104,12 @@ def export(
 
 
 def import_archive(
-    file: Annotated[Path, typer.Argument(help="A CAR archive.")],
+    file: Annotated[Path, typer.Argument(help="CAR archive to import.")],
     wallet: WalletOption = "me",
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take the content of a CAR archive into your node's store, every block checked, and keep it.
+    """Import a CAR archive, verify its blocks and pin its roots.
 
     Example: hydra-node data import digits.car
     """
@@ -120,11 +121,11 @@ def import_archive(
         store.batch() as batch,
         progress(f"reading {file.name}", file.stat().st_size) as done,
     ):
-        roots = import_car(stream, counted(batch.put_verified, done))
+        roots = import_car(stream, with_progress(batch.put_verified, done))
         for root in roots:
             batch.pin(root)
     names = [str(root) for root in roots]
-    Output(as_json).event("imported", f"kept: {', '.join(names)}", roots=names, path=str(file))
+    Output(as_json).event("imported", f"pinned: {', '.join(names)}", roots=names, path=str(file))
 
 
 def keep(
@@ -133,20 +134,19 @@ def keep(
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Have your node fetch content and keep it, as soon as a peer has it. Your node may be running, or start later.
+    """Queue content to be fetched and pinned. Your node fetches it once it is running and a peer provides it.
 
     Example: hydra-node data keep bafyrei...
     """
     from hydra_node.storage.ipld.cid import Cid
 
     _store(NodeOptions(wallet, data_dir=data_dir)).want(Cid.parse(content))
-    Output(as_json).event(
-        "wanted", f"your node fetches {content} while it runs: hydra-node serve --wallet {wallet}", cid=content
-    )
+    text = f"queued {content}; it is fetched while your node is running: hydra-node serve --wallet {wallet}"
+    Output(as_json).event("wanted", text, cid=content)
 
 
 def list_(wallet: WalletOption = "me", data_dir: DataDirOption = None, as_json: JsonOption = False) -> None:
-    """List what your node keeps, and what it is to fetch.
+    """List pinned and queued content.
 
     Example: hydra-node data list
     """
@@ -154,7 +154,7 @@ def list_(wallet: WalletOption = "me", data_dir: DataDirOption = None, as_json: 
     incomplete, wanted = set(store.incomplete_pins()), set(store.wanted())
     rows = [(str(cid), "incomplete" if cid in incomplete else "whole") for cid in store.pins()]
     rows += [(str(cid), "wanted") for cid in wanted - set(store.pins())]
-    Output(as_json).table("content", ("cid", "state"), sorted(rows), "your node keeps nothing yet")
+    Output(as_json).table("content", ("cid", "state"), sorted(rows), "no pinned or queued content")
 
 
 def remove(
@@ -163,7 +163,7 @@ def remove(
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Remove content from your node's store, except what other content there needs, and no longer fetch it.
+    """Delete content and stop fetching it. Blocks shared with other content are kept.
 
     Example: hydra-node data remove bafybei...
     """
@@ -174,57 +174,55 @@ def remove(
 
 
 def limit(
-    gigabytes: Annotated[float | None, typer.Argument(min=0, help="The most for all blocks; 0 for no limit.")] = None,
+    gigabytes: Annotated[float | None, typer.Argument(min=0, help="New quota in GB; 0 for unlimited.")] = None,
     wallet: WalletOption = "me",
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show or set how much your node's store may take of the disk. What is there already stays.
+    """Show or set the block store's disk quota. Existing blocks are kept.
 
     Example: hydra-node data limit 50
     """
     store = _store(NodeOptions(wallet, data_dir=data_dir))
     if gigabytes is not None:
-        store.limit(int(gigabytes * 1e9) or None)
-    used, most = store.usage().size, store.quota
-    text = f"{used / 1e9:.3f} GB are used, " + (f"of at most {most / 1e9:g} GB" if most else "without a limit")
-    Output(as_json).event("limit", text, used=used, limit=most)
+        store.set_quota(int(gigabytes * 1e9) or None)
+    used, quota = store.usage().size, store.quota
+    text = f"{used / 1e9:.3f} GB used " + (f"of {quota / 1e9:g} GB" if quota else "(no limit)")
+    Output(as_json).event("limit", text, used=used, limit=quota)
 
 
 def check(wallet: WalletOption = "me", data_dir: DataDirOption = None, as_json: JsonOption = False) -> None:
-    """Read every block of your node's store and put damaged ones aside; a running node fetches them again.
+    """Verify all blocks and quarantine corrupt ones. A running node fetches them again.
 
     Example: hydra-node data check
     """
-
-    with progress("reading every block"):
+    with progress("verifying blocks"):
         found = _store(NodeOptions(wallet, data_dir=data_dir)).fsck()
     output = Output(as_json)
     incomplete = [str(cid) for cid in found.incomplete_pins]
-    text = f"{found.checked} blocks read, {len(found.quarantined)} damaged and put aside"
+    text = f"{found.checked} blocks checked, {len(found.quarantined)} quarantined"
     if incomplete:
-        text += f"; parts are missing of {', '.join(incomplete)}"
-        text += f": add it again, or have your node fetch them: hydra-node serve --wallet {wallet}"
+        text += f"; blocks are missing from {', '.join(incomplete)}"
+        text += f": add the content again, or fetch it from peers: hydra-node serve --wallet {wallet}"
     output.event("checked", text, blocks=found.checked, damaged=list(found.quarantined), incomplete=incomplete)
     if incomplete or found.quarantined:
         raise typer.Exit(1)
 
 
-def _complete(options: NodeOptions, root: Cid) -> BlockStore:
-    """This participant's store, which has `root` with all below it when this returns."""
-    from hydra_node.console import session
-    from hydra_node.console.dataset_source import own_storage
+def _ensure_local(options: NodeOptions, root: Cid) -> BlockStore:
+    """Return the local block store after fetching any missing blocks of `root`."""
+    from hydra_node.console.dataset_source import local_ipfs
 
     store = _store(options)
     if root not in store.pins() or root in store.incomplete_pins():
 
         async def fetch() -> None:
-            async with own_storage(options) as ipfs, arriving(store):
-                await asyncio.to_thread(partial(ipfs.pin, root, timeout=FETCH_SECONDS))
+            async with local_ipfs(options) as ipfs, download_progress(store):
+                await asyncio.to_thread(partial(ipfs.pin, root, timeout=FETCH_TIMEOUT))
 
         known = session.bootstrap(list(options.bootstrap))
-        hint = "" if known else "; none is named to begin with: see --bootstrap"
-        typer.echo(f"looking for {root} among the peers{hint}", err=True)
+        hint = "" if known else "; no bootstrap peers configured: see --bootstrap"
+        typer.echo(f"searching peers for {root}{hint}", err=True)
         session.run(fetch())
     return store
 

@@ -1,15 +1,16 @@
-"""`hydra-node stake | unstake | claim | transfer | balance`: tokens of one account."""
+"""`hydra-node stake | unstake | claim | transfer | balance`: manage an account's tokens."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from hydra_node.chain.amounts import format_coin, format_hydra
+from hydra_node.console import session
 from hydra_node.console.confirm import confirm
+from hydra_node.console.jobs import ephemeral_host
 from hydra_node.console.options import (
     BootstrapOption,
     DeploymentOption,
@@ -23,6 +24,7 @@ from hydra_node.console.options import (
     account_address,
     positive_amount,
     require_tokens,
+    wallet_address,
 )
 from hydra_node.console.output import Output
 from hydra_node.console.progress import waiting_for
@@ -32,12 +34,12 @@ if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.chain.enums import Role
 
-RoleOption = Annotated[str, typer.Option("--role", help="What the stake is for: trainer or validator.")]
-AmountArgument = Annotated[str, typer.Argument(help='An amount, such as "100 HYDRA".')]
+RoleOption = Annotated[str, typer.Option("--role", help="Staking role: trainer or validator.")]
+AmountArgument = Annotated[str, typer.Argument(help='Token amount, such as "100 HYDRA".')]
 
 
 class RewardsUnreadableError(HydraError):
-    """There may be more to claim, in documents that nobody serves now."""
+    """Some reward documents are unavailable, so there may be more to claim."""
 
 
 def stake(
@@ -51,27 +53,27 @@ def stake(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Lock tokens as a guarantee of honest work.
+    """Stake tokens as a trainer or validator. Stake can be slashed for dishonest work.
 
     Example: hydra-node stake "100 HYDRA" --role trainer
     """
     from hydra_node.chain.contracts import actions
 
     wei = positive_amount(amount)
-    chosen = role_of(role)
-    client = _client(rpc, deployment, keystore, wallet, password_file)
+    chosen = parse_role(role)
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     require_tokens(client, wei)
     confirm(f"Stake {format_hydra(wei)} as {role} from {client.address}?", yes=yes, as_json=as_json)
     with waiting_for("the chain"):
         actions.stake(client, chosen, wei)
         staked = client.stakes.stake_of(chosen, client.address)
     Output(as_json).event(
-        "staked", f"{format_hydra(staked)} now at stake as {role}", role=role, amount_wei=wei, stake_wei=staked
+        "staked", f"{format_hydra(staked)} now staked as {role}", role=role, amount_wei=wei, stake_wei=staked
     )
 
 
 def unstake(
-    amount: Annotated[str, typer.Argument(help="Amount to withdraw; without it, finish a withdrawal.")] = "",
+    amount: Annotated[str, typer.Argument(help="Amount to unbond. Omit it to withdraw unbonded stake.")] = "",
     role: RoleOption = "trainer",
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -80,23 +82,23 @@ def unstake(
     password_file: PasswordFileOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Begin to withdraw stake, or finish once it has thawed.
+    """Start unbonding stake, or withdraw unbonded stake.
 
     Example: hydra-node unstake "100 HYDRA" ; later: hydra-node unstake
     """
-    from hydra_node.chain.rpc.clock import moment
+    from hydra_node.chain.rpc.clock import format_timestamp
 
-    chosen = role_of(role)
+    chosen = parse_role(role)
     wei = positive_amount(amount) if amount else 0
-    client = _client(rpc, deployment, keystore, wallet, password_file)
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     output = Output(as_json)
     if wei:
         with waiting_for("the chain"):
             event = client.stakes.request_withdraw(chosen, wei).event("WithdrawRequested")
-        # A job or a round that the stake still answers for can hold it longer than it thaws.
+        # An open job or round can lock the stake beyond the unbonding period.
         ready = max(int(event.args["readyAt"]), client.stakes.locked_until(chosen, client.address))
         then = f"hydra-node unstake --role {role} --wallet {wallet}"
-        text = f"{format_hydra(wei)} can be withdrawn from {moment(ready)}; then run: {then}"
+        text = f"{format_hydra(wei)} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
         output.event("unstaking", text, role=role, amount_wei=wei, ready_at=ready)
         return
     with waiting_for("the chain"):
@@ -106,7 +108,7 @@ def unstake(
 
 def transfer(
     amount: AmountArgument,
-    to: Annotated[str, typer.Option("--to", help="Who gets it: an address, or the name of a wallet here.")],
+    to: Annotated[str, typer.Option("--to", help="Recipient: a local wallet name or an address.")],
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
@@ -121,7 +123,7 @@ def transfer(
     """
     wei = positive_amount(amount)
     receiver = account_address(keystore, to)
-    client = _client(rpc, deployment, keystore, wallet, password_file)
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     require_tokens(client, wei)
     confirm(f"Send {format_hydra(wei)} from {client.address} to {receiver}?", yes=yes, as_json=as_json)
     with waiting_for("the chain"):
@@ -137,60 +139,57 @@ def balance(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Show an account's tokens, stakes and what it can claim. Needs no password.
+    """Show balances, stakes and claimable rewards. No password is required.
 
     Example: hydra-node balance --wallet me
     """
-    from hydra_node.campaigns.claims import Rewards, claimable, newest_documents
+    from hydra_node.campaigns.claims import Rewards, claimable, latest_evidence
     from hydra_node.chain.enums import Role
     from hydra_node.chain.rpc.clock import chain_time
-    from hydra_node.console import session
-    from hydra_node.console.jobs import visiting_host
-    from hydra_node.console.options import wallet_address
 
     address = wallet_address(keystore, wallet)
-    client = session.chain(rpc, deployment)
-    facts: dict[str, Any] = {"address": address, "tokens_wei": client.token.balance_of(address)}
-    facts["gas_wei"] = int(client.rpc.request("eth_getBalance", address, "latest"), 16)
-    facts["stake_wei"] = {role.name.lower(): client.stakes.stake_of(role, address) for role in Role}
+    client = session.open_chain(rpc, deployment)
+    fields: dict[str, Any] = {"address": address, "tokens_wei": client.token.balance_of(address)}
+    fields["gas_wei"] = int(client.rpc.request("eth_getBalance", address, "latest"), 16)
+    fields["stake_wei"] = {role.name.lower(): client.stakes.stake_of(role, address) for role in Role}
     thawing = {role.name.lower(): client.stakes.thawing_of(role, address) for role in Role}
     locked = {role.name.lower(): client.stakes.locked_until(role, address) for role in Role}
-    facts["thawing_wei"] = {role: amount for role, (amount, _ready_at) in thawing.items()}
-    lines = [f"{address}: {format_hydra(facts['tokens_wei'])}, and {format_coin(facts['gas_wei'])} for gas"]
-    lines += [f"{format_hydra(amount)} at stake as {role}" for role, amount in facts["stake_wei"].items() if amount]
+    fields["thawing_wei"] = {role: amount for role, (amount, _ready_at) in thawing.items()}
+    lines = [f"{address}: {format_hydra(fields['tokens_wei'])}, and {format_coin(fields['gas_wei'])} for gas"]
+    lines += [f"{format_hydra(amount)} staked as {role}" for role, amount in fields["stake_wei"].items() if amount]
     now = chain_time(client.rpc)
     lines += [
-        leaving(role, wallet, amount, max(ready_at, locked[role]), now)
+        format_withdrawal(role, wallet, amount, max(ready_at, locked[role]), now)
         for role, (amount, ready_at) in thawing.items()
         if amount
     ]
 
     history = client.history
     history.refresh()
-    documents = newest_documents(history)
+    documents = latest_evidence(history)
 
     async def main() -> None:
         found = Rewards({}, ())
         if documents:
-            async with visiting_host(bootstrap, client) as host:
+            async with ephemeral_host(bootstrap, client) as host:
                 found = await claimable(client, host.ipfs, address, documents)
-        facts["claimable_wei"] = sum(found.amounts.values())
-        facts["unreadable_jobs"] = list(found.unreadable)
-        if facts["claimable_wei"]:
-            lines.append(f"{format_hydra(facts['claimable_wei'])} to claim: hydra-node claim --wallet {wallet}")
+        fields["claimable_wei"] = sum(found.amounts.values())
+        fields["unreadable_jobs"] = list(found.unreadable)
+        if fields["claimable_wei"]:
+            lines.append(f"{format_hydra(fields['claimable_wei'])} to claim: hydra-node claim --wallet {wallet}")
         if found.unreadable:
-            lines.append(f"{unreadable(client, found.unreadable)}; try again in a minute")
-        Output(as_json).event("balance", "\n".join(lines), **facts)
+            lines.append(f"{_fetch_failure(client, found.unreadable)}; try again in a minute")
+        Output(as_json).event("balance", "\n".join(lines), **fields)
 
     session.run(main())
 
 
-def leaving(role: str, wallet: str, amount: int, ready_at: int, now: int) -> str:
-    """How a withdrawal of stake stands at chain time `now`."""
-    from hydra_node.chain.rpc.clock import moment
+def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: int) -> str:
+    """Describe a pending stake withdrawal at chain time `now`."""
+    from hydra_node.chain.rpc.clock import format_timestamp
 
     if now < ready_at:
-        return f"{format_hydra(amount)} thawing as {role} until {moment(ready_at)}"
+        return f"{format_hydra(amount)} unbonding as {role} until {format_timestamp(ready_at)}"
     return f"{format_hydra(amount)} to withdraw: hydra-node unstake --role {role} --wallet {wallet}"
 
 
@@ -203,54 +202,42 @@ def claim(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Claim everything this wallet has earned, in every campaign and job.
+    """Claim your rewards from all campaigns and jobs.
 
     Example: hydra-node claim --wallet me
     """
     from hydra_node.campaigns.claims import claim_everything
-    from hydra_node.chain.contracts.phases import name_of
-    from hydra_node.console import session
-    from hydra_node.console.jobs import visiting_host
+    from hydra_node.chain.contracts.phases import display_name
 
-    client = _client(rpc, deployment, keystore, wallet, password_file)
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
 
     async def main() -> None:
-        # Not as this wallet's own node, which may be running.
-        async with visiting_host(bootstrap, client) as host:
+        # Use an ephemeral peer, because this wallet's own node may be running.
+        async with ephemeral_host(bootstrap, client) as host:
             with waiting_for("the chain"):
                 paid = await claim_everything(client, host.ipfs)
         for job, amount in paid.amounts.items():
-            text = f"{name_of(client.escrow.job(job).kind, job)}: {format_hydra(amount)}"
+            text = f"{display_name(client.escrow.job(job).kind, job)}: {format_hydra(amount)}"
             Output(as_json).event("claimed", text, job=job, amount_wei=amount)
         if paid.unreadable:
-            raise RewardsUnreadableError(unreadable(client, paid.unreadable), remedy="claim again in a minute")
+            raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
         if not paid.amounts:
             Output(as_json).event("nothing_to_claim", "nothing to claim")
 
     session.run(main())
 
 
-def unreadable(client: ChainClient, jobs: Sequence[int]) -> str:
-    """That the documents of these jobs are out of reach."""
-    from hydra_node.chain.contracts.phases import name_of
+def _fetch_failure(client: ChainClient, jobs: Sequence[int]) -> str:
+    from hydra_node.chain.contracts.phases import display_name
 
-    names = ", ".join(name_of(client.escrow.job(job).kind, job) for job in jobs)
-    return f"the rewards of {names} cannot be read now, because no peer has answered with them"
+    names = ", ".join(display_name(client.escrow.job(job).kind, job) for job in jobs)
+    return f"cannot fetch the rewards of {names}: no peer provided the reward document"
 
 
-def role_of(name: str) -> Role:
-    """The role of that name. Raises InvalidOptionError."""
+def parse_role(name: str) -> Role:
     from hydra_node.chain.enums import Role
 
     try:
         return Role[name.upper()]
     except KeyError:
-        raise InvalidOptionError(f"{name!r} is no role", expected="trainer or validator") from None
-
-
-def _client(
-    rpc: str, deployment: Path | None, keystore: Path | None, wallet: str, password_file: Path | None
-) -> ChainClient:
-    from hydra_node.console import session
-
-    return session.chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+        raise InvalidOptionError(f"invalid role {name!r}", expected="trainer or validator") from None

@@ -1,4 +1,4 @@
-"""`hydra-node tx list | show | bump | cancel`: what an account has sent, and what became of it."""
+"""`hydra-node tx`: inspect, speed up and cancel transactions."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from hydra_node.chain.amounts import format_gas_price, parse_gas_price
+from hydra_node.console import session
 from hydra_node.console.confirm import confirm
 from hydra_node.console.options import (
     DeploymentOption,
@@ -16,6 +18,7 @@ from hydra_node.console.options import (
     RpcOption,
     WalletOption,
     YesOption,
+    wallet_address,
 )
 from hydra_node.console.output import Output
 
@@ -24,10 +27,10 @@ if TYPE_CHECKING:
     from hydra_node.chain.tx.outbox import Entry, Outbox
     from hydra_node.chain.tx.sender import Sender
 
-app = typer.Typer(no_args_is_help=True, help="What an account has sent, and what became of it.", rich_markup_mode=None)
-NumberArgument = Annotated[int, typer.Argument(help="The number that `tx list` shows.")]
+app = typer.Typer(no_args_is_help=True, help="Inspect, speed up and cancel transactions.", rich_markup_mode=None)
+NumberArgument = Annotated[int, typer.Argument(help="Transaction number, as listed by `tx list`.")]
 MaxFeeOption = Annotated[
-    str, typer.Option("--max-fee", help='The most to offer for a unit of gas, "30 gwei"; default: HYDRA_MAX_FEE.')
+    str, typer.Option("--max-fee", help='Maximum fee per gas, such as "30 gwei". Default: HYDRA_MAX_FEE.')
 ]
 
 
@@ -37,10 +40,10 @@ def list_(
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
     keystore: KeystoreOption = None,
-    last: Annotated[int, typer.Option("--last", min=1, help="How many of the newest to show.")] = 20,
+    last: Annotated[int, typer.Option("--last", min=1, help="Number of recent transactions to show.")] = 20,
     as_json: JsonOption = False,
 ) -> None:
-    """Show an account's transactions, the newest last. Needs no password.
+    """List an account's transactions, oldest first. No password is required.
 
     Example: hydra-node tx list --wallet me
     """
@@ -49,7 +52,7 @@ def list_(
         for each in _outbox(rpc, deployment, keystore, wallet).entries()[-last:]
     ]
     columns = ("number", "state", "what", "nonce", "block", "asked_at", "reason")
-    Output(as_json).table("transactions", columns, rows, empty="this account has sent nothing from here")
+    Output(as_json).table("transactions", columns, rows, empty="no transactions sent from this machine")
 
 
 @app.command()
@@ -61,12 +64,12 @@ def show(
     keystore: KeystoreOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show one transaction: its states, every fee offered, and why it failed. Needs no password.
+    """Show a transaction's state, fee history and failure reason. No password is required.
 
     Example: hydra-node tx show 3
     """
     entry = _outbox(rpc, deployment, keystore, wallet).entry(number)
-    Output(as_json).facts("transaction", _facts(entry))
+    Output(as_json).details("transaction", _fields(entry))
 
 
 @app.command()
@@ -81,15 +84,15 @@ def bump(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Offer a quarter more, but no more than --max-fee, for a transaction that is not mined yet.
+    """Raise a pending transaction's fee by 25%, up to --max-fee.
 
     Example: hydra-node tx bump 3 --max-fee "30 gwei"
     """
     sender = _sender(rpc, deployment, keystore, wallet, password_file, max_fee)
-    purpose = "to cancel" if sender.outbox.entry(number).is_cancelled else "for"
-    fees = _agreed(sender, number, purpose, yes=yes, as_json=as_json)
+    purpose = "to cancel" if sender.outbox.entry(number).is_canceled else "for"
+    fees = _confirm_fees(sender, number, purpose, yes=yes, as_json=as_json)
     entry = sender.bump(number, fees)
-    Output(as_json).event("bumped", f"offered {_price(fees)} for transaction {number}", **_facts(entry))
+    Output(as_json).event("bumped", f"offered {_price(fees)} for transaction {number}", **_fields(entry))
 
 
 @app.command()
@@ -104,58 +107,55 @@ def cancel(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Offer a transaction that does nothing in the place of one that is not mined yet; whichever is mined first counts.
+    """Cancel a pending transaction.
+
+    Sends a no-op replacement with the same nonce and a higher fee. The original may still be mined first.
 
     Example: hydra-node tx cancel 3
     """
     sender = _sender(rpc, deployment, keystore, wallet, password_file, max_fee)
-    fees = _agreed(sender, number, "to cancel", yes=yes, as_json=as_json)
+    fees = _confirm_fees(sender, number, "to cancel", yes=yes, as_json=as_json)
     entry = sender.cancel(number, fees)
-    text = f"offered {_price(fees)} to cancel transaction {number}; see what is mined with: hydra-node tx show {number}"
-    Output(as_json).event("cancelling", text, **_facts(entry))
+    text = f"offered {_price(fees)} to cancel transaction {number}; check the result with: hydra-node tx show {number}"
+    Output(as_json).event("cancelling", text, **_fields(entry))
 
 
 def _outbox(rpc: str, deployment: Path | None, keystore: Path | None, wallet: str) -> Outbox:
-    """The account's transactions, with what the chain says of them now; that needs no password."""
+    """Return the account's outbox, synchronized with the chain, without unlocking the wallet."""
     from hydra_node.chain.deployment import chain_name
     from hydra_node.chain.tx.outbox import Outbox
     from hydra_node.chain.tx.sender import outbox_path
     from hydra_node.chain.tx.tracking import Tracker
-    from hydra_node.console import session
-    from hydra_node.console.options import wallet_address
 
     address = wallet_address(keystore, wallet)
-    client = session.chain(rpc, deployment)
-    outbox = Outbox(outbox_path(chain_name(client.rpc), address, session.accounts()))
-    Tracker(client.rpc, address, outbox).note_all()
+    client = session.open_chain(rpc, deployment)
+    outbox = Outbox(outbox_path(chain_name(client.rpc), address, session.accounts_dir()))
+    Tracker(client.rpc, address, outbox).refresh_all()
     return outbox
 
 
 def _sender(
     rpc: str, deployment: Path | None, keystore: Path | None, wallet: str, password_file: Path | None, max_fee: str
 ) -> Sender:
-    """The account's sender, which knows what became of everything; it has sent nothing."""
-    from hydra_node.chain.amounts import parse_gas_price
-    from hydra_node.console import session
-
+    """Return the account's sender, synchronized with the chain. Nothing is broadcast."""
     limit = parse_gas_price(max_fee) if max_fee else None
-    client = session.chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     sender = client.sender
     assert sender is not None
     if limit is not None:
         sender.max_fee = limit
-    sender.look()
+    sender.refresh()
     return sender
 
 
-def _agreed(sender: Sender, number: int, purpose: str, *, yes: bool, as_json: bool) -> Fees:
-    """The next offer, once the user has said yes to it."""
-    fees = sender.next_offer(number)
+def _confirm_fees(sender: Sender, number: int, purpose: str, *, yes: bool, as_json: bool) -> Fees:
+    """Return the replacement fees after the user confirms them."""
+    fees = sender.replacement_fees(number)
     confirm(f"Offer {_price(fees)} {purpose} transaction {number}?", yes=yes, as_json=as_json)
     return fees
 
 
-def _facts(entry: Entry) -> dict[str, Any]:
+def _fields(entry: Entry) -> dict[str, Any]:
     return {
         "number": entry.number,
         "state": str(entry.state),
@@ -164,8 +164,8 @@ def _facts(entry: Entry) -> dict[str, Any]:
         "to": entry.call.address,
         "nonce": entry.nonce,
         "block": entry.block,
-        "hashes": [f"0x{offer.tx_hash.hex()}" for offer in entry.offers],
-        "fees": [_price(offer.fees) + (" to cancel" if offer.cancels else "") for offer in entry.offers],
+        "hashes": [f"0x{attempt.tx_hash.hex()}" for attempt in entry.attempts],
+        "fees": [_price(attempt.fees) + (" to cancel" if attempt.cancels else "") for attempt in entry.attempts],
         "asked_at": int(entry.created),
         "changed_at": int(entry.updated),
         "reason": entry.reason,
@@ -173,6 +173,4 @@ def _facts(entry: Entry) -> dict[str, Any]:
 
 
 def _price(fees: Fees) -> str:
-    from hydra_node.chain.amounts import format_gas_price
-
     return format_gas_price(fees.limit)

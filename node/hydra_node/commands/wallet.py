@@ -1,4 +1,4 @@
-"""`hydra-node wallet`: keys, encrypted on this machine."""
+"""`hydra-node wallet`: manage encrypted local wallets."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ import typer
 from hydra_node.console.options import JsonOption, KeystoreOption, PasswordFileOption, keystore_dir
 from hydra_node.console.output import Output
 
-app = typer.Typer(no_args_is_help=True, help="Make, list and import wallets.")
+app = typer.Typer(no_args_is_help=True, help="Create, list and import wallets.")
 
-NameArgument = Annotated[str, typer.Argument(help="A name for the wallet, letters and digits.")]
+NameArgument = Annotated[str, typer.Argument(help="Wallet name (letters and digits).")]
 
 
 @app.command()
@@ -23,7 +23,7 @@ def new(
     password_file: PasswordFileOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a new wallet.
+    """Create a wallet.
 
     Example: hydra-node wallet new me
     """
@@ -38,7 +38,7 @@ def new(
 
 @app.command("list")
 def list_wallets(keystore: KeystoreOption = None, as_json: JsonOption = False) -> None:
-    """List the wallets of this machine.
+    """List the wallets in the keystore.
 
     Example: hydra-node wallet list --json
     """
@@ -47,30 +47,29 @@ def list_wallets(keystore: KeystoreOption = None, as_json: JsonOption = False) -
     store = WalletStore(keystore_dir(keystore))
     entries = store.list()
     rows = [(entry.name, entry.address, entry.path) for entry in entries]
-    empty = "no wallet yet; make one with: hydra-node wallet new NAME"
+    empty = "no wallets yet; create one with: hydra-node wallet new NAME"
     Output(as_json).table("wallets", ("name", "address", "file"), rows, empty)
-    for path in store.damaged():
-        sys.stderr.write(f"{path} is no readable keystore\n")
+    for path in store.list_corrupt():
+        sys.stderr.write(f"{path} is not a valid keystore\n")
 
 
 @app.command("import")
 def import_wallet(
     name: NameArgument,
     key_file: Annotated[
-        Path | None,
-        typer.Option("--key-file", help="File with a private key in hex, or a keystore; else you are asked."),
+        Path | None, typer.Option("--key-file", help="File with a hex private key or a JSON keystore. Default: prompt.")
     ] = None,
     mnemonic_file: Annotated[
-        Path | None, typer.Option("--mnemonic-file", help="File with the words of a recovery phrase (BIP-39).")
+        Path | None, typer.Option("--mnemonic-file", help="File with a BIP-39 recovery phrase.")
     ] = None,
-    account: Annotated[int, typer.Option("--account", help="Which account of the recovery phrase, from 0.")] = 0,
+    account: Annotated[int, typer.Option("--account", help="Account index to derive from the recovery phrase.")] = 0,
     keystore: KeystoreOption = None,
     password_file: PasswordFileOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Import a private key, a recovery phrase or another program's keystore, never from the command line itself.
+    """Import a private key, recovery phrase or JSON keystore.
 
-    A keystore keeps its password.
+    Secrets are read from a file or a prompt, never from arguments. An imported keystore keeps its password.
 
     Example: hydra-node wallet import old --key-file key.txt
     """
@@ -78,7 +77,7 @@ def import_wallet(
     from hydra_node.chain.wallet.password import read_password
 
     if key_file and mnemonic_file:
-        raise InvalidWalletError("a wallet has one source", expected="--key-file or --mnemonic-file, not both")
+        raise InvalidWalletError("conflicting options", expected="--key-file or --mnemonic-file, not both")
     store = WalletStore(keystore_dir(keystore))
     store.check_free(name)
     if file := key_file or mnemonic_file:
@@ -87,9 +86,7 @@ def import_wallet(
         secret = typer.prompt("Private key (hex) or recovery phrase", hide_input=True)
     is_phrase = mnemonic_file is not None or (key_file is None and len(secret.split()) > 1)
     if account and not is_phrase:
-        raise InvalidWalletError(
-            "a private key is of one account", remedy="leave --account out, or give a recovery phrase"
-        )
+        raise InvalidWalletError("--account requires a recovery phrase", remedy="omit it to import a private key")
     is_keystore = key_file is not None and secret.startswith("{")
     password = read_password(password_file, confirm=not is_keystore)
     if key_file is not None and is_keystore:

@@ -1,4 +1,4 @@
-"""Asking before anything is spent or agreed to."""
+"""Confirmation prompts for actions that spend tokens or cannot be undone."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from hydra_node.errors import HydraError
 
 
 class NotConfirmedError(HydraError):
-    """A command that spends was neither told `--yes` nor had anybody to ask."""
+    """Confirmation is required, but `--yes` was not passed and no answer could be read."""
 
 
 def confirm(question: str, *, yes: bool, as_json: bool) -> None:
-    """Ask, unless told `--yes`. Raises NotConfirmedError where nobody can answer, typer.Abort when the answer is no.
+    """Prompt for confirmation unless `yes` is set.
 
-    A program that reads JSON cannot answer a question: it has to say `--yes`.
+    Raises typer.Abort if the user declines, and NotConfirmedError if there is no answer. JSON mode never prompts.
     """
     if yes:
         return
     if as_json:
-        raise NotConfirmedError(f"not done without a yes: {question}", remedy="say it with --yes")
+        raise NotConfirmedError(f"confirmation required: {question}", remedy="pass --yes to confirm")
     try:
         agreed = typer.confirm(question)
     except typer.Abort:
-        raise NotConfirmedError("nobody answered the question", remedy="answer it, or say it with --yes") from None
+        raise NotConfirmedError("no answer to the confirmation prompt", remedy="pass --yes to confirm") from None
     if not agreed:
         raise typer.Abort

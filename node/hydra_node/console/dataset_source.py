@@ -1,4 +1,4 @@
-"""Where commands read datasets from, and the keys to sealed ones."""
+"""Access to datasets and their decryption keys from CLI commands."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.progress import waiting_for
-from hydra_node.datasets.dataset import Content, Manifest, load_manifest
-from hydra_node.host import api_of
+from hydra_node.datasets.dataset import ContentSource, Manifest, load_manifest
+from hydra_node.datasets.errors import KeyMissingError
+from hydra_node.host import read_api_address
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import KeyMissingError
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
@@ -23,44 +23,45 @@ from hydra_node.storage.kubo.gateway import Gateway
 
 
 @contextlib.asynccontextmanager
-async def reading(options: NodeOptions, gateway: str) -> AsyncIterator[Content]:
-    """Where a dataset is read from: the gateway, or this participant's store and its peers."""
+async def open_source(options: NodeOptions, gateway: str) -> AsyncIterator[ContentSource]:
+    """Open the IPFS gateway if one is given, otherwise the local block store backed by peers."""
     if gateway:
         with Gateway(gateway) as content:
             yield content
         return
-    async with own_storage(options) as content:
+    async with local_ipfs(options) as content:
         yield content
 
 
 @contextlib.asynccontextmanager
-async def own_storage(options: NodeOptions, client: ChainClient | None = None) -> AsyncIterator[IpfsClient]:
-    """This participant's store and its peers: through its node if that runs already, else through one for the context,
-    which finds others through the chain too where a `client` is given. Raises as `Host.start`."""
+async def local_ipfs(options: NodeOptions, client: ChainClient | None = None) -> AsyncIterator[IpfsClient]:
+    """Connect to the local node, starting it for the duration of the context if it is not running.
+
+    With `client`, a node started here also discovers peers on chain. Raises the same errors as `Host.start`.
+    """
     async with contextlib.AsyncExitStack() as stack:
         try:
             ipfs = (await stack.enter_async_context(options.host(client))).ipfs
         except DirectoryBusyError:
-            ipfs = stack.enter_context(IpfsClient(api_of(options.folder)))
+            ipfs = stack.enter_context(IpfsClient(read_api_address(options.folder)))
         yield ipfs
 
 
-async def manifest_of(content: Content, dataset: str) -> Manifest:
-    """The manifest of the dataset with this CID. Raises InvalidCidError, MalformedManifestError."""
-    with waiting_for("somebody who has the dataset"):
+async def fetch_manifest(content: ContentSource, dataset: str) -> Manifest:
+    """Fetch a dataset's manifest by CID. Raises InvalidCidError, MalformedManifestError."""
+    with waiting_for("a peer to provide the dataset"):
         return await asyncio.to_thread(load_manifest, content, Cid.parse(dataset))
 
 
 def key_ring(options: NodeOptions) -> KeyRing:
-    """The keys that this participant holds."""
     return KeyRing(SecretStore(options.folder / KEYS_FOLDER))
 
 
-def opened_here(options: NodeOptions, dataset: str) -> list[Cid]:
-    """The payloads of a dataset in this participant's store that it has keys to. Raises KeyMissingError without any."""
+def decryptable_payloads(options: NodeOptions, dataset: str) -> list[Cid]:
+    """Return the payloads of a locally stored dataset that this node has keys for. Raises KeyMissingError if none."""
     manifest = Manifest.from_node(dag.decode(BlockStore(options.folder / "store").get(Cid.parse(dataset))))
     ring = key_ring(options)
-    payloads = [entry.payload for entry in manifest.entries if ring.keys_to(entry.payload) is not None]
+    payloads = [entry.payload for entry in manifest.entries if ring.get_keys(entry.payload) is not None]
     if not payloads:
-        raise KeyMissingError(f"{options.folder} has no keys to {dataset}", remedy="open datasets need none")
+        raise KeyMissingError(f"{options.folder} has no keys for {dataset}", remedy="public datasets need no keys")
     return payloads

@@ -1,4 +1,4 @@
-"""The way in and out of a program: its version, and what fails in one line with status 2."""
+"""CLI entry point: `--version`, error reporting and exit status."""
 
 from __future__ import annotations
 
@@ -13,13 +13,8 @@ from hydra_node import allocator, logs
 from hydra_node.console import settings
 from hydra_node.errors import HydraError
 
-EXIT_STATUS = (
-    "Exit status: 0 done; 1 you said no, or a check failed; 2 something is wrong, said in one line with what to do; "
-    "130 interrupted."
-)
-
-
-_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+EXIT_STATUS = "Exit status: 0 success; 1 prompt declined or check failed; 2 error; 130 interrupted."
+_NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 def _print_version(wanted: bool) -> None:
@@ -29,16 +24,13 @@ def _print_version(wanted: bool) -> None:
 
 
 VersionOption = Annotated[
-    bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Print the version and end.")
+    bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version and exit.")
 ]
 
 
 def run(app: typer.Typer, program: str) -> None:
-    """Run a command line with the user's defaults.
-
-    A HydraError, or a file that the system refuses, is one line on standard error and status 2.
-    """
-    allocator.keep_freed()
+    """Run `app` with the user's settings. On a HydraError or file error, print one line to stderr and exit with 2."""
+    allocator.retain_freed_memory()
     try:
         settings.apply()
         logs.configure(settings.log_level(), sys.stderr)
@@ -46,12 +38,12 @@ def run(app: typer.Typer, program: str) -> None:
     except HydraError as error:
         sys.stderr.write(f"{program}: {error}\n")
     except OSError as error:
-        if error.errno in _FULL:
+        if error.errno in _NO_SPACE:
             sys.stderr.write(f"{program}: {error.strerror}; free some space and try again\n")
             sys.exit(2)
         if error.filename is None:
             raise
-        sys.stderr.write(f"{program}: {error.filename}: {error.strerror}; check the path, its permissions, the disk\n")
+        sys.stderr.write(f"{program}: {error.filename}: {error.strerror}; check the path, permissions and disk\n")
     else:
         return
     sys.exit(2)

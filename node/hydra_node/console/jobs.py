@@ -1,4 +1,4 @@
-"""What `campaign` and `job` share: a job of either kind, as the escrow knows it."""
+"""Helpers for commands that handle escrowed jobs: data campaigns and training jobs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from hydra_node.console import session
-from hydra_node.console.output import Output, Worded
+from hydra_node.console.node_options import NodeOptions
+from hydra_node.console.output import Labeled, Output
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
@@ -17,43 +18,44 @@ if TYPE_CHECKING:
     from hydra_node.chain.enums import Kind
     from hydra_node.host import Host
 
-VISIT_SECONDS = 8.0
-"""How long a document is looked for that a command shows if it is there."""
+FETCH_TIMEOUT = 8.0
+"""Timeout for fetching a document that a command can do without."""
+UNAVAILABLE = "unavailable (no provider)"
 NOUN = {"CAMPAIGN": "campaign", "TRAINING": "job"}
-MONEY = ("state", "deposited_wei", "paid_wei", "refunded_wei", "sponsor")
+ESCROW_COLUMNS = ("state", "deposited_wei", "paid_wei", "refunded_wei", "sponsor")
 
 
 class NoSuchJobError(HydraError):
-    """A number that names no job of that kind on this chain."""
+    """No job of the requested kind has this ID."""
 
 
-def jobs_of(client: ChainClient, kind: Kind) -> dict[int, tuple[Any, ...]]:
-    """What a list tells of every job of a kind, by its number and in the order of MONEY."""
+def list_jobs(client: ChainClient, kind: Kind) -> dict[int, tuple[Any, ...]]:
+    """Return a row of ESCROW_COLUMNS for each job of `kind`, keyed by job ID."""
     from hydra_node.chain.contracts.phases import phase_of
-    from hydra_node.chain.contracts.projection import books
+    from hydra_node.chain.contracts.projection import project_events
     from hydra_node.chain.rpc.clock import chain_time
 
     client.history.refresh()
-    held, now = books(client.history.all()), chain_time(client.rpc)
+    projection, now = project_events(client.history.all()), chain_time(client.rpc)
 
     def row(number: int) -> tuple[Any, ...]:
-        job, phase = held.jobs[number], phase_of(client.history, held, now, number)
-        return (Worded(job.state.name.lower(), str(phase)), job.deposited, job.paid, job.refunded, job.sponsor)
+        job, phase = projection.jobs[number], phase_of(client.history, projection, now, number)
+        return (Labeled(job.state.name.lower(), str(phase)), job.deposited, job.paid, job.refunded, job.sponsor)
 
-    return {number: row(number) for number, job in held.jobs.items() if job.kind == kind}
+    return {number: row(number) for number, job in projection.jobs.items() if job.kind == kind}
 
 
 def require_job(client: ChainClient, number: int, kind: Kind) -> dict[str, Any]:
-    """The facts of one job. Raises NoSuchJobError."""
-    from hydra_node.chain.contracts.phases import phase_now
+    """Return a job's escrow fields for display. Raises NoSuchJobError."""
+    from hydra_node.chain.contracts.phases import current_phase
 
     noun = NOUN[kind.name]
     job = client.escrow.job(number) if 1 <= number <= client.escrow.job_count() else None
     if job is None or job.kind != kind:
-        raise NoSuchJobError(f"there is no {noun} {number} on this chain", remedy=f"see: hydra-node {noun} list")
+        raise NoSuchJobError(f"{noun} {number} not found on this chain", remedy=f"see: hydra-node {noun} list")
     return {
         "number": number,
-        "state": Worded(job.state.name.lower(), str(phase_now(client, number))),
+        "state": Labeled(job.state.name.lower(), str(current_phase(client, number))),
         "sponsor": job.sponsor,
         "deposited_wei": job.deposited,
         "reserved_wei": job.reserved,
@@ -65,27 +67,22 @@ def require_job(client: ChainClient, number: int, kind: Kind) -> dict[str, Any]:
 
 
 def refund_job(client: ChainClient, number: int, kind: Kind, as_json: bool) -> None:
-    """Take back what a job did not spend. Raises NoSuchJobError, NotRefundableError."""
-    from hydra_node.campaigns.refund import refund, refunded
+    """Refund a job's unspent escrow. Raises NoSuchJobError, NotRefundableError."""
+    from hydra_node.campaigns.refund import format_refund, refund
 
     require_job(client, number, kind)
 
     async def main() -> None:
         amount = await refund(client, number)
-        Output(as_json).event("refunded", refunded(kind, number, amount), job=number, amount_wei=amount)
+        Output(as_json).event("refunded", format_refund(kind, number, amount), job=number, amount_wei=amount)
 
     session.run(main())
 
 
 @contextlib.asynccontextmanager
-async def visiting_host(bootstrap: list[str], client: ChainClient | None = None) -> AsyncIterator[Host]:
-    """A peer for the length of one command, that keeps nothing: to read a document from the others.
-
-    With a `client` it finds them through the chain too.
-    """
-    from hydra_node.console.node_options import NodeOptions
-
+async def ephemeral_host(bootstrap: list[str], client: ChainClient | None = None) -> AsyncIterator[Host]:
+    """Run an ephemeral peer with temporary storage to fetch documents. With `client`, also discover peers on chain."""
     with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
-        options = NodeOptions("", data_dir=Path(folder), bootstrap=tuple(bootstrap), visiting=True)
+        options = NodeOptions("", data_dir=Path(folder), bootstrap=tuple(bootstrap), ephemeral=True)
         async with options.host(client) as host:
             yield host

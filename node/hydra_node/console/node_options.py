@@ -1,4 +1,4 @@
-"""What the commands that run a node of their own share: account, chain, host."""
+"""Wallet, chain and host setup for commands that run a node."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """The options of one participant, as given on its command line; empty ones mean the devnet's or the defaults.
+    """A node's command-line options. Empty values fall back to the devnet's settings or the defaults.
 
-    `upload_limit` is in bytes a second. `announce` is the IP address to write on chain for newcomers. Who is `visiting`
-    is gone in a moment, so that nobody remembers it.
+    `upload_limit` is in bytes per second. `announce` is the IP address to publish on chain for peer discovery.
+    Other peers do not store the address of an ephemeral node.
     """
 
     wallet: str
@@ -36,21 +36,17 @@ class NodeOptions:
     listen: str = ""
     upload_limit: float | None = None
     announce: str = ""
-    visiting: bool = False
+    ephemeral: bool = False
 
     @property
     def folder(self) -> Path:
-        """Where this participant keeps its blocks, keys of its peer, secrets and journals."""
+        """The data directory, which holds blocks, the peer key, secrets and journals."""
         return self.data_dir or home() / "nodes" / self.wallet
 
     def client(self) -> ChainClient:
-        """The chain, with the wallet that sends. Raises HydraError naming what is missing."""
-        return session.chain(
-            self.rpc,
-            self.deployment,
-            keystore=self.keystore,
-            wallet=self.wallet,
-            password_file=self.password_file,
+        """Return a chain client that signs with the wallet. Raises HydraError if a setting is missing."""
+        return session.open_chain(
+            self.rpc, self.deployment, keystore=self.keystore, wallet=self.wallet, password_file=self.password_file
         )
 
     def secrets(self) -> SecretStore:
@@ -60,22 +56,22 @@ class NodeOptions:
 
     @contextlib.asynccontextmanager
     async def host(self, client: ChainClient | None = None) -> AsyncIterator[Host]:
-        """This participant's peer and store, running within the context.
+        """Run the node's peer and block store for the duration of the context.
 
-        With a `client` it finds other peers through the chain too, and is found there if it is to be announced.
+        With `client`, also discover peers on chain, and publish this node's address there if `announce` is set.
         """
         from hydra_node.host import Host
         from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
 
         options = PeerOptions(
-            advertise=announced_host(self.announce, self.listen) if self.announce else None, visiting=self.visiting
+            advertise=announced_host(self.announce, self.listen) if self.announce else None, client_mode=self.ephemeral
         )
         start = session.bootstrap(list(self.bootstrap))
         async with contextlib.AsyncExitStack() as stack:
             host = await stack.enter_async_context(
                 Host.start(
                     self.folder,
-                    listen=self.listen or await _listening(start, client),
+                    listen=self.listen or await _listen_address(start, client),
                     bootstrap=start,
                     upload_limit=self.upload_limit,
                     options=options,
@@ -86,29 +82,27 @@ class NodeOptions:
 
                 if self.announce:
                     await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
-                await stack.enter_async_context(rendezvous.meeting(host.node, client))
+                await stack.enter_async_context(rendezvous.discover_peers(host.node, client))
             yield host
 
 
-async def _listening(bootstrap: list[str], client: ChainClient | None) -> str:
-    """Where to listen for the peers that the chain names; empty, for the host to decide, with others to start from."""
-    from hydra_node.host import listening
+async def _listen_address(bootstrap: list[str], client: ChainClient | None) -> str:
+    """Return a listen address suited to the peers announced on chain, or "" to let the host choose."""
+    from hydra_node.host import default_listen_address
     from hydra_node.jobs import rendezvous
 
     if bootstrap or client is None:
         return ""
-    announced = [address.host for address in await asyncio.to_thread(rendezvous.announced, client)]
-    return listening(announced) if announced else ""
+    announced = [address.host for address in await asyncio.to_thread(rendezvous.announced_peers, client)]
+    return default_listen_address(announced) if announced else ""
 
 
 def announced_host(text: str, listen: str) -> str:
-    """The IP address to announce for a node that listens there. Raises InvalidAddressError."""
+    """Parse the IP address to announce and check that `listen` has a fixed port. Raises InvalidAddressError."""
     from hydra_node.host import parse_listen
     from hydra_node.p2p.errors import InvalidAddressError
 
     host, _ = parse_listen(f"{text}:0")
     if not listen or parse_listen(listen)[1] == 0:
-        raise InvalidAddressError(
-            f"{text} cannot be announced without a port that stays", remedy="name one: --listen 0.0.0.0:4001"
-        )
+        raise InvalidAddressError(f"cannot announce {text} without a fixed port", remedy="pass --listen 0.0.0.0:4001")
     return host

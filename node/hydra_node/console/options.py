@@ -1,4 +1,4 @@
-"""The options that many commands share, with the defaults that `hydra-node devnet up` makes true."""
+"""Shared command-line options. Their defaults match the network that `hydra-node devnet up` starts."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 
 class InvalidOptionError(HydraError):
-    """An option's value that this command cannot take."""
+    """Invalid value or combination of command-line options."""
 
 
 def home() -> Path:
-    """Where keys and state are kept: HYDRA_HOME, else the platform's data folder."""
+    """Return the root directory for keys and state: HYDRA_HOME, or the platform's data directory."""
     if chosen := os.environ.get("HYDRA_HOME"):
         return Path(chosen)
     if sys.platform == "win32":
@@ -35,30 +35,28 @@ def default_devnet() -> Path:
     return home() / "devnet"
 
 
-JsonOption = Annotated[bool, typer.Option("--json", help="One JSON object a line instead of sentences.")]
-YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask before spending.")]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print output as JSON, one object per line.")]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Skip confirmation prompts.")]
 RpcOption = Annotated[
     str,
     typer.Option(
-        "--rpc",
-        envvar="HYDRA_RPC",
-        help="URL of the chain's JSON-RPC, or several separated by commas; default: the devnet's.",
+        "--rpc", envvar="HYDRA_RPC", help="JSON-RPC endpoint URL, or a comma-separated list. Default: the local devnet."
     ),
 ]
 DeploymentOption = Annotated[
     Path | None,
     typer.Option(
-        "--deployment", envvar="HYDRA_DEPLOYMENT", help="Deployment file of the chain; default: the devnet's."
+        "--deployment", envvar="HYDRA_DEPLOYMENT", help="File with the contract addresses. Default: the local devnet's."
     ),
 ]
-# Eager, so that it is known when the wallet's default is looked for.
+# Eager, because the default for --wallet depends on it.
 KeystoreOption = Annotated[
-    Path | None, typer.Option("--keystore", envvar="HYDRA_KEYSTORE", is_eager=True, help="Folder of encrypted keys.")
+    Path | None, typer.Option("--keystore", envvar="HYDRA_KEYSTORE", is_eager=True, help="Wallet keystore directory.")
 ]
 
 
-def _only_wallet(context: typer.Context, name: str) -> str:
-    """The name given; where none is, that of the only wallet, if there is just one."""
+def _default_wallet(context: typer.Context, name: str) -> str:
+    """Default to the only wallet in the keystore, if there is exactly one and none was specified."""
     source = context.get_parameter_source("wallet")
     if source is None or source.name != "DEFAULT":
         return name
@@ -73,32 +71,27 @@ WalletOption = Annotated[
         "--wallet",
         "-w",
         envvar="HYDRA_WALLET",
-        callback=_only_wallet,
-        help="Name of the wallet to use; one that is the only one need not be named.",
+        callback=_default_wallet,
+        help="Wallet name. Optional if the keystore has only one wallet.",
     ),
 ]
 PasswordFileOption = Annotated[
     Path | None,
-    typer.Option("--password-file", help="File with the password; else HYDRA_PASSWORD_FILE, else you are asked."),
+    typer.Option("--password-file", help="File with the wallet password. Default: HYDRA_PASSWORD_FILE, or prompt."),
 ]
 DataDirOption = Annotated[
-    Path | None, typer.Option("--data-dir", envvar="HYDRA_DATA_DIR", help="Where this node keeps blocks and state.")
+    Path | None, typer.Option("--data-dir", envvar="HYDRA_DATA_DIR", help="Directory for the node's blocks and state.")
 ]
 BootstrapOption = Annotated[
-    list[str],
-    typer.Option(
-        "--bootstrap",
-        envvar="HYDRA_BOOTSTRAP",
-        help="Address of a peer to start from; may be given several times.",
-    ),
+    list[str], typer.Option("--bootstrap", envvar="HYDRA_BOOTSTRAP", help="Multiaddr of a bootstrap peer. Repeatable.")
 ]
 ListenOption = Annotated[
     str,
     typer.Option(
         "--listen",
         envvar="HYDRA_LISTEN",
-        help="HOST:PORT to listen on; port 0 lets the system choose. Default: this machine alone if the peers to start "
-        "from are on it, else all its addresses.",
+        help="HOST:PORT to listen on for peers; port 0 picks a free port. Default: loopback if all bootstrap peers are "
+        "local, otherwise all interfaces.",
         show_default=False,
     ),
 ]
@@ -106,14 +99,14 @@ AnnounceOption = Annotated[
     str,
     typer.Option(
         "--announce",
-        help="IP address at which others reach this machine, to be written on chain, for good: newcomers start there.",
+        help="Public IP address to publish on chain, permanently, for peer discovery. Requires a fixed --listen port.",
     ),
 ]
 
 
-def _bytes_a_second(megabytes: float | None) -> float | None:
+def _to_bytes_per_second(megabytes: float | None) -> float | None:
     if megabytes is not None and not math.isfinite(megabytes):
-        raise typer.BadParameter("not a number of megabytes")
+        raise typer.BadParameter(f"expected a finite number of MB/s, got {megabytes}")
     return None if megabytes is None else megabytes * 1e6
 
 
@@ -123,37 +116,37 @@ UploadLimitOption = Annotated[
         "--upload-limit",
         envvar="HYDRA_UPLOAD_LIMIT",
         min=0.001,
-        callback=_bytes_a_second,
-        help="Most megabytes of stored blocks sent to peers in a second; default: no limit.",
+        callback=_to_bytes_per_second,
+        help="Maximum rate for uploading stored blocks to peers, in MB/s. Default: unlimited.",
     ),
 ]
 
 
-def refuse_beside(context: typer.Context, option: str, *parameters: str) -> None:
-    """Raises InvalidOptionError for the first of these parameters that was typed although `option` leaves it without effect."""
+def reject_conflicts(context: typer.Context, option: str, *parameters: str) -> None:
+    """Raise InvalidOptionError if any of `parameters`, which `option` overrides, was passed on the command line."""
     for name in parameters:
         source = context.get_parameter_source(name)
         if source is not None and source.name == "COMMANDLINE":
             given = f"--{name.replace('_', '-')}"
-            raise InvalidOptionError(f"{given} has no effect beside {option}", remedy=f"leave out {given} or {option}")
+            raise InvalidOptionError(f"{given} cannot be used with {option}", remedy=f"remove {given} or {option}")
 
 
 def require_tokens(client: ChainClient, wei: int) -> None:
-    """Raises InvalidOptionError when the account has less: nobody is asked about what is then refused."""
+    """Raise InvalidOptionError if the token balance is below `wei`. Call this before prompting for confirmation."""
     tokens = client.token.balance_of(client.address)
     if tokens < wei:
         raise InvalidOptionError(
-            f"{client.address} has {format_hydra(tokens)}",
+            f"insufficient balance: {client.address} has {format_hydra(tokens)}",
             expected=f"at least {format_hydra(wei)}",
-            remedy=f"whoever runs the devnet can send more: hydra-node devnet fund {client.address}",
+            remedy=f"on a devnet, its operator can run: hydra-node devnet fund {client.address}",
         )
 
 
 def positive_amount(text: str) -> int:
-    """An amount above zero, in wei. Raises InvalidAmountError, InvalidOptionError."""
+    """Parse a positive token amount into wei. Raises InvalidAmountError, InvalidOptionError."""
     wei = parse_hydra(text)
     if wei <= 0:
-        raise InvalidOptionError(f"{text!r} is nothing", expected="an amount above 0 HYDRA")
+        raise InvalidOptionError(f"invalid amount {text!r}", expected="an amount above 0 HYDRA")
     return wei
 
 
@@ -162,7 +155,7 @@ def keystore_dir(given: Path | None) -> Path:
 
 
 def load_wallet(keystore: Path | None, name: str, password_file: Path | None) -> Wallet:
-    """The named wallet, unlocked. Raises WalletNotFoundError, PasswordMissingError, WrongPasswordError."""
+    """Load and unlock a wallet. Raises WalletNotFoundError, PasswordMissingError, WrongPasswordError."""
     from hydra_node.chain.wallet.keystore import WalletStore
     from hydra_node.chain.wallet.password import read_password
 
@@ -171,10 +164,7 @@ def load_wallet(keystore: Path | None, name: str, password_file: Path | None) ->
 
 
 def account_address(keystore: Path | None, account: str) -> str:
-    """The address of an account that is given by it, or by the name of a wallet here.
-
-    Raises InvalidAccountError for a mistyped one, WalletNotFoundError, InvalidWalletError.
-    """
+    """Resolve an address or wallet name. Raises InvalidAccountError, WalletNotFoundError, InvalidWalletError."""
     from hydra_node.chain.addresses import parse_address
     from hydra_node.chain.wallet.keystore import WalletStore
 
@@ -184,7 +174,7 @@ def account_address(keystore: Path | None, account: str) -> str:
 
 
 def wallet_address(keystore: Path | None, name: str) -> str:
-    """The address of the wallet to use, read without its password. Raises WalletNotFoundError, InvalidWalletError."""
+    """Return a wallet's address without unlocking it. Raises WalletNotFoundError, InvalidWalletError."""
     from hydra_node.chain.wallet.keystore import WalletNotFoundError, WalletStore
 
     store = WalletStore(keystore_dir(keystore))
@@ -195,5 +185,5 @@ def wallet_address(keystore: Path | None, name: str) -> str:
         if not others:
             raise
         other = others[0].name
-        remedy = f"say --wallet {other}, once for all: hydra-node config set wallet {other}; or {error.remedy}"
+        remedy = f"pass --wallet {other}, or set a default: hydra-node config set wallet {other}; or {error.remedy}"
         raise WalletNotFoundError(error.what, expected=error.expected, remedy=remedy) from None

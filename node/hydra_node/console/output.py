@@ -1,7 +1,7 @@
-"""How a command speaks: a sentence for people, or with `--json` one JSON object a line for programs.
+"""Command output: human-readable text, or JSON Lines with `--json`.
 
-Facts carry their unit in their name: `paid_wei` is an amount, `exit_at` chain time, `commit_seconds` a duration.
-Programs get the integers, people "1.5 HYDRA", a date, "60 s".
+A field's suffix gives its unit: `paid_wei` is an amount, `exit_at` a chain timestamp, `commit_seconds` a duration.
+JSON output has the raw integers; text output has "1.5 HYDRA", a date, or "60 s".
 """
 
 from __future__ import annotations
@@ -16,16 +16,18 @@ from typing import Any
 
 import typer
 
-_WIDE = 1_000
-"""Columns where no terminal sets the width: a program or a file that reads a table wants whole addresses."""
+from hydra_node.chain.amounts import format_hydra
+
+_PIPE_WIDTH = 1_000
+"""Table width when stdout is not a terminal, so that addresses are never wrapped."""
 
 
 @dataclass(frozen=True, slots=True)
-class Worded:
-    """A value that programs know by its `code`, and people by `words`."""
+class Labeled:
+    """A value shown as `code` in JSON output and as `label` in text output."""
 
     code: str
-    words: str
+    label: str
 
     def __str__(self) -> str:
         return self.code
@@ -33,12 +35,12 @@ class Worded:
 
 @dataclass(frozen=True, slots=True)
 class Output:
-    """Where a command's words go. `as_json` makes every event one JSON line on standard output."""
+    """Writer of command output to stdout. With `as_json`, each event is one JSON line."""
 
     as_json: bool
 
     def event(self, kind: str, text: str = "", **fields: Any) -> None:
-        """Tell of one thing that happened; `text` is for people, `fields` for programs."""
+        """Print an event: `text` in text mode, `kind` and `fields` in JSON mode."""
         if self.as_json:
             sys.stdout.write(json.dumps({"event": kind, **fields}, default=str) + "\n")
             sys.stdout.flush()
@@ -47,24 +49,22 @@ class Output:
 
     @contextlib.contextmanager
     def if_interrupted(self, text: str, **fields: Any) -> Iterator[None]:
-        """Whoever stops what goes on in here reads how to go on."""
+        """Print the resume hint `text` if the enclosed block is canceled."""
         try:
             yield
         except asyncio.CancelledError:
             self.event("interrupted", text, **fields)
             raise
 
-    def facts(self, kind: str, facts: Mapping[str, Any]) -> None:
-        """Tell the facts of one thing, a line each."""
-        lines = [f"{label(name)}: {shown(name, value)}" for name, value in facts.items() if value is not None]
-        self.event(kind, "\n".join(lines), **facts)
+    def details(self, kind: str, fields: Mapping[str, Any]) -> None:
+        """Print an object's fields, one per line."""
+        lines = [f"{label(name)}: {format_value(name, value)}" for name, value in fields.items() if value is not None]
+        self.event(kind, "\n".join(lines), **fields)
 
     def table(self, kind: str, columns: Sequence[str], rows: Sequence[Sequence[Any]], empty: str) -> None:
-        """Show rows; as JSON one object with a list of objects keyed by column."""
+        """Print a table, or `empty` if it has no rows. In JSON mode, print one event with the rows in `items`."""
         if self.as_json:
-            items = [dict(zip(columns, row, strict=True)) for row in rows]
-            sys.stdout.write(json.dumps({"event": kind, "items": items}, default=str) + "\n")
-            sys.stdout.flush()
+            self.event(kind, items=[dict(zip(columns, row, strict=True)) for row in rows])
             return
         if not rows:
             typer.echo(empty)
@@ -75,28 +75,26 @@ class Output:
 
         table = Table()
         for column in columns:
-            # Folded, never cut: half an address is of no use.
+            # Wrap long cells: a truncated address is useless.
             table.add_column(label(column), overflow="fold")
         for row in rows:
-            table.add_row(*(escape(shown(name, cell)) for name, cell in zip(columns, row, strict=True)))
-        Console(width=None if sys.stdout.isatty() else _WIDE).print(table)
+            table.add_row(*(escape(format_value(name, cell)) for name, cell in zip(columns, row, strict=True)))
+        Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
     def reporter(self) -> Callable[[str, str, dict[str, Any]], None]:
-        """What an agent calls to tell of its progress: (kind, text, fields)."""
+        """Return a progress callback that takes (kind, text, fields)."""
         return lambda kind, text, fields: self.event(kind, text, **fields)
 
 
 def label(name: str) -> str:
-    """A fact's name for people."""
     return name.removesuffix("_wei").removesuffix("_at").removesuffix("_seconds").replace("_", " ")
 
 
-def shown(name: str, value: Any) -> str:
-    """A fact's value for people."""
-    from hydra_node.chain.amounts import format_hydra
-    from hydra_node.chain.rpc.clock import moment
+def format_value(name: str, value: Any) -> str:
+    """Format a field for text output, using the unit suffix of its name."""
+    from hydra_node.chain.rpc.clock import format_timestamp
 
-    value = value.words if isinstance(value, Worded) else value
+    value = value.label if isinstance(value, Labeled) else value
     if value is None or isinstance(value, bool):
         return "" if value is None else "yes" if value else "no"
     if isinstance(value, list | tuple):
@@ -104,7 +102,7 @@ def shown(name: str, value: Any) -> str:
     if name.endswith("_wei"):
         return format_hydra(value)
     if name.endswith("_at"):
-        return moment(value)
+        return format_timestamp(value)
     if name.endswith("_seconds"):
         return f"{value} s"
     return str(value)

@@ -1,4 +1,4 @@
-"""Pictures that a model would see on another scale than from 0 to 1."""
+"""Detection of image data that is not scaled to [0, 1]."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ from typing import Any
 
 from numpy.typing import NDArray
 
-DIMMEST = 0.1
-"""No set of pictures is so dark; one that is scaled twice is."""
+MIN_PEAK = 0.1
+"""If the brightest pixel is below this value, the images were probably scaled twice."""
 
 
-def misfit(features: NDArray[Any], scale: float = 1.0) -> str:
-    """What is wrong with features (n, ...) once they are divided by `scale`; empty if nothing is.
+def check_range(features: NDArray[Any], scale: float = 1.0) -> str:
+    """Return a warning if `features` of shape (n, ...) divided by `scale` look wrongly scaled, otherwise "".
 
-    Only pictures have such a range, and those below 0 are taken for standardised.
+    Only images are checked. Images with negative values are assumed to be standardized.
     """
     if features.ndim < 3 or features.min() < 0:
         return ""
     brightest = float(features.max()) / scale
-    if DIMMEST <= brightest <= 1:
+    if MIN_PEAK <= brightest <= 1:
         return ""
-    return f"the model would see pixels from 0 to {brightest:g}, and learns best from 0 to 1"
+    return f"scaled pixels range from 0 to {brightest:g}, but the model expects 0 to 1"

@@ -1,4 +1,4 @@
-"""Signs that something goes on, where it may take longer than a moment: on standard error, if that is a terminal."""
+"""Spinners and progress bars, shown on stderr if it is a terminal."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ if TYPE_CHECKING:
     from hydra_node.storage.ipld.cid import Cid
 
 Put = Callable[["Cid", bytes], object]
-_LOOK_SECONDS = 0.5
+_POLL_INTERVAL = 0.5
 
 
 @contextmanager
 def waiting_for(what: str) -> Iterator[None]:
-    """Says so meanwhile."""
+    """Show a spinner for the duration of the context."""
     if not sys.stderr.isatty():
         yield
         return
@@ -32,7 +32,7 @@ def waiting_for(what: str) -> Iterator[None]:
 
 @contextmanager
 def progress(what: str, total: int | None = None, console: Console | None = None) -> Iterator[Callable[[int], None]]:
-    """Yields what is to be told of every number of bytes done; `total` bytes is all, None if nobody knows."""
+    """Show a progress bar of `total` bytes (None if unknown) and yield a callback that advances it."""
     from rich.console import Console
     from rich.progress import (
         BarColumn,
@@ -52,19 +52,19 @@ def progress(what: str, total: int | None = None, console: Console | None = None
         yield lambda size: bars.advance(task, size)
 
 
-def counted(put: Put, done: Callable[[int], None]) -> Put:
-    """`put`, which tells `done` of each block's size."""
+def with_progress(put: Put, done: Callable[[int], None]) -> Put:
+    """Wrap `put` to report each block's size to `done`."""
 
-    def put_and_tell(cid: Cid, data: bytes) -> None:
+    def put_and_report(cid: Cid, data: bytes) -> None:
         put(cid, data)
         done(len(data))
 
-    return put_and_tell
+    return put_and_report
 
 
 @asynccontextmanager
-async def arriving(store: BlockStore) -> AsyncIterator[None]:
-    """Shows how many bytes come into the store meanwhile."""
+async def download_progress(store: BlockStore) -> AsyncIterator[None]:
+    """Show the growth of `store` as download progress."""
     with progress("fetching from peers") as done:
         watch = asyncio.create_task(_watch(store, done))
         try:
@@ -77,7 +77,7 @@ async def arriving(store: BlockStore) -> AsyncIterator[None]:
 async def _watch(store: BlockStore, done: Callable[[int], None]) -> None:
     before = await asyncio.to_thread(store.usage)
     while True:
-        await asyncio.sleep(_LOOK_SECONDS)
+        await asyncio.sleep(_POLL_INTERVAL)
         now = await asyncio.to_thread(store.usage)
         done(max(now.size - before.size, 0))
         before = now

@@ -1,6 +1,6 @@
-"""Defaults that a person keeps in a file: each stands for an environment variable that many commands read.
+"""The configuration file. Each setting is a default for one environment variable.
 
-An option on the command line wins over the environment, the environment over the file, the file over what is built in.
+Precedence, highest first: command-line option, environment variable, configuration file, built-in default.
 """
 
 from __future__ import annotations
@@ -12,33 +12,28 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from hydra_node.chain.amounts import parse_gas_price
 from hydra_node.errors import HydraError
 from hydra_node.logs import LEVELS
 
-MAX_FILE = 64 * 1024
+MAX_FILE_BYTES = 64 * 1024
 
 
 class InvalidConfigError(HydraError):
-    """The configuration file, or a value for it, cannot be used."""
-
-
-def _text(value: str) -> str:
-    return value
+    """Invalid configuration file or setting value."""
 
 
 def _path(value: str) -> str:
-    """Whole, because commands run in any folder."""
+    """Make the path absolute, because commands can run in any directory."""
     return str(Path(value).expanduser().absolute())
 
 
 def _gas_price(value: str) -> str:
-    from hydra_node.chain.amounts import parse_gas_price
-
     parse_gas_price(value)
     return value
 
 
-def _place(value: str) -> str:
+def _host_port(value: str) -> str:
     from hydra_node.host import parse_listen
 
     parse_listen(value)
@@ -53,47 +48,47 @@ def _addresses(value: str) -> str:
 
 def _megabytes(value: str) -> str:
     try:
-        known = 0 < float(value) < float("inf")
+        valid = 0 < float(value) < float("inf")
     except ValueError:
-        known = False
-    if not known:
-        raise InvalidConfigError(f"{value!r} is no limit", expected="a number of megabytes a second, such as 2.5")
+        valid = False
+    if not valid:
+        raise InvalidConfigError(f"invalid rate limit {value!r}", expected="a positive number of MB/s, such as 2.5")
     return value
 
 
 def _log_level(value: str) -> str:
     if value not in LEVELS:
-        raise InvalidConfigError(f"{value[:80]!r} is no level of logging", expected=f"one of {', '.join(LEVELS)}")
+        raise InvalidConfigError(f"invalid log level {value[:80]!r}", expected=f"one of {', '.join(LEVELS)}")
     return value
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A default: the variable that it stands for, what it means, and what makes a given text fit, or refuses it."""
+    """A setting's environment variable, its description, and a function that validates and normalizes its value."""
 
     variable: str
-    meaning: str
-    checked: Callable[[str], str] = _text
+    description: str
+    validate: Callable[[str], str] = str
 
 
 SETTINGS: Mapping[str, Setting] = {
-    "wallet": Setting("HYDRA_WALLET", "name of the wallet to use"),
-    "password_file": Setting("HYDRA_PASSWORD_FILE", "file with the wallet's password", _path),
-    "keystore": Setting("HYDRA_KEYSTORE", "folder of encrypted keys", _path),
-    "rpc": Setting("HYDRA_RPC", "URL of the chain's JSON-RPC, or several separated by commas"),
-    "deployment": Setting("HYDRA_DEPLOYMENT", "deployment file of the chain", _path),
-    "bootstrap": Setting("HYDRA_BOOTSTRAP", "addresses of peers to start from, separated by spaces", _addresses),
-    "listen": Setting("HYDRA_LISTEN", "HOST:PORT where nodes listen for peers; port 0: any", _place),
-    "data_dir": Setting("HYDRA_DATA_DIR", "where a node keeps blocks and state", _path),
-    "upload_limit": Setting("HYDRA_UPLOAD_LIMIT", "most megabytes of blocks sent to peers in a second", _megabytes),
-    "max_fee": Setting("HYDRA_MAX_FEE", 'most to offer for a unit of gas, such as "30 gwei"', _gas_price),
-    "web": Setting("HYDRA_WEB", "HOST:PORT of the dashboard", _place),
-    "log": Setting("HYDRA_LOG", "least serious lines to log: debug, info, warning or error", _log_level),
+    "wallet": Setting("HYDRA_WALLET", "wallet name"),
+    "password_file": Setting("HYDRA_PASSWORD_FILE", "file with the wallet password", _path),
+    "keystore": Setting("HYDRA_KEYSTORE", "wallet keystore directory", _path),
+    "rpc": Setting("HYDRA_RPC", "JSON-RPC endpoint URL, or a comma-separated list"),
+    "deployment": Setting("HYDRA_DEPLOYMENT", "file with the contract addresses", _path),
+    "bootstrap": Setting("HYDRA_BOOTSTRAP", "space-separated multiaddrs of bootstrap peers", _addresses),
+    "listen": Setting("HYDRA_LISTEN", "HOST:PORT to listen on for peers; port 0 picks a free port", _host_port),
+    "data_dir": Setting("HYDRA_DATA_DIR", "directory for the node's blocks and state", _path),
+    "upload_limit": Setting("HYDRA_UPLOAD_LIMIT", "maximum block upload rate in MB/s", _megabytes),
+    "max_fee": Setting("HYDRA_MAX_FEE", 'maximum fee per gas, such as "30 gwei"', _gas_price),
+    "web": Setting("HYDRA_WEB", "HOST:PORT of the dashboard", _host_port),
+    "log": Setting("HYDRA_LOG", "log level: debug, info, warning or error", _log_level),
 }
 
 
 def config_file() -> Path:
-    """In HYDRA_HOME if that is set, else where the platform keeps configuration."""
+    """Return the path of config.toml: in HYDRA_HOME if set, otherwise in the platform's configuration directory."""
     if home := os.environ.get("HYDRA_HOME"):
         return Path(home) / "config.toml"
     if sys.platform == "win32":
@@ -101,39 +96,39 @@ def config_file() -> Path:
     return Path(os.environ.get("XDG_CONFIG_HOME", str(Path.home() / ".config"))) / "hydra" / "config.toml"
 
 
-def stored() -> dict[str, str]:
-    """What the file says; nothing where there is none. Raises InvalidConfigError."""
+def load() -> dict[str, str]:
+    """Return the settings in the configuration file, or {} if it does not exist. Raises InvalidConfigError."""
     path = config_file()
     try:
         with path.open("rb") as file:
-            found = tomllib.loads(file.read(MAX_FILE).decode())
+            found = tomllib.loads(file.read(MAX_FILE_BYTES).decode())
     except FileNotFoundError:
         return {}
     except ValueError as error:
-        raise InvalidConfigError(f"{path} cannot be read ({error})", remedy="correct it, or delete it") from None
+        raise InvalidConfigError(f"cannot parse {path} ({error})", remedy="fix or delete the file") from None
     for name, value in found.items():
         require(name)
         if not isinstance(value, str):
-            raise InvalidConfigError(f"{name} in {path} is no text", remedy=f"hydra-node config set {name} VALUE")
+            raise InvalidConfigError(f"{name} in {path} must be a string", remedy=f"hydra-node config set {name} VALUE")
     return found
 
 
 def require(name: str) -> Setting:
-    """The setting of that name. Raises InvalidConfigError."""
+    """Look up a setting by name. Raises InvalidConfigError."""
     if name not in SETTINGS:
-        raise InvalidConfigError(f"there is no setting {name[:80]!r}", expected=f"one of {', '.join(SETTINGS)}")
+        raise InvalidConfigError(f"unknown setting {name[:80]!r}", expected=f"one of {', '.join(SETTINGS)}")
     return SETTINGS[name]
 
 
-def store(name: str, value: str | None) -> str | None:
-    """Keep a value, or forget it with None; what was kept. Comments in the file stay. Raises InvalidConfigError and others."""
+def save(name: str, value: str | None) -> str | None:
+    """Save a setting (None removes it), preserving comments, and return the normalized value. Raises HydraError."""
     import tomlkit
 
     from hydra_node.chain.files import private_directory, write_private
 
-    checked = None if value is None else require(name).checked(value)
-    require(name)
-    stored()
+    setting = require(name)
+    checked = None if value is None else setting.validate(value)
+    load()
     path = config_file()
     document = tomlkit.parse(path.read_text(encoding="utf-8")) if path.exists() else tomlkit.document()
     if checked is None:
@@ -146,11 +141,11 @@ def store(name: str, value: str | None) -> str | None:
 
 
 def log_level() -> str:
-    """From which level on lines are logged. Raises InvalidConfigError."""
+    """Return the configured log level. Raises InvalidConfigError."""
     return _log_level(os.environ.get("HYDRA_LOG") or "warning")
 
 
 def apply() -> None:
-    """Make the file's values the defaults of this process and those it starts. Raises InvalidConfigError."""
-    for name, value in stored().items():
+    """Export the file's settings to environment variables that are not already set. Raises InvalidConfigError."""
+    for name, value in load().items():
         os.environ.setdefault(SETTINGS[name].variable, value)

@@ -1,4 +1,4 @@
-"""What a person sees of a trainer: one line a happening, and below them how the training stands."""
+"""A trainer's terminal display: an event log above a live status table."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from hydra_node.console.output import Output
 
 
 class TrainingScreen:
-    """On a terminal a table that changes with each step; elsewhere, and for programs, `output` alone speaks."""
+    """A status table updated on every step. In JSON mode or without a terminal, events go straight to `output`."""
 
     def __init__(self, output: Output, console: Console | None = None) -> None:
         self._output = output
-        self._facts: dict[str, Any] = {}
+        self._status: dict[str, Any] = {}
         console = console or Console()
         self._live = Live(console=console, refresh_per_second=4) if console.is_terminal and not output.as_json else None
 
@@ -34,31 +34,31 @@ class TrainingScreen:
             self._live.stop()
 
     def report(self, kind: str, text: str, fields: dict[str, Any]) -> None:
-        """Is told of everything that the trainer does."""
+        """Display a trainer event."""
         if self._live is None:
             self._output.event(kind, text, **fields)
             return
         if text:
             self._live.console.print(text, markup=False, soft_wrap=True)
         if kind == "joined":
-            self._facts |= {"steps": fields["steps"], "rate_wei": fields["rate_wei"]}
+            self._status |= {"steps": fields["steps"], "rate_wei": fields["rate_wei"]}
         if kind in {"step", "checkpoint"}:
-            # A checkpoint's step is the next one, and there is none after the last.
-            self._facts |= fields if kind == "step" else {**fields, "step": fields["step"] - 1}
-            self._live.update(standing(self._facts))
+            # A checkpoint carries the index of the next step, which is out of range after the last one.
+            self._status |= fields if kind == "step" else {**fields, "step": fields["step"] - 1}
+            self._live.update(render_status(self._status))
 
 
-def standing(facts: dict[str, Any]) -> Table:
-    """How the training stands, in one line of figures. What is earned is paid if the audits do not contradict it."""
-    loss = facts.get("loss")
+def render_status(status: dict[str, Any]) -> Table:
+    """Render the one-row status table. Earnings are provisional until the audits pass."""
+    loss = status.get("loss")
     cells = {
-        "step": f"{facts.get('step', 0) + 1} of {facts.get('steps', '?')}",
+        "step": f"{status.get('step', 0) + 1} of {status.get('steps', '?')}",
         "loss": "-" if loss is None else f"{loss:.4f}",
-        "held out": f"{facts['held_out_accuracy']:.1%}" if "held_out_accuracy" in facts else "-",
-        "share": f"{facts.get('share', 0)} of {facts.get('samples', 0)}",
-        "peers": str(facts.get("peers", 0)),
-        "samples/s": f"{facts.get('samples_per_s', 0):.0f}",
-        "earned, before audits": format_hydra(facts.get("credited", 0) * facts.get("rate_wei", 0)),
+        "validation": f"{status['validation_accuracy']:.1%}" if "validation_accuracy" in status else "-",
+        "local batch": f"{status.get('share', 0)} of {status.get('samples', 0)}",
+        "peers": str(status.get("peers", 0)),
+        "samples/s": f"{status.get('samples_per_s', 0):.0f}",
+        "earned (unaudited)": format_hydra(status.get("credited", 0) * status.get("rate_wei", 0)),
     }
     table = Table(*cells, box=None, pad_edge=False)
     table.add_row(*cells.values())

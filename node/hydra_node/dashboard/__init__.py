@@ -1,1 +1,1 @@
-"""What people see in the browser: the network live, and a page that submits data from a browser wallet."""
+"""The web dashboard: live network status, and data submission with a browser wallet."""

@@ -1,9 +1,8 @@
-"""Who may talk to the dashboard.
+"""Dashboard authentication and cross-site protections.
 
-It shows what its owner earns and stores what it is given, so it answers only who holds its secret: a random one that
-is part of the link on this machine, a chosen password elsewhere. Web pages of other sites are kept out by three checks:
-the Host header (against names rebound to this machine), the Origin of everything that changes something, and a cookie
-that no other site's scripts can use. The pages themselves may run no script but their own files.
+The dashboard shows earnings and accepts uploads, so it requires a secret: a random token in the URL on loopback, a
+password otherwise. Three checks block other sites: the Host header (DNS rebinding), the Origin header of state-changing
+requests (CSRF), and an HttpOnly, SameSite cookie. The Content Security Policy allows only the dashboard's own scripts.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from typing import Final, NoReturn
 from aiohttp import hdrs, web
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-GUESS_SECONDS = 1.0
-OPEN_PATHS: Final = ("/login", "/static/")
-"""What anybody may see: the way in, and files that are the same everywhere."""
+FAILED_LOGIN_DELAY = 1.0
+PUBLIC_PATHS: Final = ("/login", "/static/")
+"""Paths that require no authentication."""
 
 HEADERS: Final = {
     "Content-Security-Policy": (
@@ -37,61 +36,58 @@ HEADERS: Final = {
 
 
 async def add_headers(_request: web.Request, response: web.StreamResponse) -> None:
-    """For `on_response_prepare`: every answer carries them, errors too."""
+    """Add the security headers to every response, including errors. This is an `on_response_prepare` hook."""
     response.headers.update(HEADERS)
 
 
-class Guard:
-    """Checks each request; `secret` opens a session, which lasts as long as the program runs."""
+class AccessControl:
+    """Authentication middleware. Logging in with `secret` starts a session that lasts until the process exits."""
 
     def __init__(self, secret: str) -> None:
         self._secret = secret.encode()
         self._session = secrets.token_urlsafe(32)
-        self._guessing = asyncio.Lock()
+        self._login_lock = asyncio.Lock()
 
     @web.middleware
     async def check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Refuse what is not from the owner's own browser or program."""
-        if not is_own_name(request.headers.get(hdrs.HOST, "")):
-            raise web.HTTPForbidden(text="This address does not belong to the dashboard.")
+        """Reject cross-site and unauthenticated requests."""
+        if not is_allowed_host(request.headers.get(hdrs.HOST, "")):
+            raise web.HTTPForbidden(text="Invalid Host header.")
         origin = request.headers.get(hdrs.ORIGIN)
         foreign = origin is not None and origin.partition("://")[2] != request.headers[hdrs.HOST]
         if foreign or (request.method != hdrs.METH_GET and origin is None):
-            raise web.HTTPForbidden(text="Another site asked for this.")
-        if not request.path.startswith(OPEN_PATHS) and not self._is_known(request):
+            raise web.HTTPForbidden(text="Cross-origin request rejected.")
+        if not request.path.startswith(PUBLIC_PATHS) and not self._is_authenticated(request):
             if request.path == "/":
                 raise web.HTTPSeeOther("/login")
-            raise web.HTTPUnauthorized(text="Open the link that the command printed.")
+            raise web.HTTPUnauthorized(text="Not logged in. Open the URL printed by hydra-node dashboard.")
         return await handler(request)
 
-    async def enter(self, request: web.Request, given: str) -> NoReturn:
-        """Open a session for who knows the secret; a wrong one costs a second, one guess at a time.
+    async def login(self, request: web.Request, given: str) -> NoReturn:
+        """Start a session if `given` matches the secret. Failed attempts are answered at one per second.
 
-        Raises the redirect to the first page, or back to the way in.
+        Always raises a redirect: to the index on success, otherwise to the login page.
         """
-        if not self._fits(given):
-            async with self._guessing:
-                await asyncio.sleep(GUESS_SECONDS)
+        if not self._matches(given):
+            async with self._login_lock:
+                await asyncio.sleep(FAILED_LOGIN_DELAY)
             raise web.HTTPSeeOther("/login?wrong")
         response = web.HTTPSeeOther("/")
-        response.set_cookie(_cookie(request), self._session, httponly=True, samesite="Lax", path="/")
+        response.set_cookie(_cookie_name(request), self._session, httponly=True, samesite="Lax", path="/")
         raise response
 
-    def _is_known(self, request: web.Request) -> bool:
+    def _is_authenticated(self, request: web.Request) -> bool:
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
-        if scheme.lower() == "bearer" and self._fits(token):
+        if scheme.lower() == "bearer" and self._matches(token):
             return True
-        return hmac.compare_digest(request.cookies.get(_cookie(request), "").encode(), self._session.encode())
+        return hmac.compare_digest(request.cookies.get(_cookie_name(request), "").encode(), self._session.encode())
 
-    def _fits(self, given: str) -> bool:
+    def _matches(self, given: str) -> bool:
         return hmac.compare_digest(given.encode(), self._secret)
 
 
-def is_own_name(host: str) -> bool:
-    """Whether a Host header can be this machine's: a literal address, localhost, or its host name.
-
-    A name that an attacker's DNS points here is none of them.
-    """
+def is_allowed_host(host: str) -> bool:
+    """Return whether a Host header is safe from DNS rebinding: an IP literal, localhost, or this machine's hostname."""
     name = host.rpartition(":")[0] if not host.endswith("]") and ":" in host else host
     name = name.removeprefix("[").removesuffix("]").lower()
     if name in {"localhost", socket.gethostname().lower()}:
@@ -103,7 +99,7 @@ def is_own_name(host: str) -> bool:
     return True
 
 
-def _cookie(request: web.Request) -> str:
-    """Browsers share cookies between the ports of a machine: several dashboards must not log each other out."""
+def _cookie_name(request: web.Request) -> str:
+    """Return a per-port cookie name. Browsers share cookies across ports, so dashboards would log each other out."""
     port = request.headers[hdrs.HOST].rpartition(":")[2]
     return f"hydra-{port if port.isdecimal() else 80}"

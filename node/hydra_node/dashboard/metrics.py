@@ -1,4 +1,4 @@
-"""The machine's nodes, its trainings and its money in Prometheus' text format."""
+"""Prometheus metrics for local nodes, training runs and accounts."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from hydra_node.dashboard.snapshot import Snapshot
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 
 
-def exposition(seen: Snapshot) -> bytes:
-    """The text that a Prometheus server scrapes."""
+def render_metrics(snapshot: Snapshot) -> bytes:
+    """Render the metrics in the Prometheus text exposition format."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Collector(seen))
+    registry.register(_Collector(snapshot))
     return generate_latest(registry)
 
 
 class _Collector(Collector):
-    def __init__(self, seen: Snapshot) -> None:
-        self._seen = seen
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
 
     def collect(self) -> Iterator[Metric]:
         yield from self._chain()
@@ -34,19 +34,19 @@ class _Collector(Collector):
         yield from self._accounts()
 
     def _chain(self) -> Iterator[Metric]:
-        seen = self._seen
-        yield GaugeMetricFamily("hydra_chain_time_seconds", "Timestamp of the newest block.", value=seen.now)
+        snapshot = self._snapshot
+        yield GaugeMetricFamily("hydra_chain_time_seconds", "Timestamp of the latest block.", value=snapshot.now)
         jobs = GaugeMetricFamily("hydra_jobs", "Campaigns and training jobs by state.", labels=["kind", "state"])
-        states = [(Kind(job.kind).name.lower(), job.state.name.lower()) for job in seen.books.jobs.values()]
+        states = [(Kind(job.kind).name.lower(), job.state.name.lower()) for job in snapshot.projection.jobs.values()]
         for labels in sorted(set(states)):
             jobs.add_metric(labels, states.count(labels))
         yield jobs
 
     def _nodes(self) -> Iterator[Metric]:
-        peers = GaugeMetricFamily("hydra_node_peers", "Connected peers of a node of this machine.", labels=["node"])
-        received = CounterMetricFamily("hydra_node_received_bytes", "Bytes of blocks from peers.", labels=["node"])
-        sent = CounterMetricFamily("hydra_node_sent_bytes", "Bytes of blocks to peers.", labels=["node"])
-        for node in self._seen.nodes:
+        peers = GaugeMetricFamily("hydra_node_peers", "Number of connected peers.", labels=["node"])
+        received = CounterMetricFamily("hydra_node_received_bytes", "Block bytes received from peers.", labels=["node"])
+        sent = CounterMetricFamily("hydra_node_sent_bytes", "Block bytes sent to peers.", labels=["node"])
+        for node in self._snapshot.nodes:
             peers.add_metric([node.name], len(node.peers))
             received.add_metric([node.name], node.received)
             sent.add_metric([node.name], node.sent)
@@ -54,11 +54,11 @@ class _Collector(Collector):
 
     def _trainings(self) -> Iterator[Metric]:
         labels = ["node", "job"]
-        step = GaugeMetricFamily("hydra_training_step", "Newest committed step.", labels=labels)
-        loss = GaugeMetricFamily("hydra_training_loss", "Loss of the newest step.", labels=labels)
-        accuracy = GaugeMetricFamily("hydra_training_accuracy", "On held-out data, newest.", labels=labels)
-        speed = GaugeMetricFamily("hydra_training_samples_per_second", "Of the whole swarm.", labels=labels)
-        for progress in self._seen.progress:
+        step = GaugeMetricFamily("hydra_training_step", "Latest committed step.", labels=labels)
+        loss = GaugeMetricFamily("hydra_training_loss", "Training loss of the latest step.", labels=labels)
+        accuracy = GaugeMetricFamily("hydra_training_accuracy", "Latest validation accuracy.", labels=labels)
+        speed = GaugeMetricFamily("hydra_training_samples_per_second", "Total swarm throughput.", labels=labels)
+        for progress in self._snapshot.progress:
             newest, values = progress.steps[-1], [progress.node, str(progress.job)]
             step.add_metric(values, newest.step)
             speed.add_metric(values, newest.samples_per_s)
@@ -70,12 +70,12 @@ class _Collector(Collector):
         yield from (step, loss, accuracy, speed)
 
     def _accounts(self) -> Iterator[Metric]:
-        tokens = GaugeMetricFamily("hydra_account_tokens", "HYDRA of a wallet of this machine.", labels=["wallet"])
-        stake = GaugeMetricFamily("hydra_account_stake", "HYDRA at stake.", labels=["wallet", "role"])
-        for account, held in self._seen.holdings.items():
-            name = self._seen.name(account)
-            tokens.add_metric([name], held.tokens / WEI_PER_HYDRA)
-            for (role, who), staked in self._seen.books.stakes.items():
-                if who == account:
+        tokens = GaugeMetricFamily("hydra_account_tokens", "Wallet balance in HYDRA.", labels=["wallet"])
+        stake = GaugeMetricFamily("hydra_account_stake", "Active stake in HYDRA.", labels=["wallet", "role"])
+        for account, balances in self._snapshot.balances.items():
+            name = self._snapshot.name(account)
+            tokens.add_metric([name], balances.tokens / WEI_PER_HYDRA)
+            for (role, owner), staked in self._snapshot.projection.stakes.items():
+                if owner == account:
                     stake.add_metric([name, role.name.lower()], staked.active / WEI_PER_HYDRA)
         yield from (tokens, stake)

@@ -1,4 +1,4 @@
-"""The nodes of this machine, found by their folders and asked over their Kubo RPC."""
+"""Discovery of local nodes by data directory, and status queries over their Kubo RPC API."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from hydra_node.host import API_FILE
 
-ANSWER_SECONDS = 2.0
+QUERY_TIMEOUT = 2.0
 _API = re.compile(r"/ip4/127\.0\.0\.1/tcp/([0-9]{1,5})/http", re.ASCII)
 _KEY_FILE = "peer.key"
 
 
 @dataclass(frozen=True, slots=True)
 class NodeFolder:
-    """The folder of a node, running or not; `name` is what people call it."""
+    """The display name and data directory of a node, which may not be running."""
 
     name: str
     path: Path
@@ -28,7 +28,7 @@ class NodeFolder:
 
 @dataclass(frozen=True, slots=True)
 class RunningNode:
-    """What a node says of itself: `peers` are (peer id, address), `received` and `sent` bytes of blocks so far."""
+    """A node's status. `peers` holds (peer ID, address) pairs; `received` and `sent` are cumulative block bytes."""
 
     name: str
     peer: str
@@ -60,19 +60,19 @@ class _Id(BaseModel):
 
 
 def find(folder: Path) -> list[NodeFolder]:
-    """The nodes in a folder or one level below, as `hydra-node` and the demo lay them out, by name."""
+    """Return the nodes one or two levels below `folder` (the CLI's and the demo's layouts), sorted by name."""
     keys = [*folder.glob(f"*/{_KEY_FILE}"), *folder.glob(f"*/*/{_KEY_FILE}")]
     paths = sorted(key.parent for key in keys)
     return [NodeFolder(str(path.relative_to(folder).parts[0]), path) for path in paths]
 
 
-async def ask_all(session: aiohttp.ClientSession, folders: Sequence[NodeFolder]) -> list[RunningNode]:
-    """Those that answer."""
-    answers = await asyncio.gather(*(_ask(session, folder) for folder in folders))
+async def query_all(session: aiohttp.ClientSession, folders: Sequence[NodeFolder]) -> list[RunningNode]:
+    """Query all nodes concurrently, skipping those that do not respond."""
+    answers = await asyncio.gather(*(_query(session, folder) for folder in folders))
     return [answer for answer in answers if answer is not None]
 
 
-async def _ask(session: aiohttp.ClientSession, node: NodeFolder) -> RunningNode | None:
+async def _query(session: aiohttp.ClientSession, node: NodeFolder) -> RunningNode | None:
     try:
         found = _API.fullmatch((node.path / API_FILE).read_text(encoding="ascii").strip())
     except (OSError, UnicodeDecodeError):
@@ -81,7 +81,7 @@ async def _ask(session: aiohttp.ClientSession, node: NodeFolder) -> RunningNode 
         return None
     url = f"http://127.0.0.1:{found[1]}/api/v0"
     try:
-        async with asyncio.timeout(ANSWER_SECONDS):
+        async with asyncio.timeout(QUERY_TIMEOUT):
             identity = _Id.model_validate_json(await _post(session, f"{url}/id"))
             peers = _Peers.model_validate_json(await _post(session, f"{url}/swarm/peers"))
             traffic = _Traffic.model_validate_json(await _post(session, f"{url}/stats/bw"))

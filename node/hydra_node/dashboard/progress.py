@@ -1,4 +1,4 @@
-"""How trainings of this machine go, from the lines that each trainer writes beside its journal."""
+"""Progress of local trainers, read from their metrics.jsonl files."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ import msgspec
 from hydra_node.dashboard.nodes import NodeFolder
 
 MAX_READ = 8 * 1024 * 1024
-POINTS = 240
+MAX_POINTS = 240
 
 
 class Step(msgspec.Struct, frozen=True):
-    """One line: a committed step as that trainer saw it. `shares` are samples by peer."""
+    """A trainer's metrics for one committed step. `shares` maps peers to local batch sizes."""
 
     step: int
     time: float = 0.0
@@ -31,7 +31,7 @@ class Step(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """The steps of one trainer in one job, at most POINTS of them, evenly; the newest is always the last."""
+    """A trainer's steps in one job, downsampled to at most MAX_POINTS and ending with the latest."""
 
     node: str
     job: int
@@ -42,13 +42,13 @@ _decoder = msgspec.json.Decoder(Step)
 
 
 class ProgressReader:
-    """Reads a file again only when it has grown."""
+    """A reader that caches each metrics file until its size changes."""
 
     def __init__(self) -> None:
-        self._known: dict[Path, tuple[int, tuple[Step, ...]]] = {}
+        self._cache: dict[Path, tuple[int, tuple[Step, ...]]] = {}
 
     def read(self, nodes: Sequence[NodeFolder]) -> list[Progress]:
-        """The progress of every trainer among the nodes."""
+        """Return the progress of every trainer among `nodes`."""
         found = []
         for node in nodes:
             for path in sorted(node.path.glob("training/job-*/metrics.jsonl")):
@@ -60,7 +60,7 @@ class ProgressReader:
     def _steps(self, path: Path) -> tuple[Step, ...]:
         try:
             size = path.stat().st_size
-            known = self._known.get(path)
+            known = self._cache.get(path)
             if known is not None and known[0] == size:
                 return known[1]
             with path.open("rb") as file:
@@ -68,19 +68,19 @@ class ProgressReader:
                 lines = file.read(MAX_READ).split(b"\n")
         except OSError:
             return ()
-        steps = thinned([step for line in lines if (step := _step(line)) is not None], POINTS)
-        self._known[path] = size, steps
+        steps = downsample([step for line in lines if (step := _step(line)) is not None], MAX_POINTS)
+        self._cache[path] = size, steps
         return steps
 
 
-def thinned(steps: Sequence[Step], most: int) -> tuple[Step, ...]:
-    """At most `most` of the steps, evenly spread, the last one included."""
-    stride = -(-len(steps) // most) or 1
+def downsample(steps: Sequence[Step], max_points: int) -> tuple[Step, ...]:
+    """Return at most `max_points` evenly spaced steps, including the last."""
+    stride = -(-len(steps) // max_points) or 1
     return tuple(reversed(steps[::-1][::stride]))
 
 
 def _step(line: bytes) -> Step | None:
-    """None for a line that is half written, or was cut by a crash."""
+    """Parse a line, returning None if it is partially written or truncated."""
     try:
         return _decoder.decode(line)
     except msgspec.DecodeError:

@@ -1,4 +1,4 @@
-"""Transactions for a browser wallet to sign, each with what it does in words and what it costs."""
+"""Unsigned transactions for a browser wallet, with descriptions and fee estimates."""
 
 from __future__ import annotations
 
@@ -11,86 +11,88 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rewards.tree import RewardTree
 from hydra_node.chain.tx.simulation import Simulation
 from hydra_node.chain.tx.transactions import ContractCall
-from hydra_node.dashboard.submissions import Kept
+from hydra_node.dashboard.submissions import StoredSubmission
 from hydra_node.errors import HydraError
 
 
 class NothingToDoError(HydraError):
-    """No transaction would change anything now."""
+    """The requested action is not currently available."""
 
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """A transaction that `account` may sign. `moments` are times to keep in mind, chain time by their names; `again`:
-    another transaction follows for the same purpose."""
+    """A transaction for `account` to sign.
+
+    `deadlines` maps labels to chain timestamps. `has_next` means that the action needs another transaction.
+    """
 
     account: str
     title: str
-    words: tuple[str, ...]
+    description: tuple[str, ...]
     call: ContractCall
-    moments: Mapping[str, int] = field(default_factory=dict)
-    again: bool = False
+    deadlines: Mapping[str, int] = field(default_factory=dict)
+    has_next: bool = False
 
 
-def submit(client: ChainClient, kept: Kept, title: str) -> Proposal:
-    """Leave the bond, commit to the data: two transactions where the contract may not take the bond yet."""
+def submit(client: ChainClient, stored: StoredSubmission, title: str) -> Proposal:
+    """Propose the commit transaction, or first a token approval if the allowance does not cover the bond."""
     registry = client.submissions
-    campaign = registry.campaign(kept.campaign)
+    campaign = registry.campaign(stored.campaign)
     bond = campaign.terms.bond
-    if client.token.allowance(kept.account, registry.address) < bond:
+    if client.token.allowance(stored.account, registry.address) < bond:
         return Proposal(
-            kept.account,
-            "Allow the bond",
+            stored.account,
+            "Approve the bond",
             (
-                f"You allow Hydra's submission contract to take {format_hydra(bond)} from your account, and no more.",
-                "It is the bond for your data. The next transaction submits the data.",
+                f"You allow Hydra's submission contract to spend up to {format_hydra(bond)} from your account.",
+                "This covers the bond for your submission. The next transaction submits the data.",
             ),
             client.token.call("approve", registry.address, bond),
-            again=True,
+            has_next=True,
         )
-    words = [
-        f"You submit {kept.item_count} items from {kept.file} to campaign {kept.campaign}, “{title}”, "
-        f"under {kept.licence}.",
-        "Only a fingerprint of the data goes onto the chain now. Come back here to reveal the data in the time named "
-        "below, and keep your node running then.",
+    description = [
+        f"You submit {stored.item_count} items from {stored.file} to campaign {stored.campaign}, “{title}”, "
+        f"under {stored.licence}.",
+        "Only a hash of the data is published now. Return here during the reveal window shown below to reveal the "
+        "data, and keep your node running from then on.",
     ]
     if bond:
-        words.append(f"A bond of {format_hydra(bond)} leaves your account. It comes back with the reveal.")
-    call = registry.call("commit", kept.campaign, kept.commitment)
-    moments = {"reveal from": campaign.commit_end, "reveal until": campaign.reveal_end}
-    return Proposal(kept.account, "Submit your data", tuple(words), call, moments)
+        description.append(f"You deposit a bond of {format_hydra(bond)}. It is returned when you reveal.")
+    call = registry.call("commit", stored.campaign, stored.commitment)
+    deadlines = {"reveal from": campaign.commit_end, "reveal until": campaign.reveal_end}
+    return Proposal(stored.account, "Submit your data", tuple(description), call, deadlines)
 
 
-def reveal(client: ChainClient, kept: Kept, number: int) -> Proposal:
-    """Show what was committed to."""
-    readers = "the validators who are drawn to score it" if kept.sealed else "anybody"
-    words = (
-        f"You reveal the {kept.item_count} items of submission {number}. From now on {readers} can read them.",
-        "Your bond, if there was one, comes back at once. Keep the node running until the data is scored.",
+def reveal(client: ChainClient, stored: StoredSubmission, number: int) -> Proposal:
+    """Propose the reveal transaction for a committed submission."""
+    readers = "the selected validators" if stored.sealed else "anyone"
+    description = (
+        f"You reveal the {stored.item_count} items of submission {number}. From now on {readers} can read them.",
+        "Any bond is returned immediately. Keep the node running until the data is scored.",
     )
     return Proposal(
-        kept.account,
+        stored.account,
         "Reveal your data",
-        words,
-        client.submissions.call("reveal", number, *kept.revealed, kept.salt),
+        description,
+        client.submissions.call("reveal", number, *stored.revealed, stored.salt),
     )
 
 
 def claim(client: ChainClient, account: str, tree: RewardTree) -> Proposal:
-    """Take what a job's newest root gives. Raises NothingToDoError."""
+    """Propose a claim against the job's latest reward root. Raises NothingToDoError."""
     reward = tree.reward_of(account)
     due = reward.cumulative - client.rewards.claimed(tree.job_id, account) if reward else 0
     if reward is None or due <= 0:
-        raise NothingToDoError(f"job {tree.job_id} owes {account} nothing")
+        raise NothingToDoError(f"{account} has nothing to claim from job {tree.job_id}")
     call = client.rewards.call("claim", tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
-    words = (f"You are paid {format_hydra(due)} for your part in job {tree.job_id}.",)
-    return Proposal(account, "Claim your reward", words, call)
+    description = (f"You receive {format_hydra(due)} for your contribution to job {tree.job_id}.",)
+    return Proposal(account, "Claim your reward", description, call)
 
 
-def offered(client: ChainClient, proposal: Proposal) -> dict[str, Any]:
-    """The proposal as the page gets it, after a trial run on the newest state.
+def simulate(client: ChainClient, proposal: Proposal) -> dict[str, Any]:
+    """Simulate the proposal against the latest state and serialize it for the browser.
 
-    Raises RevertedError when the chain would refuse it, InsufficientFundsError when the account cannot pay the fee.
+    Raises RevertedError if the call would revert, and InsufficientFundsError if the account cannot pay for gas.
     """
     call = proposal.call
     assert call.address is not None
@@ -98,11 +100,11 @@ def offered(client: ChainClient, proposal: Proposal) -> dict[str, Any]:
     price = int(client.rpc.request("eth_gasPrice"), 16)
     return {
         "title": proposal.title,
-        "words": proposal.words,
-        "moments": proposal.moments,
+        "words": proposal.description,
+        "moments": proposal.deadlines,
         "contract": call.title,
         "fee_wei": str(gas * price),
-        "again": proposal.again,
+        "again": proposal.has_next,
         "chain_id": client.rpc.chain_id,
         "transaction": {
             "from": proposal.account,

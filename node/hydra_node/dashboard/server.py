@@ -1,4 +1,4 @@
-"""The dashboard's web server: one page, live events, and what a browser wallet needs to submit data."""
+"""The dashboard's HTTP server: static files, server-sent events and browser wallet endpoints."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ import msgspec
 from aiohttp import hdrs, web
 
 from hydra_node.dashboard import proposals
-from hydra_node.dashboard.access_control import Guard, add_headers
-from hydra_node.dashboard.metrics import CONTENT_TYPE, exposition
+from hydra_node.dashboard.access_control import AccessControl, add_headers
+from hydra_node.dashboard.metrics import CONTENT_TYPE, render_metrics
 from hydra_node.dashboard.pages import PAGES
 from hydra_node.dashboard.pages.data import policy_of
 from hydra_node.dashboard.snapshot import Snapshot
-from hydra_node.dashboard.submissions import Submissions, standing
+from hydra_node.dashboard.submissions import Submissions, get_status
 from hydra_node.dashboard.watcher import Watcher
 from hydra_node.datasets.items import MAX_PAYLOAD_BYTES
 from hydra_node.errors import HydraError
@@ -33,26 +33,26 @@ _TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascri
 
 
 class PageUnavailableError(HydraError):
-    """The page cannot be served where it was asked to be."""
+    """The dashboard cannot bind its listen address."""
 
 
 class InvalidRequestError(HydraError):
-    """The browser asked for something in a form that the dashboard does not know."""
+    """A request has missing or invalid parameters."""
 
 
 class Dashboard:
-    """Answers the browser. `running` serves it for the length of a context."""
+    """The dashboard web application."""
 
     def __init__(self, watcher: Watcher, submissions: Submissions, secret: str) -> None:
         self._watcher = watcher
         self._submissions = submissions
-        self._guard = Guard(secret)
+        self._access = AccessControl(secret)
         self._files = _static_files()
         self._streams = 0
 
     @contextlib.asynccontextmanager
     async def running(self, host: str, port: int) -> AsyncIterator[int]:
-        """Listen; the port, which is the system's choice for 0. Raises PageUnavailableError."""
+        """Serve for the duration of the context and yield the bound port. Raises PageUnavailableError."""
         runner = web.AppRunner(self._application(), access_log=None, shutdown_timeout=0.5, handler_cancellation=True)
         await runner.setup()
         try:
@@ -60,7 +60,7 @@ class Dashboard:
                 listener = await listen(runner, host, port)
             except OSError as error:
                 raise PageUnavailableError(
-                    f"the page cannot be served at {host}:{port} ({error.strerror})", remedy="choose another --web"
+                    f"cannot serve the dashboard at {host}:{port} ({error.strerror})", remedy="choose another --web"
                 ) from None
             with contextlib.closing(listener):
                 yield listener.sockets[0].getsockname()[1]
@@ -68,12 +68,12 @@ class Dashboard:
             await runner.cleanup()
 
     def _application(self) -> web.Application:
-        app = web.Application(client_max_size=MAX_FORM_BYTES, middlewares=[self._guard.check, _named_errors])
+        app = web.Application(client_max_size=MAX_FORM_BYTES, middlewares=[self._access.check, _handle_errors])
         app.on_response_prepare.append(add_headers)
         app.add_routes(
             [
                 web.get("/", self._index),
-                web.get("/login", self._way_in),
+                web.get("/login", self._login_page),
                 web.post("/login", self._login),
                 web.get("/static/{name}", self._static),
                 web.get("/events", self._events),
@@ -85,7 +85,7 @@ class Dashboard:
         )
         return app
 
-    # --- files and the way in ----------------------------------------------------------------------------------------
+    # Static files and login
 
     async def _index(self, _request: web.Request) -> web.StreamResponse:
         return self._file("index.html")
@@ -94,23 +94,23 @@ class Dashboard:
         return self._file(request.match_info["name"])
 
     def _file(self, name: str) -> web.Response:
-        """One of the files that were read at the start: no path of a request ever reaches the disk."""
+        """Serve a preloaded file, so that request paths never reach the file system."""
         if name not in self._files:
-            raise web.HTTPNotFound(text="There is no such page.")
+            raise web.HTTPNotFound(text="Page not found.")
         return web.Response(body=self._files[name], content_type=_TYPES[Path(name).suffix], charset="utf-8")
 
-    async def _way_in(self, request: web.Request) -> web.StreamResponse:
+    async def _login_page(self, request: web.Request) -> web.StreamResponse:
         if secret := request.query.get("secret"):
-            await self._guard.enter(request, secret)
+            await self._access.login(request, secret)
         return self._file("login.html")
 
     async def _login(self, request: web.Request) -> web.StreamResponse:
-        await self._guard.enter(request, str((await request.post()).get("password", "")))
+        await self._access.login(request, str((await request.post()).get("password", "")))
 
-    # --- what is shown -----------------------------------------------------------------------------------------------
+    # Live data
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
-        """Each page again whenever it has changed, as server-sent events named after the page."""
+        """Stream each page's data whenever it changes, as a server-sent event named after the page."""
         account = _account(request)
         if self._streams >= MAX_STREAMS:
             raise web.HTTPServiceUnavailable(text="Too many pages are open.")
@@ -120,12 +120,12 @@ class Dashboard:
         self._streams += 1
         try:
             while True:
-                shown = await self._shown(account)
+                shown = await self._render(account)
                 for name, data in shown.items():
                     if sent.get(name) != data:
                         await response.write(b"event: %s\ndata: %s\n\n" % (name.encode(), data))
                 sent |= shown
-                # Trouble and the chain take turns: each is news again after the other.
+                # These two events share the status line, so each must be resent after the other.
                 sent.pop("chain" if "trouble" in shown else "trouble", None)
                 await asyncio.sleep(TICK_SECONDS)
         except ConnectionResetError:
@@ -133,78 +133,80 @@ class Dashboard:
         finally:
             self._streams -= 1
 
-    async def _shown(self, account: str) -> Mapping[str, bytes]:
+    async def _render(self, account: str) -> Mapping[str, bytes]:
         try:
-            seen = await self._watcher.look(account)
-            return await asyncio.to_thread(self._encoded, seen)
+            snapshot = await self._watcher.poll(account)
+            return await asyncio.to_thread(self._encode, snapshot)
         except HydraError as error:
             return {"trouble": msgspec.json.encode({"text": str(error)})}
 
-    def _encoded(self, seen: Snapshot) -> dict[str, bytes]:
-        pages: dict[str, Any] = {"chain": {"id": seen.chain_id, "now": seen.now}}
-        pages |= {name: page(seen) for name, page in PAGES.items()}
-        pages["mine"] = self._submissions.page(seen)
+    def _encode(self, snapshot: Snapshot) -> dict[str, bytes]:
+        pages: dict[str, Any] = {"chain": {"id": snapshot.chain_id, "now": snapshot.now}}
+        pages |= {name: page(snapshot) for name, page in PAGES.items()}
+        pages["mine"] = self._submissions.page(snapshot)
         return {name: msgspec.json.encode(page) for name, page in pages.items()}
 
     async def _metrics(self, _request: web.Request) -> web.StreamResponse:
-        body = await asyncio.to_thread(exposition, await self._watcher.look())
+        body = await asyncio.to_thread(render_metrics, await self._watcher.poll())
         return web.Response(body=body, headers={hdrs.CONTENT_TYPE: CONTENT_TYPE})
 
-    # --- what a browser wallet does ----------------------------------------------------------------------------------
+    # Browser wallet endpoints
 
     async def _upload(self, request: web.Request) -> web.StreamResponse:
-        """Check and store a file; the browser then asks for the transaction that submits it."""
-        account = _account(request, needed=True)
+        """Validate and store an uploaded file. The browser then requests the commit transaction."""
+        account = _account(request, required=True)
         campaign, licence = request.query.get("campaign", ""), request.query.get("licence", "")
         if not (campaign.isascii() and campaign.isdecimal() and len(campaign) < 18):
-            raise InvalidRequestError("no campaign is named")
+            raise InvalidRequestError("missing or invalid campaign ID")
         with tempfile.TemporaryDirectory(prefix="hydra-upload-") as folder:
-            path = Path(folder) / plain_name(request.query.get("name", ""))
+            path = Path(folder) / sanitize_filename(request.query.get("name", ""))
             await _receive(request, path)
             try:
-                kept = await self._submissions.add(int(campaign), account, path, licence)
+                stored = await self._submissions.add(int(campaign), account, path, licence)
             except HydraError as error:
-                # The user knows the file by its name alone.
+                # The temporary directory means nothing to the user.
                 raise InvalidRequestError(str(error).replace(f"{folder}/", "")) from None
-        return web.json_response({"key": kept.key, "items": kept.item_count, "size": kept.size, "cid": kept.cid})
+        return web.json_response(
+            {"key": stored.key, "items": stored.item_count, "size": stored.size, "cid": stored.cid}
+        )
 
     async def _propose(self, request: web.Request) -> web.StreamResponse:
-        """The next transaction of a submission, in words and in the wallet's form."""
-        kept = self._submissions.get(request.match_info["key"])
+        """Return a submission's next transaction and its description."""
+        stored = self._submissions.get(request.match_info["key"])
         client, action = self._watcher.client, request.match_info["action"]
-        seen = await self._watcher.look(kept.account)
-        now = standing(kept, seen)
-        if now.action != action:
-            raise proposals.NothingToDoError(f"this cannot be done now: {now.words}")
+        snapshot = await self._watcher.poll(stored.account)
+        status = get_status(stored, snapshot)
+        if status.action != action:
+            raise proposals.NothingToDoError(f"cannot {action} now: {status.words}")
         if action == "claim":
-            return await self._claim(kept.campaign, kept.account)
+            return await self._claim(stored.campaign, stored.account)
         if action == "reveal":
-            assert now.number is not None
-            proposal = await asyncio.to_thread(proposals.reveal, client, kept, now.number)
+            assert status.number is not None
+            proposal = await asyncio.to_thread(proposals.reveal, client, stored, status.number)
         else:
-            policy = policy_of(seen, kept.campaign)
-            proposal = await asyncio.to_thread(proposals.submit, client, kept, policy.title if policy else "untitled")
-        return web.json_response(await asyncio.to_thread(proposals.offered, client, proposal))
+            policy = policy_of(snapshot, stored.campaign)
+            proposal = await asyncio.to_thread(proposals.submit, client, stored, policy.title if policy else "untitled")
+        return web.json_response(await asyncio.to_thread(proposals.simulate, client, proposal))
 
     async def _propose_claim(self, request: web.Request) -> web.StreamResponse:
-        return await self._claim(int(request.match_info["job"]), _account(request, needed=True))
+        return await self._claim(int(request.match_info["job"]), _account(request, required=True))
 
     async def _claim(self, job: int, account: str) -> web.StreamResponse:
         client, tree = self._watcher.client, self._watcher.rewards(job)
         if tree is None:
-            raise proposals.NothingToDoError(f"the rewards of job {job} are not here", remedy="try again soon")
+            raise proposals.NothingToDoError(f"the rewards of job {job} are not available yet", remedy="try again soon")
         proposal = await asyncio.to_thread(proposals.claim, client, account, tree)
-        return web.json_response(await asyncio.to_thread(proposals.offered, client, proposal))
+        return web.json_response(await asyncio.to_thread(proposals.simulate, client, proposal))
 
 
-def plain_name(name: str) -> str:
-    """The last part of a file's name, of plain characters only; its ending tells how the file is read."""
+def sanitize_filename(name: str) -> str:
+    """Return a safe base name, preserving the extension, which selects the file reader."""
     plain = re.sub(r"[^A-Za-z0-9._ -]+", "_", name.replace("\\", "/").rpartition("/")[2])[-80:].lstrip(". ")
     return plain or "data"
 
 
 async def _receive(request: web.Request, path: Path) -> None:
-    """Write the request's body to `path`. Raises HTTPRequestEntityTooLarge for more than a submission can have."""
+    """Write the request body to `path`. Raises HTTPRequestEntityTooLarge above MAX_PAYLOAD_BYTES."""
     size = request.content_length or 0
     with path.open("wb") as file:
         if size <= MAX_PAYLOAD_BYTES:
@@ -215,25 +217,25 @@ async def _receive(request: web.Request, path: Path) -> None:
                     break
                 await asyncio.to_thread(file.write, chunk)
     if size > MAX_PAYLOAD_BYTES:
-        text = f"The file is larger than a submission can be: {MAX_PAYLOAD_BYTES >> 20} MB."
+        text = f"The file exceeds the submission size limit of {MAX_PAYLOAD_BYTES >> 20} MB."
         raise web.HTTPRequestEntityTooLarge(MAX_PAYLOAD_BYTES, size, text=text)
 
 
-def _account(request: web.Request, *, needed: bool = False) -> str:
-    """The browser's account that a request names, with its checksum; empty when none is. Raises InvalidRequestError, InvalidAccountError."""
+def _account(request: web.Request, *, required: bool = False) -> str:
+    """Return the checksummed `account` parameter, or "" if absent. Raises InvalidRequestError, InvalidAccountError."""
     from hydra_node.chain.addresses import parse_address
 
     given = request.query.get("account", "")
-    if not given and not needed:
+    if not given and not required:
         return ""
     if not given:
-        raise InvalidRequestError("no account is named", remedy="connect a wallet")
+        raise InvalidRequestError("missing account", remedy="connect a wallet")
     return parse_address(given)
 
 
 @web.middleware
-async def _named_errors(request: web.Request, handler: Any) -> web.StreamResponse:
-    """What a person can act on is an answer of the page's own, not a failure of the server."""
+async def _handle_errors(request: web.Request, handler: Any) -> web.StreamResponse:
+    """Convert a HydraError to a 400 response whose message the page can display."""
     try:
         response: web.StreamResponse = await handler(request)
     except HydraError as error:

@@ -1,4 +1,4 @@
-"""Everything that the pages show, as it was at one moment."""
+"""The point-in-time state from which pages are rendered."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from hydra_node.storage.ipld.dag import Node
 
 
 @dataclass(frozen=True, slots=True)
-class Holdings:
-    """What an account has, wei: tokens, and the chain's own coin for gas."""
+class Balances:
+    """An account's HYDRA and native coin balances, in wei."""
 
     tokens: int
     gas: int
@@ -23,25 +23,26 @@ class Holdings:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """`now` is chain time. `wallets` names the accounts of this machine by their address; `account` is the browser's.
+    """Chain and node state at chain time `now`.
 
-    `document` and `rewards` answer None for what is not here yet; asking brings it.
+    `wallets` maps local addresses to wallet names; `account` is the browser wallet's address. On a cache miss,
+    `document` and `rewards` return None and start a background fetch.
     """
 
     chain_id: int
     now: int
     history: EventStore
-    books: Projection
+    projection: Projection
     document: Callable[[str], Node | None]
     rewards: Callable[[int], RewardTree | None]
     wallets: Mapping[str, str] = field(default_factory=dict)
     account: str = ""
-    holdings: Mapping[str, Holdings] = field(default_factory=dict)
+    balances: Mapping[str, Balances] = field(default_factory=dict)
     nodes: Sequence[RunningNode] = ()
     progress: Sequence[Progress] = ()
 
     def name(self, account: str) -> str:
-        """How people see an account: by the name of its wallet here, or its first and last digits."""
+        """Return an account's local wallet name, or its abbreviated address."""
         return self.wallets.get(account) or f"{account[:6]}…{account[-4:]}"
 
     def is_mine(self, account: str) -> bool:

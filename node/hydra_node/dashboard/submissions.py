@@ -1,7 +1,7 @@
-"""Submissions whose transactions a browser wallet signs.
+"""Data submissions signed by a browser wallet.
 
-This machine's node keeps the data, the salt and all that the reveal needs; the browser only ever gets a transaction
-and what it does in words. What is on chain decides which one is next, so a page that was closed goes on where it was.
+The local node stores the data, the salt and the reveal arguments; the browser receives only transactions and their
+descriptions. The next action is derived from chain state, so a submission can resume after the page is closed.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ _PREFIX = "browser-"
 
 
 class UnknownSubmissionError(HydraError):
-    """A submission that this node does not keep."""
+    """The submission is not stored on this node."""
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
-    """What the node keeps of one submission; `size` is that of the stored payload, bytes."""
+class StoredSubmission:
+    """The local record of a submission. `size` is the stored payload size in bytes."""
 
     campaign: int
     account: str
@@ -51,7 +51,7 @@ class Kept:
 
     @property
     def key(self) -> str:
-        """Its name in the store of secrets, and in the browser."""
+        """The submission's identifier in the secret store and in URLs."""
         return f"{_PREFIX}{self.campaign}-{self.account[2:10].lower()}-{self.items_root.hex()[:16]}"
 
     @property
@@ -60,7 +60,7 @@ class Kept:
 
 
 class Submissions:
-    """The submissions of this node's browser wallets; `ring` holds the keys to sealed ones."""
+    """Storage for browser wallet submissions. `ring` holds the keys of sealed ones."""
 
     def __init__(self, host: Host, client: ChainClient, ring: KeyRing) -> None:
         self._host = host
@@ -71,10 +71,10 @@ class Submissions:
     def _secrets(self) -> SecretStore:
         return SecretStore(self._host.directory / "secrets")
 
-    async def add(self, campaign: int, account: str, path: Path, licence: str) -> Kept:
-        """Read, check and store a file, and remember how to reveal it. The same file again is the same submission.
+    async def add(self, campaign: int, account: str, path: Path, licence: str) -> StoredSubmission:
+        """Validate and store a file with its reveal arguments. Adding the same file again returns the same record.
 
-        Raises NoSuchCampaignError, SubmissionRejectedError and storage's errors for files that cannot be read.
+        Raises NoSuchCampaignError, SubmissionRejectedError, or a storage error if the file cannot be read.
         """
         client = self._client
         policy = await fetch_policy(client, self._host, client.history, campaign)
@@ -86,7 +86,7 @@ class Submissions:
         salt = SecretStore.new_salt()
         revealed = (prepared.items_root, prepared.item_count, cid, prepared.licence_hash, prepared.consent_hash)
         commitment = await asyncio.to_thread(client.submissions.commitment_of, campaign, account, *revealed, salt)
-        kept = Kept(
+        stored = StoredSubmission(
             campaign=campaign,
             account=account,
             file=path.name,
@@ -101,52 +101,53 @@ class Submissions:
             salt=salt,
             commitment=commitment,
         )
-        return await asyncio.to_thread(self._keep, kept)
+        return await asyncio.to_thread(self._save, stored)
 
-    def _keep(self, kept: Kept) -> Kept:
-        if (known := self._secrets.get(kept.key)) is not None:
-            return _of(known)
-        self._secrets.put(kept.key, asdict(kept))
-        return kept
+    def _save(self, stored: StoredSubmission) -> StoredSubmission:
+        if (known := self._secrets.get(stored.key)) is not None:
+            return _from_record(known)
+        self._secrets.put(stored.key, asdict(stored))
+        return stored
 
-    def get(self, key: str) -> Kept:
-        """Raises UnknownSubmissionError."""
+    def get(self, key: str) -> StoredSubmission:
+        """Look up a submission by key. Raises UnknownSubmissionError."""
         record = self._secrets.get(key) if key.startswith(_PREFIX) else None
         if record is None:
-            raise UnknownSubmissionError("this node keeps no such submission", remedy="choose the file again")
-        return _of(record)
+            raise UnknownSubmissionError("submission not found on this node", remedy="upload the file again")
+        return _from_record(record)
 
-    def of(self, account: str) -> list[Kept]:
-        """The submissions of an account."""
-        kept = [_of(record) for record in self._secrets.pending(_PREFIX).values()]
-        return [each for each in kept if each.account == account]
+    def for_account(self, account: str) -> list[StoredSubmission]:
+        stored = [_from_record(record) for record in self._secrets.pending(_PREFIX).values()]
+        return [each for each in stored if each.account == account]
 
-    def page(self, seen: Snapshot) -> dict[str, Any]:
-        """What the browser shows of the connected wallet's submissions."""
-        kept = self.of(seen.account) if seen.account else []
-        return {"submissions": [_row(each, seen) for each in kept if each.campaign in seen.books.campaigns]}
+    def page(self, snapshot: Snapshot) -> dict[str, Any]:
+        """Return the page data for the connected wallet's submissions."""
+        stored = self.for_account(snapshot.account) if snapshot.account else []
+        return {
+            "submissions": [_row(each, snapshot) for each in stored if each.campaign in snapshot.projection.campaigns]
+        }
 
 
-def _row(kept: Kept, seen: Snapshot) -> dict[str, Any]:
+def _row(stored: StoredSubmission, snapshot: Snapshot) -> dict[str, Any]:
     return {
-        "key": kept.key,
-        "campaign": kept.campaign,
-        "file": kept.file,
-        "items": kept.item_count,
-        "size": kept.size,
-        "cid": kept.cid,
-        "licence": kept.licence,
-        **asdict(standing(kept, seen)),
+        "key": stored.key,
+        "campaign": stored.campaign,
+        "file": stored.file,
+        "items": stored.item_count,
+        "size": stored.size,
+        "cid": stored.cid,
+        "licence": stored.licence,
+        **asdict(get_status(stored, snapshot)),
     }
 
 
-def _of(record: dict[str, Any]) -> Kept:
-    return Kept(**record)
+def _from_record(record: dict[str, Any]) -> StoredSubmission:
+    return StoredSubmission(**record)
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
-    """Where a submission stands, in words; `action` is what its owner can do now, `until` chain time."""
+class Status:
+    """A submission's status text, the `action` available to its owner, and the next deadline in chain time."""
 
     words: str
     action: str = ""
@@ -154,51 +155,51 @@ class Standing:
     number: int | None = None
 
 
-def standing(kept: Kept, seen: Snapshot) -> Standing:
-    """Read from the chain alone."""
-    committed = seen.history.find("Committed", "SubmissionRegistry", commitment=kept.commitment)
+def get_status(stored: StoredSubmission, snapshot: Snapshot) -> Status:
+    """Derive a submission's status from chain state."""
+    committed = snapshot.history.find("Committed", "SubmissionRegistry", commitment=stored.commitment)
     if not committed:
-        end = seen.books.campaigns[kept.campaign].commit_end
-        if seen.now < end:
-            return Standing("kept by your node, not submitted yet", "submit", end)
-        return Standing("not submitted: the campaign takes no more data")
+        end = snapshot.projection.campaigns[stored.campaign].commit_end
+        if snapshot.now < end:
+            return Status("stored locally, not submitted yet", "submit", end)
+        return Status("not submitted: the commit phase has ended")
     number = int(committed[0].args["submissionId"])
-    state = seen.books.submissions[number].state
+    state = snapshot.projection.submissions[number].state
     if state is SubmissionState.COMMITTED:
-        return _committed(kept, seen, number)
+        return _committed(stored, snapshot, number)
     if state is SubmissionState.REVEALED:
-        return _scored(kept, seen, number)
-    return Standing("taken back" if state is SubmissionState.REVOKED else "not revealed in time", number=number)
+        return _scored(stored, snapshot, number)
+    return Status("revoked" if state is SubmissionState.REVOKED else "not revealed in time", number=number)
 
 
-def _committed(kept: Kept, seen: Snapshot, number: int) -> Standing:
-    campaign = seen.books.campaigns[kept.campaign]
-    if seen.now < campaign.commit_end:
-        return Standing("submitted; come back to reveal it", "", campaign.commit_end, number)
-    if seen.now < campaign.reveal_end:
-        return Standing("reveal it now, or the bond is lost", "reveal", campaign.reveal_end, number)
-    return Standing("not revealed in time", number=number)
+def _committed(stored: StoredSubmission, snapshot: Snapshot, number: int) -> Status:
+    campaign = snapshot.projection.campaigns[stored.campaign]
+    if snapshot.now < campaign.commit_end:
+        return Status("submitted; come back to reveal it", "", campaign.commit_end, number)
+    if snapshot.now < campaign.reveal_end:
+        return Status("reveal it now or forfeit the bond", "reveal", campaign.reveal_end, number)
+    return Status("not revealed in time", number=number)
 
 
-def _scored(kept: Kept, seen: Snapshot, number: int) -> Standing:
-    rounds = [each for each in seen.books.rounds.values() if each.job_id == kept.campaign]
+def _scored(stored: StoredSubmission, snapshot: Snapshot, number: int) -> Status:
+    rounds = [each for each in snapshot.projection.rounds.values() if each.job_id == stored.campaign]
     if not rounds or rounds[-1].state is not RoundState.TALLIED:
-        failed = bool(seen.history.find("Failed", "QualityRounds", jobId=kept.campaign))
-        return Standing("the validators did not agree" if failed else "revealed; validators score it", number=number)
-    scores = scores_of(seen, kept.campaign)
+        failed = bool(snapshot.history.find("Failed", "QualityRounds", jobId=stored.campaign))
+        return Status("the validators did not agree" if failed else "revealed; awaiting scores", number=number)
+    scores = scores_of(snapshot, stored.campaign)
     entry = next((each for each in scores.submissions if each.id == number), None) if scores else None
     if scores is None or entry is None:
-        return Standing("scored; the report is not here yet", number=number)
-    why = scores.why(entry)
-    result = f"{len(entry.accepted)} of {kept.item_count} items accepted" + (f" ({why})" if why else "")
-    claimed = seen.books.claimed.get((kept.campaign, kept.account), 0)
-    tree = seen.rewards(kept.campaign)
-    reward = tree.reward_of(kept.account) if tree else None
+        return Status("scored; fetching the report", number=number)
+    why = scores.explain(entry)
+    result = f"{len(entry.accepted)} of {stored.item_count} items accepted" + (f" ({why})" if why else "")
+    claimed = snapshot.projection.claimed.get((stored.campaign, stored.account), 0)
+    tree = snapshot.rewards(stored.campaign)
+    reward = tree.reward_of(stored.account) if tree else None
     if reward is None:
-        return Standing(result, number=number)
+        return Status(result, number=number)
     if claimed >= reward.cumulative:
-        return Standing(f"{result}; paid", number=number)
-    active = seen.books.rewards[kept.campaign].active_at
-    if seen.now < active:
-        return Standing(f"{result}; the reward can be claimed soon", "", active, number)
-    return Standing(f"{result}; the reward is yours", "claim", number=number)
+        return Status(f"{result}; paid", number=number)
+    active = snapshot.projection.rewards[stored.campaign].active_at
+    if snapshot.now < active:
+        return Status(f"{result}; the reward can be claimed soon", "", active, number)
+    return Status(f"{result}; ready to claim", "claim", number=number)

@@ -1,4 +1,4 @@
-"""Looks at the chain, the store and the nodes of this machine; remembers what need not be asked again."""
+"""Cached polling of the chain, the block store and local nodes."""
 
 from __future__ import annotations
 
@@ -11,42 +11,41 @@ from typing import Self
 
 import aiohttp
 
-from hydra_node.campaigns.claims import newest_documents
+from hydra_node.campaigns.claims import latest_evidence
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import Projection, books
+from hydra_node.chain.contracts.projection import Projection, project_events
 from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.dashboard import nodes
-from hydra_node.dashboard.documents import Documents
+from hydra_node.dashboard.documents import DocumentCache
 from hydra_node.dashboard.progress import ProgressReader
-from hydra_node.dashboard.snapshot import Holdings, Snapshot
+from hydra_node.dashboard.snapshot import Balances, Snapshot
 from hydra_node.storage.kubo.client import IpfsClient
 
 MAX_ACCOUNTS = 20
-"""Wallets whose holdings are asked for."""
-NODES_SECONDS = 4.0
-"""How long what the nodes said is good enough."""
+"""Maximum number of local wallets whose balances are queried."""
+NODE_POLL_INTERVAL = 4.0
 
 
 class Watcher:
-    """Makes snapshots. `folder` holds the nodes of this machine, `keystores` its wallets."""
+    """A source of snapshots. `folder` contains the local nodes and `keystores` the local wallets."""
 
     def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path, keystores: Sequence[Path]) -> None:
         self.client = client
-        self._documents = Documents(ipfs)
+        self._documents = DocumentCache(ipfs)
         self._folder = folder
         self._keystores = [WalletStore(keystore) for keystore in keystores]
         self._folders: list[nodes.NodeFolder] = []
         self._running: list[nodes.RunningNode] = []
-        self._ask_again = 0.0
+        self._next_poll = 0.0
         self._progress = ProgressReader()
-        self._one_at_a_time = asyncio.Lock()
-        self._seen: tuple[int, bytes] | None = None
-        self._books = Projection()
+        self._lock = asyncio.Lock()
+        self._head: tuple[int, bytes] | None = None
+        self._projection = Projection()
         self._settled: dict[int, str] = {}
         self._trees: dict[tuple[int, bytes], RewardTree] = {}
-        self._holdings: dict[str, Holdings] = {}
+        self._balances: dict[str, Balances] = {}
 
     async def __aenter__(self) -> Self:
         self._session = aiohttp.ClientSession()
@@ -58,13 +57,13 @@ class Watcher:
         self._documents.close()
         await self._session.close()
 
-    async def look(self, account: str = "") -> Snapshot:
-        """How things are now; `account` is the browser's. Raises what the chain client raises."""
-        async with self._one_at_a_time:
-            if time.monotonic() >= self._ask_again:
+    async def poll(self, account: str = "") -> Snapshot:
+        """Return the current state for the browser wallet `account`. Chain client errors propagate."""
+        async with self._lock:
+            if time.monotonic() >= self._next_poll:
                 self._folders = await asyncio.to_thread(nodes.find, self._folder)
-                self._running = await nodes.ask_all(self._session, self._folders)
-                self._ask_again = time.monotonic() + NODES_SECONDS
+                self._running = await nodes.query_all(self._session, self._folders)
+                self._next_poll = time.monotonic() + NODE_POLL_INTERVAL
             progress = await asyncio.to_thread(self._progress.read, self._folders)
             await asyncio.to_thread(self._refresh)
             wallets = await asyncio.to_thread(self._wallets)
@@ -73,19 +72,19 @@ class Watcher:
                 chain_id=self.client.rpc.chain_id,
                 now=await asyncio.to_thread(chain_time, self.client.rpc),
                 history=self.client.history,
-                books=self._books,
+                projection=self._projection,
                 document=self._documents.get,
                 rewards=self.rewards,
                 wallets=wallets,
                 account=account,
-                holdings={each: await asyncio.to_thread(self._held_by, each) for each in accounts},
+                balances={each: await asyncio.to_thread(self._get_balances, each) for each in accounts},
                 nodes=self._running,
                 progress=progress,
             )
 
     def rewards(self, job: int) -> RewardTree | None:
-        """What the newest published root of a job gives to whom; None while its document is not here."""
-        root = self._books.rewards[job].root if job in self._books.rewards else b""
+        """Return the tree of a job's latest reward root, or None until its document has been fetched."""
+        root = self._projection.rewards[job].root if job in self._projection.rewards else b""
         if (job, root) in self._trees:
             return self._trees[job, root]
         cid = self._settled.get(job)
@@ -107,15 +106,15 @@ class Watcher:
         history.refresh()
         events = history.all()
         newest = (len(events), events[-1].block_hash) if events else (0, b"")
-        if newest != self._seen:
-            self._books = books(events)
-            self._settled = newest_documents(history)
-            self._holdings.clear()
-            self._seen = newest
+        if newest != self._head:
+            self._projection = project_events(events)
+            self._settled = latest_evidence(history)
+            self._balances.clear()
+            self._head = newest
 
-    def _held_by(self, account: str) -> Holdings:
-        """Asked anew when something has happened: what moves tokens writes an event."""
-        if account not in self._holdings:
+    def _get_balances(self, account: str) -> Balances:
+        """Return an account's balances, cached until the next contract event (every token transfer emits one)."""
+        if account not in self._balances:
             gas = int(self.client.rpc.request("eth_getBalance", account, "latest"), 16)
-            self._holdings[account] = Holdings(self.client.token.balance_of(account), gas)
-        return self._holdings[account]
+            self._balances[account] = Balances(self.client.token.balance_of(account), gas)
+        return self._balances[account]

@@ -1,4 +1,4 @@
-"""A devnet of the test's own."""
+"""Fixtures for a per-module devnet."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.devnet import network_file
 from tests.support.commands import TITLE, Command, run_in, save, started, until
 
-Holdings = Callable[[], tuple[int, int]]
+Balances = Callable[[], tuple[int, int]]
 
 
 @pytest.fixture(scope="module")
@@ -36,8 +36,8 @@ def hydra(home: Path) -> Command:
 
 
 @pytest.fixture
-def holdings(home: Path) -> Holdings:
-    """What the wallet `me` has, in wei of the token and of the coin: whoever sends anything has less of the coin."""
+def balances(home: Path) -> Balances:
+    """Read the token and ether balances of `me`, in wei. Any transaction lowers the ether balance."""
     known = network_file.read(home / "devnet")
     assert known is not None
     client = connect(known.rpc, home / "devnet" / "deployment.json")
@@ -47,7 +47,7 @@ def holdings(home: Path) -> Holdings:
 
 @pytest.fixture
 def campaign(home: Path, hydra: Command, tmp_path: Path) -> Iterator[str]:
-    """An open campaign, served by its sponsor, whose reveals are far away."""
+    """An open campaign with a long commit phase, served by its sponsor."""
     hydra("wallet", "new", "sponsor")
     hydra("devnet", "fund", "sponsor")
     reference = save(tmp_path / "reference.npz", 0, 100)

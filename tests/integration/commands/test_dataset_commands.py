@@ -1,4 +1,4 @@
-"""Datasets and the store by the command line, without a chain or peers."""
+"""Dataset and block store commands, without a chain."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from hydra_node.campaigns.keyring import Held, KeyRing
+from hydra_node.campaigns.keyring import KeyRecord, KeyRing
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items, sealing
 from hydra_node.datasets.dataset import Manifest
-from hydra_node.datasets.versions import without
+from hydra_node.datasets.versions import remove_submissions
 from hydra_node.host import Host
 from hydra_node.jobs.job import load_samples
 from hydra_node.storage.blockstore.store import BlockStore
@@ -45,47 +45,47 @@ def versions(tmp_path: Path) -> tuple[Cid, Cid]:
         entries.append(entry_of(stored, number, accepted))
     first = Manifest(schema=SCHEMA, licence="CC0-1.0", rule="a rule", entries=tuple(entries))
     old = node(store, first.to_node())
-    return old, node(store, without(first, old, frozenset({2})).to_node())
+    return old, node(store, remove_submissions(first, old, frozenset({2})).to_node())
 
 
-def said(home: Path, *arguments: str) -> list[dict[str, Any]]:
+def run_json(home: Path, *arguments: str) -> list[dict[str, Any]]:
     done = run_in(home, *arguments, "--json", password=None)
     assert done.returncode == 0, done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def test_a_dataset_is_shown_compared_pulled_and_carried_elsewhere(tmp_path: Path, versions: tuple[Cid, Cid]) -> None:
+def test_show_diff_pull_export_and_import(tmp_path: Path, versions: tuple[Cid, Cid]) -> None:
     old, new = map(str, versions)
-    facts, submissions = said(tmp_path, "dataset", "show", new)
-    assert (facts["version"], facts["previous"], facts["items"]) == (2, old, 2)
+    fields, submissions = run_json(tmp_path, "dataset", "show", new)
+    assert (fields["version"], fields["previous"], fields["items"]) == (2, old, 2)
     assert [each["submission"] for each in submissions["items"]] == [1]
-    (changes,) = said(tmp_path, "dataset", "diff", old, new)
+    (changes,) = run_json(tmp_path, "dataset", "diff", old, new)
     assert changes["items"] == [{"submission": 2, "contributor": "0x" + "2" * 40, "added": 0, "removed": 1}]
 
     (tmp_path / "notes").write_text("about it")
-    (added,) = said(tmp_path, "data", "add", str(tmp_path / "notes"))
-    said(tmp_path, "data", "get", added["cid"], str(tmp_path / "again"))
+    (added,) = run_json(tmp_path, "data", "add", str(tmp_path / "notes"))
+    run_json(tmp_path, "data", "get", added["cid"], str(tmp_path / "again"))
     assert (tmp_path / "again").read_text() == "about it"
 
-    assert said(tmp_path, "data", "remove", added["cid"])[0]["size"] == len("about it")
+    assert run_json(tmp_path, "data", "remove", added["cid"])[0]["size"] == len("about it")
 
     archive = tmp_path / "dataset.car"
-    said(tmp_path, "data", "export", new, str(archive))
-    assert "choose another place" in run_in(tmp_path, "data", "export", old, str(archive)).stderr
+    run_json(tmp_path, "data", "export", new, str(archive))
+    assert "choose another path" in run_in(tmp_path, "data", "export", old, str(archive)).stderr
     elsewhere = tmp_path / "elsewhere"
-    assert said(elsewhere, "data", "import", str(archive))[0]["roots"] == [new]
-    said(elsewhere, "dataset", "pull", old, "--out", str(tmp_path / "pulled.npz"))
+    assert run_json(elsewhere, "data", "import", str(archive))[0]["roots"] == [new]
+    run_json(elsewhere, "dataset", "pull", old, "--out", str(tmp_path / "pulled.npz"))
     again = run_in(elsewhere, "dataset", "pull", old, "--out", str(tmp_path / "pulled.npz"))
-    assert "pulled.npz exists; choose another place" in again.stderr
+    assert "pulled.npz exists; choose another path" in again.stderr
     with np.load(tmp_path / "pulled.npz") as arrays:
         assert (arrays["X"] == FEATURES[[0, 2, 4]]).all()
         assert arrays["y"].tolist() == [1, 1, 2]
 
 
-async def test_a_dataset_of_ones_own_file_is_what_a_trainer_elsewhere_loads(tmp_path: Path) -> None:
+async def test_remote_trainer_loads_created_dataset(tmp_path: Path) -> None:
     np.savez(tmp_path / "own.npz", X=FEATURES, y=np.arange(6))
     WalletStore(tmp_path / "keystore", kdf=Kdf.LIGHT).new("me", PASSWORD)
-    (made,) = said(tmp_path, "dataset", "create", str(tmp_path / "own.npz"), "--scale", "23")
+    (made,) = run_json(tmp_path, "dataset", "create", str(tmp_path / "own.npz"), "--scale", "23")
     assert (made["items"], made["shape"], made["classes"]) == (6, [2, 2], 6)
     spec = digits_spec(made["cid"], seed=1).model_copy(update={"shape": (2, 2), "classes": 6})
     async with (
@@ -97,23 +97,23 @@ async def test_a_dataset_of_ones_own_file_is_what_a_trainer_elsewhere_loads(tmp_
     assert samples.labels.tolist() == list(range(6))
 
 
-def test_what_one_has_added_another_gets_while_the_node_runs(tmp_path: Path) -> None:
+def test_added_content_is_served_to_peers(tmp_path: Path) -> None:
     (tmp_path / "song.txt").write_text("la la\n" * 1000)
     ours, theirs = tmp_path / "ours", tmp_path / "theirs"
-    (added,) = said(ours, "data", "add", str(tmp_path / "song.txt"))
-    assert said(ours, "data", "list") == [{"event": "content", "items": [{"cid": added["cid"], "state": "whole"}]}]
+    (added,) = run_json(ours, "data", "add", str(tmp_path / "song.txt"))
+    assert run_json(ours, "data", "list") == [{"event": "content", "items": [{"cid": added["cid"], "state": "whole"}]}]
     command = [sys.executable, "-m", "hydra_node", "serve", "--json"]
     with subprocess.Popen(command, env={**os.environ, "HYDRA_HOME": str(ours)}, stdout=subprocess.PIPE) as node:
         try:
             assert node.stdout is not None
             address = json.loads(node.stdout.readline())["address"]
-            said(theirs, "data", "get", added["cid"], str(tmp_path / "copy.txt"), "--bootstrap", address)
+            run_json(theirs, "data", "get", added["cid"], str(tmp_path / "copy.txt"), "--bootstrap", address)
         finally:
             node.terminate()
     assert (tmp_path / "copy.txt").read_bytes() == (tmp_path / "song.txt").read_bytes()
 
 
-def test_damage_is_found_and_said(tmp_path: Path, versions: tuple[Cid, Cid]) -> None:
+def test_check_reports_corrupt_blocks(tmp_path: Path, versions: tuple[Cid, Cid]) -> None:
     folder = tmp_path / "nodes" / "me" / "store" / "blocks"
     damaged = next(folder.glob(f"*/{versions[0].digest.hex()}"))
     damaged.write_bytes(b"?")
@@ -124,31 +124,31 @@ def test_damage_is_found_and_said(tmp_path: Path, versions: tuple[Cid, Cid]) -> 
     assert set(report["incomplete"]) == {str(cid) for cid in versions}
 
 
-def test_what_is_damaged_leaves_no_half_file_behind(tmp_path: Path) -> None:
+def test_corrupt_block_leaves_no_partial_file(tmp_path: Path) -> None:
     store = BlockStore(tmp_path / "nodes" / "me" / "store")
     with store.batch() as batch:
         cid = unixfs.import_file(io.BytesIO(bytes(unixfs.CHUNK_BYTES) + b"end"), batch.put)
         batch.pin(cid)
     next((store.directory / "blocks").glob(f"*/{Cid.of(Codec.RAW, b'end').digest.hex()}")).write_bytes(b"?")
-    assert "damaged" in run_in(tmp_path, "data", "get", str(cid), str(tmp_path / "file")).stderr
+    assert "corrupt" in run_in(tmp_path, "data", "get", str(cid), str(tmp_path / "file")).stderr
     assert [path.name for path in tmp_path.iterdir()] == ["nodes"]
 
 
-async def test_the_own_node_may_be_running(tmp_path: Path, versions: tuple[Cid, Cid]) -> None:
-    """It fetches what is missing, and the command writes it out."""
+async def test_commands_use_the_running_local_node(tmp_path: Path, versions: tuple[Cid, Cid]) -> None:
+    """The running node fetches missing blocks and the command writes the output."""
     content = bytes(unixfs.CHUNK_BYTES) + b"end"
     async with Host.start(tmp_path / "seeder") as seeder:
         cid = await asyncio.to_thread(seeder.ipfs.add, content)
         async with Host.start(tmp_path / "nodes" / "me", bootstrap=[str(seeder.address)]):
-            (written,) = await asyncio.to_thread(said, tmp_path, "data", "get", str(cid), str(tmp_path / "file"))
+            (written,) = await asyncio.to_thread(run_json, tmp_path, "data", "get", str(cid), str(tmp_path / "file"))
             pull = ("dataset", "pull", str(versions[0]), "--out", str(tmp_path / "pulled.npz"))
-            assert (await asyncio.to_thread(said, tmp_path, *pull))[0]["items"] == 3
+            assert (await asyncio.to_thread(run_json, tmp_path, *pull))[0]["items"] == 3
     assert written["size"] == len(content)
     assert (tmp_path / "file").read_bytes() == content
 
 
 @pytest.mark.slow
-def test_a_sealed_dataset_is_opened_by_who_has_its_keys_and_by_whom_it_says(tmp_path: Path) -> None:
+def test_sealed_dataset_grant_revoke_and_open(tmp_path: Path) -> None:
     node_folder = tmp_path / "nodes" / "me"
     store, ring = BlockStore(node_folder / "store"), KeyRing(SecretStore(node_folder / "keys"))
     keys = sealing.Keys.new()
@@ -160,15 +160,15 @@ def test_a_sealed_dataset_is_opened_by_who_has_its_keys_and_by_whom_it_says(tmp_
 
     friend = "0x" + "Fe" * 20
     assert "no keys" in run_in(tmp_path, "keys", "grant", dataset, friend).stderr
-    ring.add(Held(payload, 7, keys.only(entry.accepted)))
-    assert said(tmp_path, "keys", "grant", dataset, friend)[0]["submissions"] == 1
+    ring.add(KeyRecord(payload, 7, keys.only(entry.accepted)))
+    assert run_json(tmp_path, "keys", "grant", dataset, friend)[0]["submissions"] == 1
     assert ring.has_granted(payload, friend)
-    said(tmp_path, "keys", "revoke", dataset, friend)
+    run_json(tmp_path, "keys", "revoke", dataset, friend)
     assert not ring.has_granted(payload, friend)
 
-    (opened,) = said(tmp_path, "dataset", "open", dataset, "--yes")
+    (opened,) = run_json(tmp_path, "dataset", "open", dataset, "--yes")
     ring.forget(payload)
-    said(tmp_path, "dataset", "pull", opened["cid"], "--out", str(tmp_path / "open.npz"))
+    run_json(tmp_path, "dataset", "pull", opened["cid"], "--out", str(tmp_path / "open.npz"))
     with np.load(tmp_path / "open.npz") as arrays:
         assert (arrays["X"] == FEATURES[[0, 4]]).all()
         assert arrays["y"].tolist() == [0, 4]

@@ -1,4 +1,4 @@
-"""Who comes to a network that runs types what the documentation says: few commands, each of which says what it did."""
+"""A new user joins a running network with the few commands in the documentation."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ from tests.support.commands import PASSWORD, TITLE, Command, run_in, save, start
 from tests.support.paths import ROOT
 
 DOCS = ROOT / "docs"
-MOST_TO_SUBMIT, MOST_TO_TRAIN = 10, 5
+MAX_SUBMIT_COMMANDS, MAX_TRAIN_COMMANDS = 10, 5
 pytestmark = pytest.mark.slow
 
 
-def typed(page: str, heading: str) -> list[list[str]]:
-    """The arguments of each command below a heading of the documentation."""
+def documented_commands(page: str, heading: str) -> list[list[str]]:
+    """Return the arguments of each command under a documentation heading."""
     section = (DOCS / page).read_text(encoding="utf-8").partition(f"# {heading}\n")[2].partition("\n## ")[0]
     blocks = "".join(re.findall(r"```bash\n(.*?)```", section, re.DOTALL))
     return [shlex.split(line)[1:] for line in blocks.splitlines()]
 
 
 @contextlib.contextmanager
-def answering(home: Path, arguments: list[str]) -> Iterator[Iterator[str]]:
-    """The lines that a command says to somebody who agrees to what it asks; then it is stopped."""
+def run_confirmed(home: Path, arguments: list[str]) -> Iterator[Iterator[str]]:
+    """Run a command, confirm its prompt and yield its output lines. Interrupt it on exit."""
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD, "COLUMNS": "400"}
     with subprocess.Popen(
         [sys.executable, "-m", "hydra_node", *arguments],
@@ -54,8 +54,8 @@ def answering(home: Path, arguments: list[str]) -> Iterator[Iterator[str]]:
             run.kill()
 
 
-def says(lines: Iterator[str], *wanted: str) -> None:
-    """The lines hold all of these, in this order."""
+def assert_prints(lines: Iterator[str], *wanted: str) -> None:
+    """Assert that the output contains all `wanted` strings, in order."""
     seen: list[str] = []
     for words in wanted:
         for line in lines:
@@ -63,46 +63,48 @@ def says(lines: Iterator[str], *wanted: str) -> None:
             if words in line:
                 break
         else:
-            raise AssertionError(f"{words!r} is not said after: {''.join(seen)}")
+            raise AssertionError(f"{words!r} not found in output: {''.join(seen)}")
 
 
 @pytest.fixture
 def newcomer(hydra: Command, home: Path, tmp_path: Path) -> tuple[Path, int]:
-    """HYDRA_HOME of somebody who has joined the network by the documentation, and how many commands that took."""
+    """Join the network as documented. Return the new HYDRA_HOME and the number of commands used."""
     status = json.loads(hydra("devnet", "status", "--json").stdout)
     (tmp_path / "deployment.json").write_bytes((home / "devnet" / "deployment.json").read_bytes())
     given = {"rpc": status["rpc"], "deployment": str(tmp_path / "deployment.json"), "bootstrap": status["peers"][0]}
-    commands = typed("tutorials/quickstart.md", "Joining a network that runs already")
+    commands = documented_commands("tutorials/quickstart.md", "Joining a network that runs already")
     assert [command[:2] for command in commands] == [["config", "set"]] * 3 + [["wallet", "new"]]
     for *words, name, _example in commands[:-1]:
         done = run_in(tmp_path, *words, name, given[name])
-        assert (done.returncode, done.stdout) == (0, f"{name} is {given[name]}\n"), done.stderr
+        assert (done.returncode, done.stdout) == (0, f"{name} set to {given[name]}\n"), done.stderr
     made = re.fullmatch(r"me: (0x\w{40})\n", run_in(tmp_path, *commands[-1]).stdout)
     assert made is not None
     assert hydra("devnet", "fund", made[1]).returncode == 0
     return tmp_path, len(commands)
 
 
-def test_the_first_data_is_submitted(campaign: str, newcomer: tuple[Path, int]) -> None:
+def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
     home, count = newcomer
     save(home / "my-digits.npz", 100, 150)
-    listing, showing, submitting, looking = typed("how-to/contribute-data.md", "On the command line")
+    listing, showing, submitting, looking = documented_commands("how-to/contribute-data.md", "On the command line")
     assert TITLE in run_in(home, *listing).stdout
     shown = run_in(home, *showing[:-1], campaign).stdout
     assert f"title: {TITLE}" in shown and "commit until: " in shown
-    with answering(home, [campaign if word == "1" else word for word in submitting]) as lines:
-        says(lines, f"Submit 50 items under CC0-1.0 to '{TITLE}', bond 2 HYDRA?", "it is revealed at")
+    with run_confirmed(home, [campaign if word == "1" else word for word in submitting]) as lines:
+        assert_prints(lines, f"Submit 50 items under CC0-1.0 to '{TITLE}', bond 2 HYDRA?", "reveal scheduled for")
     assert "committed" in run_in(home, *looking).stdout
-    assert count + 3 <= MOST_TO_SUBMIT
+    assert count + 3 <= MAX_SUBMIT_COMMANDS
 
 
-def test_the_first_training(home: Path, newcomer: tuple[Path, int]) -> None:
+def test_first_training_job(home: Path, newcomer: tuple[Path, int]) -> None:
     folder, count = newcomer
-    (training,) = typed("how-to/run-a-trainer.md", "I have a machine")[:1]
+    (training,) = documented_commands("how-to/run-a-trainer.md", "I have a machine")[:1]
     made = run_in(home, "dataset", "create", save(folder / "own.npz", 0, 200), "--scale", "16", "--json", password=None)
     job = ("job", "create", "--dataset", json.loads(made.stdout)["cid"], "--reward", "20 HYDRA")
     with started(home, *job, "--steps", "4", "--round-steps", "2", "--min-trainers", "1") as sponsor:
         number = until(sponsor.stdout, "job_created")[-1]["job"]
-        with answering(folder, training) as lines:
-            says(lines, "Stake up to 100 HYDRA", "staked 100 HYDRA", f"joined job {number}", "steps 0 to 1 posted")
-    assert count + 1 <= MOST_TO_TRAIN
+        with run_confirmed(folder, training) as lines:
+            assert_prints(
+                lines, "Stake up to 100 HYDRA", "staked 100 HYDRA", f"joined job {number}", "steps 0 to 1 posted"
+            )
+    assert count + 1 <= MAX_TRAIN_COMMANDS

@@ -1,4 +1,4 @@
-"""What the commands do for somebody whose peers are on other machines, who has set nothing."""
+"""Commands with default settings and peers on other machines."""
 
 from __future__ import annotations
 
@@ -10,23 +10,21 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.networks import NoNetworksError, Switch
+from benchmarks.networks import NamespacesUnavailableError, Switch
 from tests.support.commands import run_in
 
 
 @pytest.fixture
 def network() -> Iterator[Switch]:
-    """Two hosts. Only Linux gives them, and only to root: elsewhere there is no second machine to try this from."""
+    """Two hosts in separate network namespaces. Requires root on Linux."""
     try:
         with Switch(2) as switch:
             yield switch
-    except NoNetworksError as error:
+    except NamespacesUnavailableError as error:
         pytest.skip(f"no second machine: {error}")
 
 
-def test_content_comes_from_another_machine_and_the_next_time_without_its_address(
-    network: Switch, tmp_path: Path
-) -> None:
+def test_fetch_from_remote_peer_and_remember_its_address(network: Switch, tmp_path: Path) -> None:
     there, here = tmp_path / "there", tmp_path / "here"
     cids = []
     for content in ("light", "shade"):

@@ -1,4 +1,4 @@
-"""Keys, passwords, recovery phrases and an endpoint's access key are in no output, no file and no command line."""
+"""Private keys, passwords, recovery phrases and RPC API keys never leak to output, files or process arguments."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ DEBUGGING = "import logging; logging.basicConfig(level=logging.DEBUG); from hydr
 
 
 @pytest.fixture(scope="module")
-def kept(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Where the user keeps what is secret: outside the node's home."""
+def secrets(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory of secret files outside HYDRA_HOME."""
     folder = tmp_path_factory.mktemp("kept")
     for name, text in {"key": KEY, "password": PASSWORD, "wrong": WRONG, "phrase": PHRASE}.items():
         (folder / name).write_text(text + "\n")
@@ -43,16 +43,16 @@ def kept(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def home(tmp_path_factory: pytest.TempPathFactory, kept: Path) -> Iterator[Path]:
-    """HYDRA_HOME with a running devnet and two imported wallets with coins."""
+def home(tmp_path_factory: pytest.TempPathFactory, secrets: Path) -> Iterator[Path]:
+    """HYDRA_HOME with a running devnet and two imported, funded wallets."""
     folder = tmp_path_factory.mktemp("home")
-    secret = ("--password-file", str(kept / "password"))
+    secret = ("--password-file", str(secrets / "password"))
     try:
         up = run_in(folder, "devnet", "up", "--port", "0", password=None)
         assert up.returncode == 0, up.stderr
         for name, source in {"me": "key", "other": "phrase"}.items():
             option = "--key-file" if source == "key" else "--mnemonic-file"
-            made = run_in(folder, "wallet", "import", name, option, str(kept / source), *secret, password=None)
+            made = run_in(folder, "wallet", "import", name, option, str(secrets / source), *secret, password=None)
             assert made.returncode == 0, made.stderr
             assert run_in(folder, "devnet", "fund", name, password=None).returncode == 0
         yield folder
@@ -60,17 +60,17 @@ def home(tmp_path_factory: pytest.TempPathFactory, kept: Path) -> Iterator[Path]
         run_in(folder, "devnet", "down", password=None)
 
 
-def shown(text: str, *kinds: str) -> list[str]:
-    """Which kinds of secrets a text holds."""
+def find_secrets(text: str, *kinds: str) -> list[str]:
+    """Return the kinds of secrets found in `text`."""
     return [kind for kind in kinds or FORMS if any(form in text for form in FORMS[kind])]
 
 
-def everything_printed(home: Path, kept: Path) -> str:
-    """What the commands print, those that work and those that fail, through endpoints whose URLs hold a key."""
+def everything_printed(home: Path, secrets: Path) -> str:
+    """Return the output of successful and failing commands that use RPC URLs with an API key."""
     known = network_file.read(home / "devnet")
     assert known is not None
     good = ("--rpc", f"http://127.0.0.1:1/v3/{ACCESS},{known.rpc}/?key={ACCESS}")
-    secret, wrong = ("--password-file", str(kept / "password")), ("--password-file", str(kept / "wrong"))
+    secret, wrong = ("--password-file", str(secrets / "password")), ("--password-file", str(secrets / "wrong"))
     runs = {
         ("wallet", "list"): 0,
         ("balance", *good): 0,
@@ -83,9 +83,9 @@ def everything_printed(home: Path, kept: Path) -> str:
         ("balance", "--rpc", f"http://127.0.0.1:1/v3/{ACCESS}"): 2,
         ("balance", "--rpc", f"{known.rpc}/v3/{ACCESS}"): 2,
         ("balance", "--rpc", f"ftp://me:{ACCESS}@localhost"): 2,
-        ("wallet", "import", "x", "--key-file", str(kept / "phrase"), *secret): 2,
-        ("wallet", "import", "x", "--mnemonic-file", str(kept / "key"), *secret): 2,
-        ("wallet", "import", "me", "--key-file", str(kept / "key"), *secret): 2,
+        ("wallet", "import", "x", "--key-file", str(secrets / "phrase"), *secret): 2,
+        ("wallet", "import", "x", "--mnemonic-file", str(secrets / "key"), *secret): 2,
+        ("wallet", "import", "me", "--key-file", str(secrets / "key"), *secret): 2,
     }
     printed = []
     for arguments, status in runs.items():
@@ -95,19 +95,19 @@ def everything_printed(home: Path, kept: Path) -> str:
     return "".join(printed)
 
 
-def test_no_secret_is_printed_or_left_in_a_file(home: Path, kept: Path) -> None:
-    assert shown(everything_printed(home, kept)) == []
+def test_no_secret_is_printed_or_left_in_a_file(home: Path, secrets: Path) -> None:
+    assert find_secrets(everything_printed(home, secrets)) == []
     files = [path for path in home.rglob("*") if path.is_file()]
     assert any(path.suffix == ".sqlite" for path in files), "the outbox is among what is searched"
-    leaks = {path: kinds for path in files if (kinds := shown(path.read_bytes().decode("latin-1")))}
+    leaks = {path: kinds for path in files if (kinds := find_secrets(path.read_bytes().decode("latin-1")))}
     assert leaks == {}
     raw = bytes.fromhex(KEY)
     assert [path for path in files if raw in path.read_bytes()] == []
 
 
-def test_no_secret_is_logged_even_when_everything_is(home: Path, kept: Path) -> None:
+def test_no_secret_is_logged_at_debug_level(home: Path, secrets: Path) -> None:
     done = subprocess.run(
-        [sys.executable, "-c", DEBUGGING, "stake", "1 HYDRA", "--yes", "--password-file", str(kept / "password")],
+        [sys.executable, "-c", DEBUGGING, "stake", "1 HYDRA", "--yes", "--password-file", str(secrets / "password")],
         env={**os.environ, "HYDRA_HOME": str(home), "HYDRA_WALLET": "me"},
         capture_output=True,
         text=True,
@@ -115,10 +115,10 @@ def test_no_secret_is_logged_even_when_everything_is(home: Path, kept: Path) -> 
     )
     assert done.returncode == 0, done.stderr
     assert "DEBUG" in done.stderr
-    assert shown(done.stdout + done.stderr, "key", "password", "phrase") == []
+    assert find_secrets(done.stdout + done.stderr, "key", "password", "phrase") == []
 
 
-def test_no_secret_is_in_a_command_line(home: Path, kept: Path) -> None:
+def test_no_secret_is_in_a_command_line(home: Path, secrets: Path) -> None:
     """Other users of the machine see every process's command line."""
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
     serve = [sys.executable, "-m", "hydra_node", "serve", "--listen", "127.0.0.1:0", "--json"]
@@ -128,7 +128,7 @@ def test_no_secret_is_in_a_command_line(home: Path, kept: Path) -> None:
             assert json.loads(serving.stdout.readline())
             ours = [process for process in psutil.process_iter() if home_of(process) == str(home)]
             assert len(ours) >= 2, "the served peer and the devnet"
-            assert [line for process in ours if shown(line := " ".join(process.cmdline()))] == []
+            assert [line for process in ours if find_secrets(line := " ".join(process.cmdline()))] == []
         finally:
             serving.terminate()
 
@@ -140,7 +140,7 @@ def home_of(process: psutil.Process) -> str | None:
         return None
 
 
-def test_what_is_typed_at_the_prompt_is_not_echoed(tmp_path: Path) -> None:
+def test_prompt_input_is_not_echoed(tmp_path: Path) -> None:
     terminal, side = pty.openpty()
     typed = {"phrase": PHRASE, "password": PASSWORD, "again": PASSWORD}
     command = [sys.executable, "-m", "hydra_node", "wallet", "import", "me"]
@@ -154,7 +154,7 @@ def test_what_is_typed_at_the_prompt_is_not_echoed(tmp_path: Path) -> None:
             printed = ""
             for word, answer in typed.items():
                 printed += read_until(terminal, word)
-                wait_for_silence(terminal)
+                wait_for_echo_off(terminal)
                 os.write(terminal, f"{answer}\n".encode())
             printed += read_until(terminal, "0x58A57ed9d8d624cBD12e2C467D34787555bB1b25")
             assert asking.wait(30) == 0
@@ -162,11 +162,11 @@ def test_what_is_typed_at_the_prompt_is_not_echoed(tmp_path: Path) -> None:
             asking.kill()
             os.close(terminal)
             os.close(side)
-    assert shown(printed) == []
+    assert find_secrets(printed) == []
 
 
 def read_until(terminal: int, word: str) -> str:
-    """What the terminal shows until `word` is in it; raises when nothing comes for a minute."""
+    """Read the terminal until `word` appears. Fail after 60 s without output."""
     printed = ""
     while word not in printed:
         ready, _, _ = select.select([terminal], [], [], 60)
@@ -175,8 +175,8 @@ def read_until(terminal: int, word: str) -> str:
     return printed
 
 
-def wait_for_silence(terminal: int) -> None:
-    """Until the program has turned the echo off: what is typed before that is thrown away."""
+def wait_for_echo_off(terminal: int) -> None:
+    """Wait until the program disables echo, because earlier input is discarded."""
     until = time.monotonic() + 60
     while termios.tcgetattr(terminal)[3] & termios.ECHO:
         assert time.monotonic() < until, "the echo stays on"

@@ -1,4 +1,4 @@
-"""The first commands of docs/tutorials/quickstart.md, run as they are, until the dashboard says where it is."""
+"""Run the first commands of docs/tutorials/quickstart.md verbatim, until the dashboard prints its URL."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.paths import ROOT
 
 
 @pytest.mark.slow
-def test_the_first_commands_lead_to_the_dashboard(tmp_path: Path) -> None:
+def test_quickstart_starts_the_dashboard(tmp_path: Path) -> None:
     page = (ROOT / "docs/tutorials/quickstart.md").read_text(encoding="utf-8")
     first = re.search(r"```bash\n(.*?)```", page, re.DOTALL)
     assert first is not None
@@ -30,11 +30,11 @@ def test_the_first_commands_lead_to_the_dashboard(tmp_path: Path) -> None:
     ) as shell:
         try:
             assert shell.stdout is not None
-            said = next(line for line in shell.stdout if "the dashboard is at" in line)
-            link = re.search(r"http://\S+$", said)
+            printed = next(line for line in shell.stdout if "the dashboard is at" in line)
+            link = re.search(r"http://\S+$", printed)
             assert link is not None
             with urllib.request.urlopen(link[0].partition("/login")[0] + "/login", timeout=20) as answer:
-                assert b"This dashboard is for its owner" in answer.read()
+                assert b"This dashboard is private" in answer.read()
             shell.send_signal(signal.SIGINT)
             assert shell.wait(30) == 130
         finally:

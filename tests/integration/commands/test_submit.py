@@ -1,4 +1,4 @@
-"""A contributor that is stopped while it waits for the reveals ends at once, and goes on when it is started again."""
+"""Interrupting and resuming `hydra-node data submit`."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.clock import chain_time, moment, wait_until
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.devnet import network_file
 from tests.support.commands import TITLE, Command, run_in, save, started, until
 
 pytestmark = pytest.mark.slow
 
 
-def turn_on(home: Path, timestamp: int) -> None:
-    """Turn the chain's clock on, so that nobody waits for the end of a window."""
+def advance_time(home: Path, timestamp: int) -> None:
+    """Advance chain time to `timestamp`."""
     known = network_file.read(home / "devnet")
     assert known is not None
     rpc = Rpc(known.rpc)
@@ -29,11 +29,11 @@ def turn_on(home: Path, timestamp: int) -> None:
 
 
 @pytest.mark.usefixtures("campaign")
-def test_the_list_says_what_campaigns_ask_for(hydra: Command) -> None:
+def test_campaign_list_shows_titles(hydra: Command) -> None:
     assert TITLE in hydra("campaign", "list").stdout
 
 
-def test_stopped_before_the_reveal_it_ends_at_once_and_goes_on_when_started_again(
+def test_interrupt_before_reveal_exits_promptly_and_resumes(
     home: Path, hydra: Command, campaign: str, tmp_path: Path
 ) -> None:
     data = save(tmp_path / "data.npz", 100, 150)
@@ -53,7 +53,7 @@ def test_stopped_before_the_reveal_it_ends_at_once_and_goes_on_when_started_agai
     with started(home, *command) as contributor:
         assert until(contributor.stdout, "resumed")[-1]["submission"] == submission
         contributor.kill()
-    turn_on(home, due["reveal_from_at"])
+    advance_time(home, due["reveal_from_at"])
     with started(home, *command, "--no-wait") as contributor:
         events = until(contributor.stdout, "not_serving")
         assert [event["event"] for event in events] == ["resumed", "reveal_due", "revealed", "not_serving"]
@@ -62,7 +62,7 @@ def test_stopped_before_the_reveal_it_ends_at_once_and_goes_on_when_started_agai
     assert [(item["submission"], item["state"], item["items"]) for item in listed] == [(submission, "revealed", 50)]
 
 
-def test_who_comes_back_too_late_reads_that_the_bond_is_lost_and_is_not_asked_for_another(
+def test_missed_reveal_reports_forfeited_bond_without_resubmitting(
     home: Path, hydra: Command, campaign: str, tmp_path: Path
 ) -> None:
     command = ("data", "submit", "--campaign", campaign, "--file", save(tmp_path / "late.npz", 200, 250))
@@ -70,17 +70,17 @@ def test_who_comes_back_too_late_reads_that_the_bond_is_lost_and_is_not_asked_fo
         due = until(contributor.stdout, "reveal_due")[-1]
         contributor.send_signal(signal.SIGINT)
         assert contributor.wait(15) == 130
-    turn_on(home, due["reveal_until_at"])
+    advance_time(home, due["reveal_until_at"])
     late = hydra(*command)
     assert late.returncode == 2 and "Submit" not in late.stdout
-    ended = f"the time to reveal submission {due['submission']} ended at {moment(due['reveal_until_at'])}"
+    ended = f"the reveal window for submission {due['submission']} closed at {format_timestamp(due['reveal_until_at'])}"
     assert late.stderr.strip() == f"hydra-node: {ended}: the bond of 2 HYDRA is lost"
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]
     assert [item["state"] for item in listed if item["submission"] == due["submission"]] == ["missed"]
 
 
-def test_stopped_while_the_chain_is_gone_it_ends_within_seconds(tmp_path: Path) -> None:
-    """It is asking for the next job, patiently, and nobody answers."""
+def test_interrupt_during_rpc_outage_exits_promptly(tmp_path: Path) -> None:
+    """The trainer is retrying its poll for the next job when it is interrupted."""
     chain = run_in(tmp_path, "devnet", "up", "--port", "0", "--json")
     try:
         assert run_in(tmp_path, "wallet", "new", "me").returncode == 0

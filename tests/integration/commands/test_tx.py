@@ -1,4 +1,4 @@
-"""`hydra-node tx`: what was sent can be seen and, while it waits, replaced."""
+"""`hydra-node tx`, `transfer` and `deploy`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.support.commands import Command
 
 
-def test_what_was_sent_is_listed_and_shown(hydra: Command) -> None:
+def test_list_and_show(hydra: Command) -> None:
     before = json.loads(hydra("tx", "list", "--json").stdout)["items"]
     assert hydra("stake", "1 HYDRA", "--yes").returncode == 0
     items = json.loads(hydra("tx", "list", "--json").stdout)["items"]
@@ -21,7 +21,7 @@ def test_what_was_sent_is_listed_and_shown(hydra: Command) -> None:
     assert "StakeManager.stake" in hydra("tx", "list").stdout
 
 
-def test_a_refusal_is_kept_with_its_reason(hydra: Command) -> None:
+def test_failed_transaction_records_its_reason(hydra: Command) -> None:
     refused = hydra("unstake", "999999 HYDRA")
     assert refused.returncode == 2
     newest = json.loads(hydra("tx", "list", "--json").stdout)["items"][-1]
@@ -30,7 +30,7 @@ def test_a_refusal_is_kept_with_its_reason(hydra: Command) -> None:
     assert "stake" in newest["reason"]
 
 
-def test_what_is_mined_is_neither_bumped_nor_cancelled(hydra: Command) -> None:
+def test_mined_transaction_cannot_be_replaced(hydra: Command) -> None:
     assert hydra("stake", "1 HYDRA", "--yes").returncode == 0
     number = json.loads(hydra("tx", "list", "--json").stdout)["items"][-1]["number"]
     for command in ("bump", "cancel"):
@@ -39,33 +39,33 @@ def test_what_is_mined_is_neither_bumped_nor_cancelled(hydra: Command) -> None:
         assert f"transaction number {number} is final" in done.stderr
 
 
-def test_unknown_numbers_and_prices_are_named(hydra: Command) -> None:
+def test_unknown_transaction_and_invalid_fee_are_reported(hydra: Command) -> None:
     assert "no transaction number 4711" in hydra("tx", "show", "4711").stderr
     done = hydra("tx", "bump", "1", "--max-fee", "cheap", "--yes")
     assert done.returncode == 2
-    assert "is not a price of gas" in done.stderr
+    assert "is not a valid gas price" in done.stderr
 
 
-def test_tokens_go_to_another_wallet_or_address(hydra: Command) -> None:
+def test_transfer_to_wallet_name_or_address(hydra: Command) -> None:
     made = json.loads(hydra("wallet", "new", "friend", "--json").stdout.splitlines()[-1])
     assert hydra("transfer", "2 HYDRA", "--to", "friend", "--yes").returncode == 0
     assert hydra("transfer", "0.5 HYDRA", "--to", made["address"], "--yes").returncode == 0
     assert json.loads(hydra("balance", "--wallet", "friend", "--json").stdout)["tokens_wei"] == 25 * 10**17
 
 
-def test_the_contracts_go_to_any_chain_that_the_wallet_can_pay_for(hydra: Command, tmp_path: Path) -> None:
+def test_deploy(hydra: Command, tmp_path: Path) -> None:
     file = str(tmp_path / "chain.json")
     done = hydra("deploy", file, "--yes", "--json")
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["chain_id"] == 1337
     held = json.loads(hydra("balance", "--deployment", file, "--json").stdout)
     assert held["tokens_wei"] == 10**27, "the whole supply"
-    assert "choose another name" in hydra("deploy", file, "--yes").stderr
+    assert "choose another path" in hydra("deploy", file, "--yes").stderr
 
 
-def test_a_mistyped_address_gets_nothing(hydra: Command) -> None:
+def test_mistyped_address_is_rejected(hydra: Command) -> None:
     mistyped = "0x9513c50459763A3DAe1025a030c83f61C5Ef2d6F"
     for command in (("transfer", "1 HYDRA", "--yes", "--to", mistyped), ("devnet", "fund", mistyped)):
         done = hydra(*command)
         assert done.returncode == 2
-        assert "is no address" in done.stderr
+        assert "is not a valid address" in done.stderr

@@ -1,4 +1,4 @@
-"""The lines of docs/tutorials/walkthrough.md, run as they are."""
+"""Run the commands of docs/tutorials/walkthrough.md verbatim."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ def test_the_walkthrough_works_as_written(tmp_path: Path) -> None:
     assert home in script and "devnet down" in script
     script = "set -eu\n" + script.replace(home, str(tmp_path / "home"))
     # A file, not a pipe: programs in the background would keep a pipe open after the script has failed.
-    told = tmp_path / "told.txt"
-    with told.open("w") as output:
+    log_file = tmp_path / "told.txt"
+    with log_file.open("w") as output:
         walk = subprocess.Popen(
             ["bash", "-c", script],
             cwd=ROOT,
@@ -38,8 +38,8 @@ def test_the_walkthrough_works_as_written(tmp_path: Path) -> None:
         )
     try:
         status = walk.wait(timeout=840)
-        said = told.read_text()
-        assert status == 0, said
+        printed = log_file.read_text()
+        assert status == 0, printed
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(walk.pid, signal.SIGKILL)
@@ -48,5 +48,5 @@ def test_the_walkthrough_works_as_written(tmp_path: Path) -> None:
             check=False,
             capture_output=True,
         )
-    assert re.search(r"^\d+ of \d+ items accepted", said, re.MULTILINE)
+    assert re.search(r"^\d+ of \d+ items accepted", printed, re.MULTILINE)
     assert (tmp_path / "home" / "model.safetensors").stat().st_size > 1000

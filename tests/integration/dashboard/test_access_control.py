@@ -1,4 +1,4 @@
-"""Who is kept out of the dashboard: other sites, rebound names, paths that climb, uploads without end, guesses."""
+"""Dashboard defenses against CSRF, DNS rebinding, path traversal, oversized uploads and password guessing."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from hydra_node.dashboard import access_control, server
 from hydra_node.errors import HydraError
 
 SECRET = "the secret of a test"
-Answer = tuple[int, dict[str, str], str]
-Ask = Callable[..., Any]
+Response = tuple[int, dict[str, str], str]
+Fetch = Callable[..., Any]
 
 
 class NoChain:
-    """Stands where the chain would be: what is refused never gets that far."""
+    """A stub watcher that rejected requests must never reach."""
 
-    async def look(self, _account: str = "") -> None:
+    async def poll(self, _account: str = "") -> None:
         raise HydraError("the chain was asked")
 
 
-def raw(port: int, method: str, path: str, headers: dict[str, str], body: Any = None) -> Answer:
-    """One request exactly as given; a client library would tidy its path."""
+def raw(port: int, method: str, path: str, headers: dict[str, str], body: Any = None) -> Response:
+    """Send a request verbatim, because a higher-level client would normalize its path."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
     try:
         connection.request(method, path, body, {"Host": f"127.0.0.1:{port}", **headers})
@@ -37,80 +37,80 @@ def raw(port: int, method: str, path: str, headers: dict[str, str], body: Any = 
 
 
 @pytest.fixture
-async def ask(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Ask]:
-    """Sends a request to a running dashboard: (method, path, headers, body) -> status, headers, text."""
-    monkeypatch.setattr(access_control, "GUESS_SECONDS", 0.01)
+async def fetch(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fetch]:
+    """A client for a running dashboard: (method, path, headers, body) -> (status, headers, text)."""
+    monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 0.01)
     monkeypatch.setattr(server, "MAX_PAYLOAD_BYTES", 100_000)
     dashboard = server.Dashboard(NoChain(), None, SECRET)  # type: ignore[arg-type]
     async with dashboard.running("127.0.0.1", 0) as port:
 
-        async def send(method: str, path: str, headers: dict[str, str] | None = None, body: Any = None) -> Answer:
+        async def send(method: str, path: str, headers: dict[str, str] | None = None, body: Any = None) -> Response:
             own = {"Origin": f"http://127.0.0.1:{port}"} if method == "POST" else {}
             return await asyncio.to_thread(partial(raw, port, method, path, own | (headers or {}), body))
 
         yield send
 
 
-async def session(ask: Ask) -> dict[str, str]:
-    """What a browser sends once the owner has opened the printed link."""
-    status, headers, _ = await ask("GET", f"/login?secret={SECRET.replace(' ', '%20')}")
+async def session(fetch: Fetch) -> dict[str, str]:
+    """Log in and return the session cookie header."""
+    status, headers, _ = await fetch("GET", f"/login?secret={SECRET.replace(' ', '%20')}")
     assert (status, headers["Location"]) == (303, "/")
     assert "HttpOnly" in headers["Set-Cookie"] and "SameSite=Lax" in headers["Set-Cookie"]
     return {"Cookie": headers["Set-Cookie"].partition(";")[0]}
 
 
-async def test_the_printed_link_opens_it_and_nothing_else_does(ask: Ask) -> None:
-    assert (await ask("GET", "/"))[1]["Location"] == "/login"
-    assert (await ask("GET", "/events"))[0] == 401
-    assert (await ask("GET", "/events", {"Cookie": "hydra=1"}))[0] == 401
-    status, headers, _ = await ask("GET", "/login?secret=a%20guess")
+async def test_login_requires_the_secret(fetch: Fetch) -> None:
+    assert (await fetch("GET", "/"))[1]["Location"] == "/login"
+    assert (await fetch("GET", "/events"))[0] == 401
+    assert (await fetch("GET", "/events", {"Cookie": "hydra=1"}))[0] == 401
+    status, headers, _ = await fetch("GET", "/login?secret=a%20guess")
     assert (status, headers["Location"]) == (303, "/login?wrong") and "Set-Cookie" not in headers
-    status, _, page = await ask("GET", "/", await session(ask))
+    status, _, page = await fetch("GET", "/", await session(fetch))
     assert status == 200 and "<title>Hydra</title>" in page
 
 
-async def test_a_program_names_the_secret_in_a_header(ask: Ask) -> None:
-    assert (await ask("GET", "/metrics", {"Authorization": "Bearer a guess"}))[0] == 401
-    _, _, text = await ask("GET", "/metrics", {"Authorization": f"Bearer {SECRET}"})
+async def test_bearer_token_authentication(fetch: Fetch) -> None:
+    assert (await fetch("GET", "/metrics", {"Authorization": "Bearer a guess"}))[0] == 401
+    _, _, text = await fetch("GET", "/metrics", {"Authorization": f"Bearer {SECRET}"})
     assert text == "the chain was asked"
 
 
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:1"])
-async def test_another_site_cannot_act_in_the_owners_name(ask: Ask, origin: str) -> None:
-    known = await session(ask)
-    status, headers, text = await ask("POST", "/claims/1?account=0x" + "1" * 40, known | {"Origin": origin})
-    assert (status, text) == (403, "Another site asked for this.")
+async def test_cross_origin_request_is_rejected(fetch: Fetch, origin: str) -> None:
+    cookie = await session(fetch)
+    status, headers, text = await fetch("POST", "/claims/1?account=0x" + "1" * 40, cookie | {"Origin": origin})
+    assert (status, text) == (403, "Cross-origin request rejected.")
     assert "default-src 'none'" in headers["Content-Security-Policy"]
     assert "Access-Control-Allow-Origin" not in headers
 
 
-async def test_a_name_rebound_to_this_machine_is_refused(ask: Ask) -> None:
-    known = await session(ask)
+async def test_dns_rebinding_is_rejected(fetch: Fetch) -> None:
+    cookie = await session(fetch)
     for path in ("/", "/events", "/static/main.js"):
-        status, _, _ = await ask("GET", path, known | {"Host": "evil.example"})
+        status, _, _ = await fetch("GET", path, cookie | {"Host": "evil.example"})
         assert status == 403, path
 
 
 @pytest.mark.parametrize(
     "path", ["/static/../server.py", "/static/..%2fserver.py", "/static/%2e%2e/server.py", "/static//etc/passwd"]
 )
-async def test_paths_cannot_climb_out(ask: Ask, path: str) -> None:
-    status, _, text = await ask("GET", path, await session(ask))
+async def test_path_traversal_is_rejected(fetch: Fetch, path: str) -> None:
+    status, _, text = await fetch("GET", path, await session(fetch))
     assert status in {403, 404} and "import" not in text and "root:" not in text
 
 
-async def test_an_upload_ends_at_the_size_of_a_submission(ask: Ask) -> None:
-    known = await session(ask)
+async def test_upload_size_is_limited(fetch: Fetch) -> None:
+    cookie = await session(fetch)
     path = f"/submissions?campaign=1&licence=CC0-1.0&name=a.npz&account=0x{'1' * 40}"
-    status, _, text = await ask("POST", path, known, b"x" * 100_001)
-    assert status == 413 and "larger than a submission" in text
-    # In chunks nobody says beforehand how much will come.
-    status, _, _ = await ask("POST", path, known, iter([b"x" * 50_000] * 3))
+    status, _, text = await fetch("POST", path, cookie, b"x" * 100_001)
+    assert status == 413 and "exceeds the submission size limit" in text
+    # A chunked request has no Content-Length.
+    status, _, _ = await fetch("POST", path, cookie, iter([b"x" * 50_000] * 3))
     assert status == 413
 
 
-async def test_scripts_come_from_its_own_files_only(ask: Ask) -> None:
-    _, headers, page = await ask("GET", "/", await session(ask))
+async def test_csp_allows_only_own_scripts(fetch: Fetch) -> None:
+    _, headers, page = await fetch("GET", "/", await session(fetch))
     policy = headers["Content-Security-Policy"]
     assert "script-src 'self'" in policy and "unsafe" not in policy and "frame-ancestors 'none'" in policy
     assert "<script>" not in page and "style=" not in page and "http" not in page

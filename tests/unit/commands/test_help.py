@@ -1,4 +1,4 @@
-"""Every command explains itself with an example that can be typed as it stands."""
+"""Every command has a valid example, and help for all its parameters."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from hydra_validator.cli import app as validator
 
 
 def commands_of(group: Any, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any]]:
-    """All commands below one that are no groups, with the words that call them."""
+    """Yield the path and command object of each leaf command under `group`."""
     below = getattr(group, "commands", None)
     if below is None:
         yield path, group
@@ -31,7 +31,7 @@ COMMANDS = [
 
 
 @pytest.mark.parametrize(("path", "command"), COMMANDS, ids=[" ".join(path) for path, _ in COMMANDS])
-def test_its_example_is_understood(path: tuple[str, ...], command: Any) -> None:
+def test_example_parses(path: tuple[str, ...], command: Any) -> None:
     found = re.search(r"^ *Example: ([^;\n]+)", command.help or "", re.MULTILINE)
     assert found, f"{' '.join(path)} has no example"
     words = shlex.split(found[1])
@@ -41,6 +41,10 @@ def test_its_example_is_understood(path: tuple[str, ...], command: Any) -> None:
         assert f"Example: {' '.join(path)}" in command.get_help(context)
 
 
-def test_the_walk_finds_the_commands() -> None:
+def test_commands_are_discovered() -> None:
     paths = {path for path, _ in COMMANDS}
     assert {("hydra-node", "dashboard"), ("hydra-node", "data", "submit"), ("hydra-validator", "run")} <= paths
+
+
+def test_every_parameter_has_help() -> None:
+    assert [(*path, each.name) for path, command in COMMANDS for each in command.params if not each.help] == []

@@ -1,4 +1,4 @@
-"""What fails in a program is one line and status 2."""
+"""CLI errors are reported in one line with exit status 2."""
 
 import errno
 import os
@@ -17,7 +17,7 @@ from hydra_node.console.options import InvalidOptionError
 from hydra_node.console.session import NotADevnetError, require_devnet
 
 
-def test_a_full_disk_is_one_line(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     program = typer.Typer()
 
     @program.command()
@@ -31,27 +31,27 @@ def test_a_full_disk_is_one_line(capsys: pytest.CaptureFixture[str], monkeypatch
     assert capsys.readouterr().err == "program: No space left on device; free some space and try again\n"
 
 
-def test_a_transaction_number_beyond_all_numbers_is_unknown(tmp_path: Path) -> None:
+def test_out_of_range_transaction_number_is_not_found(tmp_path: Path) -> None:
     with pytest.raises(NoSuchEntryError):
         Outbox(tmp_path / "outbox").entry(10**30)
 
 
-def test_cheating_on_purpose_is_for_development_networks() -> None:
+def test_adversary_requires_devnet() -> None:
     def client(chain_id: int) -> Any:
         return SimpleNamespace(deployment=SimpleNamespace(chain_id=chain_id))
 
     require_devnet(client(1337), "--adversary")
-    with pytest.raises(NotADevnetError, match="--adversary is for development networks"):
+    with pytest.raises(NotADevnetError, match="--adversary is only allowed on development networks"):
         require_devnet(client(1), "--adversary")
 
 
 @pytest.mark.parametrize("option", ["--dataset", "--steps", "--round-steps", "--audit-rate"])
-def test_an_option_that_a_file_leaves_without_effect_is_refused(option: str, tmp_path: Path) -> None:
-    told = CliRunner().invoke(app, ["job", "create", "--spec", str(tmp_path / "absent"), option, "1"])
-    assert isinstance(told.exception, InvalidOptionError)
-    assert str(told.exception) == f"{option} has no effect beside --spec; leave out {option} or --spec"
+def test_preset_options_conflict_with_spec(option: str, tmp_path: Path) -> None:
+    result = CliRunner().invoke(app, ["job", "create", "--spec", str(tmp_path / "absent"), option, "1"])
+    assert isinstance(result.exception, InvalidOptionError)
+    assert str(result.exception) == f"{option} cannot be used with --spec; remove {option} or --spec"
 
 
-def test_the_built_in_jobs_defaults_are_no_options_that_were_given(tmp_path: Path) -> None:
-    told = CliRunner().invoke(app, ["job", "create", "--spec", str(tmp_path / "absent")])
-    assert "absent cannot be read" in str(told.exception)
+def test_preset_defaults_do_not_conflict_with_spec(tmp_path: Path) -> None:
+    result = CliRunner().invoke(app, ["job", "create", "--spec", str(tmp_path / "absent")])
+    assert f"cannot read {tmp_path / 'absent'}" in str(result.exception)

@@ -1,4 +1,4 @@
-"""Bars are for people at a terminal; files and programs get none."""
+"""Progress bars are shown only on a terminal."""
 
 import asyncio
 import io
@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from hydra_node.console.progress import arriving, progress
+from hydra_node.console.progress import download_progress, progress
 from hydra_node.storage.blockstore.store import BlockStore
 
 
@@ -19,18 +19,18 @@ def shown(*, terminal: bool) -> str:
     return screen.getvalue()
 
 
-def test_a_terminal_sees_what_is_done_of_how_much() -> None:
+def test_terminal_shows_progress() -> None:
     assert "adding photos" in shown(terminal=True)
     assert "2.0/2.0 MB" in shown(terminal=True)
 
 
-def test_a_file_gets_nothing() -> None:
+def test_file_gets_no_progress_output() -> None:
     assert shown(terminal=False) == ""
 
 
-def test_the_error_of_what_is_watched_comes_through(tmp_path: Path) -> None:
+def test_download_progress_propagates_errors(tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with arriving(BlockStore(tmp_path)):
+        async with download_progress(BlockStore(tmp_path)):
             raise TimeoutError("nobody has it")
 
     with pytest.raises(TimeoutError, match="nobody has it"):

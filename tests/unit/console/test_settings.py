@@ -1,4 +1,4 @@
-"""The configuration file: defaults below the environment, checked when they are set."""
+"""The configuration file: precedence and validation."""
 
 from __future__ import annotations
 
@@ -21,25 +21,25 @@ def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HYDRA_HOME", str(tmp_path))
 
 
-def test_what_is_kept_is_a_default_for_every_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    settings.store("wallet", "ada")
-    settings.store("upload_limit", "2.5")
+def test_file_provides_defaults_and_environment_overrides(monkeypatch: pytest.MonkeyPatch) -> None:
+    settings.save("wallet", "ada")
+    settings.save("upload_limit", "2.5")
     monkeypatch.setenv("HYDRA_UPLOAD_LIMIT", "9")
     settings.apply()
     assert (os.environ["HYDRA_WALLET"], os.environ["HYDRA_UPLOAD_LIMIT"]) == ("ada", "9")
-    settings.store("wallet", None)
-    assert settings.stored() == {"upload_limit": "2.5"}
+    settings.save("wallet", None)
+    assert settings.load() == {"upload_limit": "2.5"}
 
 
-def test_comments_in_the_file_stay() -> None:
+def test_comments_are_preserved() -> None:
     settings.config_file().write_text('# mine\nwallet = "ada"  # and hers\n')
-    settings.store("web", "127.0.0.1:9000")
+    settings.save("web", "127.0.0.1:9000")
     assert settings.config_file().read_text() == '# mine\nwallet = "ada"  # and hers\nweb = "127.0.0.1:9000"\n'
 
 
-def test_paths_are_kept_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paths_are_made_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    assert settings.store("keystore", "keys") == str(tmp_path / "keys")
+    assert settings.save("keystore", "keys") == str(tmp_path / "keys")
 
 
 @pytest.mark.parametrize(
@@ -54,20 +54,20 @@ def test_paths_are_kept_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         ("log", "loud"),
     ],
 )
-def test_what_no_command_could_use_is_refused(name: str, value: str) -> None:
+def test_invalid_setting_is_rejected(name: str, value: str) -> None:
     with pytest.raises(HydraError):
-        settings.store(name, value)
-    assert settings.stored() == {}
+        settings.save(name, value)
+    assert settings.load() == {}
 
 
 @pytest.mark.parametrize("text", ["wallet = ", "wallet = 3", 'colour = "red"'])
-def test_a_damaged_file_is_named(text: str) -> None:
+def test_invalid_file_is_rejected(text: str) -> None:
     settings.config_file().write_text(text)
     with pytest.raises(InvalidConfigError):
         settings.apply()
 
 
-def test_without_a_home_it_lies_where_configuration_does(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_default_location_follows_xdg(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("HYDRA_HOME")
     monkeypatch.setenv("XDG_CONFIG_HOME", "/configuration")
     monkeypatch.setattr("sys.platform", "linux")
@@ -76,5 +76,5 @@ def test_without_a_home_it_lies_where_configuration_does(monkeypatch: pytest.Mon
 
 def test_the_documentation_lists_every_setting() -> None:
     page = (ROOT / "docs/reference/configuration.md").read_text(encoding="utf-8")
-    rows = [f"| `{name}` | `{setting.variable}` | {setting.meaning} |" for name, setting in SETTINGS.items()]
+    rows = [f"| `{name}` | `{setting.variable}` | {setting.description} |" for name, setting in SETTINGS.items()]
     assert "\n".join(rows) in page

@@ -1,4 +1,4 @@
-"""Names from outside: of hosts, and of files."""
+"""Validation of Host headers, file names and the dashboard password."""
 
 from __future__ import annotations
 
@@ -6,21 +6,21 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.commands.dashboard import PasswordNeededError, page_password
-from hydra_node.dashboard.access_control import is_own_name
-from hydra_node.dashboard.server import plain_name
+from hydra_node.commands.dashboard import PasswordRequiredError, read_web_password
+from hydra_node.dashboard.access_control import is_allowed_host
+from hydra_node.dashboard.server import sanitize_filename
 
 
 @pytest.mark.parametrize(
     "host", ["127.0.0.1:8470", "localhost:1", "[::1]:8470", "[::1]", "192.168.1.7:80", "LOCALHOST"]
 )
-def test_own_names(host: str) -> None:
-    assert is_own_name(host)
+def test_allowed_hosts(host: str) -> None:
+    assert is_allowed_host(host)
 
 
 @pytest.mark.parametrize("host", ["", "evil.example", "evil.example:8470", "127.0.0.1.evil.example:1", "localhost.:1x"])
-def test_foreign_names(host: str) -> None:
-    assert not is_own_name(host)
+def test_disallowed_hosts(host: str) -> None:
+    assert not is_allowed_host(host)
 
 
 @pytest.mark.parametrize(
@@ -35,17 +35,17 @@ def test_foreign_names(host: str) -> None:
         ("x" * 300 + ".csv", "x" * 76 + ".csv"),
     ],
 )
-def test_a_file_keeps_its_ending_and_plain_characters(given: str, plain: str) -> None:
-    assert plain_name(given) == plain
+def test_sanitize_filename(given: str, plain: str) -> None:
+    assert sanitize_filename(given) == plain
 
 
-def test_beyond_this_machine_the_page_needs_a_good_password(tmp_path: Path) -> None:
-    assert page_password("127.0.0.1", None) == ""
-    with pytest.raises(PasswordNeededError, match="--web-password-file"):
-        page_password("0.0.0.0", None)
+def test_non_loopback_address_requires_long_password(tmp_path: Path) -> None:
+    assert read_web_password("127.0.0.1", None) == ""
+    with pytest.raises(PasswordRequiredError, match="--web-password-file"):
+        read_web_password("0.0.0.0", None)
     file = tmp_path / "password"
     file.write_text("short\n")
-    with pytest.raises(PasswordNeededError, match="12 characters"):
-        page_password("0.0.0.0", file)
+    with pytest.raises(PasswordRequiredError, match="12 characters"):
+        read_web_password("0.0.0.0", file)
     file.write_text("long enough to be one\n")
-    assert page_password("0.0.0.0", file) == "long enough to be one"
+    assert read_web_password("0.0.0.0", file) == "long enough to be one"

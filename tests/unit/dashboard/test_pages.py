@@ -1,4 +1,4 @@
-"""What the pages say of a snapshot, without a chain."""
+"""Page data built from a snapshot, without a chain."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from hydra_node.chain.contracts.projection import Projection, Rewards, Stake
 from hydra_node.chain.enums import Kind, Role, State, SubmissionState
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import Reward, RewardTree
-from hydra_node.chain.rpc.clock import moment
-from hydra_node.dashboard.metrics import exposition
+from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.dashboard.metrics import render_metrics
 from hydra_node.dashboard.nodes import NodeFolder, RunningNode
 from hydra_node.dashboard.pages import PAGES, money, overview, swarm
 from hydra_node.dashboard.pages.phases import phase_of
-from hydra_node.dashboard.progress import Progress, ProgressReader, Step, thinned
-from hydra_node.dashboard.snapshot import Holdings, Snapshot
+from hydra_node.dashboard.progress import Progress, ProgressReader, Step, downsample
+from hydra_node.dashboard.snapshot import Balances, Snapshot
 
 HYDRA = 10**18
 ADA, BOB = "0x" + "a" * 40, "0x" + "b" * 40
@@ -29,7 +29,7 @@ TRAINING = TrainingTerms(1, 1, 1, 1, 8, 4, 5)
 
 
 class History:
-    """The events of a test, found as those of the store are."""
+    """An in-memory fake of EventStore."""
 
     def __init__(self, *events: Event) -> None:
         self.events = list(events)
@@ -51,7 +51,7 @@ def job(kind: Kind, state: State) -> Job:
 
 
 def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
-    """One campaign that takes data until 100 and reveals until 200, with a submission of Ada's."""
+    """Build a snapshot of one campaign (commit until 100, reveal until 200) with a submission by Ada."""
     held = Projection(
         jobs={1: job(Kind.CAMPAIGN, State.OPEN)},
         campaigns={1: Campaign(TERMS, 100, 200)},
@@ -68,11 +68,11 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
         "chain_id": 1337,
         "now": now,
         "history": History(opened, *events),
-        "books": held,
+        "projection": held,
         "document": lambda _: None,
         "rewards": lambda _: tree,
         "wallets": {ADA: "ada"},
-        "holdings": {ADA: Holdings(5 * HYDRA, HYDRA)},
+        "balances": {ADA: Balances(5 * HYDRA, HYDRA)},
     }
     return Snapshot(**values | fields)
 
@@ -80,12 +80,12 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
 @pytest.mark.parametrize(
     ("now", "phase"),
     [
-        (99, {"phase": "takes data", "until": 100}),
+        (99, {"phase": "accepting data", "until": 100}),
         (100, {"phase": "data is being revealed", "until": 200}),
-        (200, {"phase": "over; nobody gave data", "until": None}),
+        (200, {"phase": "ended without submissions", "until": None}),
     ],
 )
-def test_a_campaign_says_where_it_stands(now: int, phase: dict[str, Any]) -> None:
+def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
     assert phase_of(snapshot(now=now), 1) == phase
 
 
@@ -105,41 +105,46 @@ def test_a_campaign_says_where_it_stands(now: int, phase: dict[str, Any]) -> Non
             State.COLLECTING,
             {"trainings": {1: TRAINING}, "stakes": {(Role.VALIDATOR, ADA): Stake(active=HYDRA)}},
             ["TrainerJoined", "RecordPosted"],
-            "trained; the validators check it",
+            "trained; being audited",
         ),
-        (State.CHALLENGE, {"rewards": {1: Rewards(active_at=200)}}, [], f"done; can be disputed until {moment(200)}"),
+        (
+            State.CHALLENGE,
+            {"rewards": {1: Rewards(active_at=200)}},
+            [],
+            f"done; can be disputed until {format_timestamp(200)}",
+        ),
         (State.REFUNDED, {}, [], "ended without a result"),
     ],
 )
-def test_a_job_says_where_it_stands(state: State, held: dict[str, Any], events: list[str], words: str) -> None:
+def test_job_phase(state: State, held: dict[str, Any], events: list[str], words: str) -> None:
     history: Any = History(*(event("TrainingRegistry", name, jobId=1, lastStep=TRAINING.steps - 1) for name in events))
     assert str(phases.phase_of(history, Projection(jobs={1: job(Kind.TRAINING, state)}, **held), 100, 1)) == words
 
 
-def test_every_page_can_be_sent_to_a_browser() -> None:
-    # JavaScript's numbers end at 2^53: amounts must not be among them.
+def test_pages_serialize_amounts_as_strings() -> None:
+    # JavaScript numbers lose precision above 2^53, so amounts must be strings.
     for name, page in PAGES.items():
         text = json.dumps(page(snapshot()))
         assert str(500 * HYDRA) not in text.replace(f'"{500 * HYDRA}"', ""), name
 
 
-def test_money_names_what_can_be_claimed_beyond_what_was() -> None:
+def test_claimable_excludes_claimed_rewards() -> None:
     (account,) = money.page(snapshot())["accounts"]
     assert account["name"] == "ada"
     assert account["claims"] == [{"job": 1, "amount_wei": str(20 * HYDRA), "active_at": 250}]
     assert account["stakes"] == {"trainer": str(100 * HYDRA)}
 
 
-def test_what_happened_is_told_in_sentences_the_newest_first() -> None:
+def test_activity_is_newest_first() -> None:
     caught = event("TrainingRegistry", "TrainerBanned", jobId=2, trainer=ADA, slashed=60 * HYDRA)
-    told = [each["text"] for each in overview.page(snapshot(caught))["happened"]]
-    assert told == [
-        "ada was caught with false gradients in job 2",
-        "0xbbbb…bbbb opened a data campaign, number 1, with 500 HYDRA",
+    result = [each["text"] for each in overview.page(snapshot(caught))["happened"]]
+    assert result == [
+        "ada was banned from job 2 for invalid gradients",
+        "0xbbbb…bbbb opened a data campaign (ID 1) with 500 HYDRA",
     ]
 
 
-def test_shares_carry_the_names_that_trainers_have_on_chain() -> None:
+def test_local_batches_use_on_chain_trainer_names() -> None:
     from hydra_node.p2p.identity import Identity, public_key_of
 
     peer, other = (str(Identity.from_seed(bytes([seed]) * 32).peer_id) for seed in (1, 2))
@@ -149,12 +154,12 @@ def test_shares_carry_the_names_that_trainers_have_on_chain() -> None:
     assert {each["name"]: each["samples"] for each in shares["peers"]} == {"ada": [90, 128], f"…{other[-6:]}": [38, 0]}
 
 
-def test_prometheus_gets_the_machine_s_numbers() -> None:
+def test_prometheus_metrics() -> None:
     seen = snapshot(
         nodes=[RunningNode("tom", "12D3", (("12D4", "/ip4/10.0.0.2/tcp/1"),), 10, 20)],
         progress=[Progress("tom", 3, (Step(3, accuracy=0.75), Step(4, loss=0.5, samples_per_s=900)))],
     )
-    lines = exposition(seen).decode().splitlines()
+    lines = render_metrics(seen).decode().splitlines()
     assert 'hydra_node_sent_bytes_total{node="tom"} 20.0' in lines
     assert 'hydra_training_loss{job="3",node="tom"} 0.5' in lines
     assert 'hydra_training_accuracy{job="3",node="tom"} 0.75' in lines
@@ -162,7 +167,7 @@ def test_prometheus_gets_the_machine_s_numbers() -> None:
     assert 'hydra_account_stake{role="trainer",wallet="ada"} 100.0' in lines
 
 
-def test_progress_is_read_as_it_grows_and_past_half_a_line(tmp_path: Path) -> None:
+def test_progress_reader_handles_appends_and_partial_lines(tmp_path: Path) -> None:
     path = tmp_path / "training" / "job-3" / "metrics.jsonl"
     path.parent.mkdir(parents=True)
     path.write_text('{"step": 1, "loss": 2.5, "new": true}\n{"step": 2, "lo')
@@ -173,7 +178,7 @@ def test_progress_is_read_as_it_grows_and_past_half_a_line(tmp_path: Path) -> No
     assert [step.loss for step in reader.read(node)[0].steps] == [2.5, 2.0]
 
 
-def test_a_long_training_is_thinned_to_its_newest_step() -> None:
-    kept = thinned([Step(number) for number in range(1, 1001)], 240)
+def test_downsample_keeps_the_latest_step() -> None:
+    kept = downsample([Step(number) for number in range(1, 1001)], 240)
     assert len(kept) == 200 and kept[-1].step == 1000
-    assert thinned([], 240) == ()
+    assert downsample([], 240) == ()

@@ -1,4 +1,4 @@
-"""What each page shows, as plain values made from a snapshot; amounts are strings of wei, whose names end in `_wei`."""
+"""JSON data for each page, built from a snapshot. Fields ending in `_wei` are amounts as decimal strings."""
 
 from __future__ import annotations
 

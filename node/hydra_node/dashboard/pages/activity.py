@@ -1,92 +1,94 @@
-"""What has happened, in sentences."""
+"""The activity feed: human-readable descriptions of contract events."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
 from typing import Any
 
 from hydra_node.chain.amounts import WEI_PER_HYDRA
-from hydra_node.chain.contracts.phases import name_of
+from hydra_node.chain.contracts.phases import display_name
 from hydra_node.chain.enums import Kind, Role, State
 from hydra_node.chain.events.logs import Event
 from hydra_node.dashboard.snapshot import Snapshot
 
-Sentence = Callable[[Snapshot, Mapping[str, Any]], str]
+Formatter = Callable[[Snapshot, Mapping[str, Any]], str]
 
 
-def story(seen: Snapshot, most: int) -> list[dict[str, Any]]:
-    """The newest happenings first, at most `most`: when, what, and on which page there is more."""
-    told = _told(seen)
-    return [happening for _, happening in zip(range(most), told, strict=False)]
+def recent_activity(snapshot: Snapshot, limit: int) -> list[dict[str, Any]]:
+    """Return up to `limit` entries, newest first, each with a timestamp, a description and the related page."""
+    return list(islice(_entries(snapshot), limit))
 
 
-def _told(seen: Snapshot) -> Iterator[dict[str, Any]]:
-    for event in reversed(seen.history.all()):
-        if (found := _SENTENCES.get((event.contract, event.name))) is not None:
-            page, sentence = found
-            if text := sentence(seen, event.args):
-                yield {"at": event.timestamp, "text": text, "page": page, "id": _identity(event)}
+def _entries(snapshot: Snapshot) -> Iterator[dict[str, Any]]:
+    for event in reversed(snapshot.history.all()):
+        if (found := _FORMATTERS.get((event.contract, event.name))) is not None:
+            page, describe = found
+            if text := describe(snapshot, event.args):
+                yield {"at": event.timestamp, "text": text, "page": page, "id": _event_id(event)}
 
 
-def _identity(event: Event) -> str:
+def _event_id(event: Event) -> str:
     return f"{event.block}-{event.log_index}"
 
 
 def tokens(wei: int) -> str:
-    """An amount within a sentence, to the hundredth."""
+    """Format an amount in HYDRA with at most two decimals."""
     hundredths = round(wei * 100 / WEI_PER_HYDRA)
     return f"{hundredths / 100:,.2f}".rstrip("0").rstrip(".") + " HYDRA"
 
 
-def _job(seen: Snapshot, number: int) -> str:
-    job = seen.books.jobs.get(number)
-    return name_of(job.kind if job else Kind.TRAINING, number)
+def _job(snapshot: Snapshot, number: int) -> str:
+    job = snapshot.projection.jobs.get(number)
+    return display_name(job.kind if job else Kind.TRAINING, number)
 
 
-def _opened(seen: Snapshot, args: Mapping[str, Any]) -> str:
+def _opened(snapshot: Snapshot, args: Mapping[str, Any]) -> str:
     what = "a data campaign" if args["kind"] == Kind.CAMPAIGN else "a training job"
-    return f"{seen.name(args['sponsor'])} opened {what}, number {args['jobId']}, with {tokens(args['amount'])}"
+    return f"{snapshot.name(args['sponsor'])} opened {what} (ID {args['jobId']}) with {tokens(args['amount'])}"
 
 
-def _ended(seen: Snapshot, args: Mapping[str, Any]) -> str:
-    job = _job(seen, args["jobId"]).capitalize()
+def _ended(snapshot: Snapshot, args: Mapping[str, Any]) -> str:
+    job = _job(snapshot, args["jobId"]).capitalize()
     return {State.SETTLED: f"{job} is settled", State.REFUNDED: f"{job} ended without a result"}.get(args["state"], "")
 
 
-def _slashed(seen: Snapshot, args: Mapping[str, Any]) -> str:
+def _slashed(snapshot: Snapshot, args: Mapping[str, Any]) -> str:
     role = Role(args["role"]).name.lower()
-    return f"{seen.name(args['operator'])} lost {tokens(args['amount'])} of stake as {role}"
+    return f"{snapshot.name(args['operator'])} was slashed {tokens(args['amount'])} as {role}"
 
 
-def _staked(seen: Snapshot, args: Mapping[str, Any]) -> str:
+def _staked(snapshot: Snapshot, args: Mapping[str, Any]) -> str:
     role = Role(args["role"]).name.lower()
-    return f"{seen.name(args['operator'])} staked {tokens(args['amount'])} as {role}"
+    return f"{snapshot.name(args['operator'])} staked {tokens(args['amount'])} as {role}"
 
 
-_SENTENCES: Mapping[tuple[str, str], tuple[str, Sentence]] = {
+_FORMATTERS: Mapping[tuple[str, str], tuple[str, Formatter]] = {
     ("JobEscrow", "JobOpened"): ("money", _opened),
     ("JobEscrow", "StateChanged"): ("overview", _ended),
     ("JobEscrow", "Refunded"): (
         "money",
-        lambda seen, args: f"{tokens(args['amount'])} of {_job(seen, args['jobId'])} went back to its sponsor",
+        lambda snapshot, args: (
+            f"{tokens(args['amount'])} of {_job(snapshot, args['jobId'])} was refunded to its sponsor"
+        ),
     ),
     ("SubmissionRegistry", "Committed"): (
         "data",
-        lambda seen, args: f"{seen.name(args['contributor'])} committed to data for campaign {args['jobId']}",
+        lambda snapshot, args: f"{snapshot.name(args['contributor'])} committed to data for campaign {args['jobId']}",
     ),
     ("SubmissionRegistry", "Revealed"): (
         "data",
-        lambda seen, args: (
-            f"{seen.name(args['contributor'])} revealed {args['itemCount']} items for campaign {args['jobId']}"
+        lambda snapshot, args: (
+            f"{snapshot.name(args['contributor'])} revealed {args['itemCount']} items for campaign {args['jobId']}"
         ),
     ),
     ("SubmissionRegistry", "Revoked"): (
         "data",
-        lambda seen, args: f"{seen.name(args['contributor'])} took submission {args['submissionId']} back",
+        lambda snapshot, args: f"{snapshot.name(args['contributor'])} revoked submission {args['submissionId']}",
     ),
     ("QualityRounds", "RoundOpened"): (
         "data",
-        lambda _, args: f"{len(args['committee'])} validators began to score campaign {args['jobId']}",
+        lambda _, args: f"{len(args['committee'])} validators started scoring campaign {args['jobId']}",
     ),
     ("QualityRounds", "Tallied"): (
         "data",
@@ -98,7 +100,7 @@ _SENTENCES: Mapping[tuple[str, str], tuple[str, Sentence]] = {
     ),
     ("TrainingRegistry", "TrainerJoined"): (
         "training",
-        lambda seen, args: f"{seen.name(args['trainer'])} joined the training of job {args['jobId']}",
+        lambda snapshot, args: f"{snapshot.name(args['trainer'])} joined training job {args['jobId']}",
     ),
     ("TrainingRegistry", "RoundSettled"): (
         "training",
@@ -106,16 +108,20 @@ _SENTENCES: Mapping[tuple[str, str], tuple[str, Sentence]] = {
     ),
     ("TrainingRegistry", "TrainerBanned"): (
         "training",
-        lambda seen, args: f"{seen.name(args['trainer'])} was caught with false gradients in job {args['jobId']}",
+        lambda snapshot, args: (
+            f"{snapshot.name(args['trainer'])} was banned from job {args['jobId']} for invalid gradients"
+        ),
     ),
     ("StakeManager", "Staked"): ("money", _staked),
     ("StakeManager", "Slashed"): ("money", _slashed),
     ("RewardsDistributor", "Claimed"): (
         "money",
-        lambda seen, args: f"{seen.name(args['account'])} was paid {tokens(args['amount'])}",
+        lambda snapshot, args: f"{snapshot.name(args['account'])} was paid {tokens(args['amount'])}",
     ),
     ("DisputeManager", "Challenged"): (
         "overview",
-        lambda seen, args: f"{seen.name(args['challenger'])} disputes the result of {_job(seen, args['jobId'])}",
+        lambda snapshot, args: (
+            f"{snapshot.name(args['challenger'])} disputes the result of {_job(snapshot, args['jobId'])}"
+        ),
     ),
 }

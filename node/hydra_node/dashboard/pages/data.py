@@ -1,4 +1,4 @@
-"""Data campaigns: what they ask for, what was submitted, what the validators made of it."""
+"""The Data page: campaign policies, submissions and scores."""
 
 from __future__ import annotations
 
@@ -12,20 +12,22 @@ from hydra_node.chain.enums import Kind
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.snapshot import Snapshot
 
-SHOWN = 20
+MAX_CAMPAIGNS = 20
 MAX_SUBMISSIONS = 200
 
 
-def page(seen: Snapshot) -> dict[str, Any]:
-    """The newest campaigns first."""
-    numbers = sorted((number for number, job in seen.books.jobs.items() if job.kind == Kind.CAMPAIGN), reverse=True)
-    return {"campaigns": [_campaign(seen, number) for number in numbers[:SHOWN]]}
+def page(snapshot: Snapshot) -> dict[str, Any]:
+    """Return the latest campaigns, newest first."""
+    numbers = sorted(
+        (number for number, job in snapshot.projection.jobs.items() if job.kind == Kind.CAMPAIGN), reverse=True
+    )
+    return {"campaigns": [_campaign(snapshot, number) for number in numbers[:MAX_CAMPAIGNS]]}
 
 
-def policy_of(seen: Snapshot, number: int) -> CampaignPolicy | None:
-    """The campaign's terms for people; None while nobody serves them."""
-    opened = seen.history.find("JobOpened", jobId=number)[0]
-    document = seen.document(str(opened.args["specCid"]))
+def policy_of(snapshot: Snapshot, number: int) -> CampaignPolicy | None:
+    """Return a campaign's policy, or None if it is unavailable or invalid."""
+    opened = snapshot.history.find("JobOpened", jobId=number)[0]
+    document = snapshot.document(str(opened.args["specCid"]))
     if not isinstance(document, bytes):
         return None
     try:
@@ -34,16 +36,16 @@ def policy_of(seen: Snapshot, number: int) -> CampaignPolicy | None:
         return None
 
 
-def _campaign(seen: Snapshot, number: int) -> dict[str, Any]:
-    job, campaign = seen.books.jobs[number], seen.books.campaigns.get(number)
-    policy, scores = policy_of(seen, number), scores_of(seen, number)
-    submissions = [(key, each) for key, each in seen.books.submissions.items() if each.job_id == number]
+def _campaign(snapshot: Snapshot, number: int) -> dict[str, Any]:
+    job, campaign = snapshot.projection.jobs[number], snapshot.projection.campaigns.get(number)
+    policy, scores = policy_of(snapshot, number), scores_of(snapshot, number)
+    submissions = [(key, each) for key, each in snapshot.projection.submissions.items() if each.job_id == number]
     return {
         "number": number,
-        **phase_of(seen, number),
+        **phase_of(snapshot, number),
         "reward_wei": str(job.deposited),
         "bond_wei": str(campaign.terms.bond) if campaign else "0",
-        "takes_data": campaign is not None and seen.now < campaign.commit_end,
+        "takes_data": campaign is not None and snapshot.now < campaign.commit_end,
         "title": policy.title if policy else None,
         "consent": policy.consent if policy else None,
         "licences": list(policy.licences) if policy else [],
@@ -52,14 +54,14 @@ def _campaign(seen: Snapshot, number: int) -> dict[str, Any]:
         "classes": policy.item_schema.classes if policy else None,
         "sealed": policy is not None and policy.sealed,
         "count": len(submissions),
-        "submissions": [_submission(seen, key, each, scores) for key, each in submissions[:MAX_SUBMISSIONS]],
+        "submissions": [_submission(snapshot, key, each, scores) for key, each in submissions[:MAX_SUBMISSIONS]],
     }
 
 
-def scores_of(seen: Snapshot, number: int) -> Scores | None:
-    """What the validators published of a campaign; None while it is not there, or not here."""
-    tallied = seen.history.find("Tallied", jobId=number)
-    document = seen.document(evidence_of(seen.history, tallied[-1])) if tallied else None
+def scores_of(snapshot: Snapshot, number: int) -> Scores | None:
+    """Return a campaign's scores, or None if they are unpublished, unavailable or invalid."""
+    tallied = snapshot.history.find("Tallied", jobId=number)
+    document = snapshot.document(evidence_of(snapshot.history, tallied[-1])) if tallied else None
     if document is None:
         return None
     try:
@@ -68,17 +70,17 @@ def scores_of(seen: Snapshot, number: int) -> Scores | None:
         return None
 
 
-def _submission(seen: Snapshot, key: int, submission: Submission, scores: Scores | None) -> dict[str, Any]:
+def _submission(snapshot: Snapshot, key: int, submission: Submission, scores: Scores | None) -> dict[str, Any]:
     row = {
         "number": key,
-        "contributor": seen.name(submission.contributor),
+        "contributor": snapshot.name(submission.contributor),
         "account": submission.contributor,
-        "mine": seen.is_mine(submission.contributor),
+        "mine": snapshot.is_mine(submission.contributor),
         "state": submission.state.name.lower(),
         "items": submission.item_count,
     }
     if scores is not None:
         for entry in scores.submissions:
             if entry.id == key:
-                row |= {"accepted": len(entry.accepted), "reward_wei": str(entry.amount), "why": scores.why(entry)}
+                row |= {"accepted": len(entry.accepted), "reward_wei": str(entry.amount), "why": scores.explain(entry)}
     return row

@@ -1,43 +1,42 @@
-"""The first page: how things stand, and what happened last."""
+"""The Overview page: totals, active jobs and recent activity."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from hydra_node.chain.enums import Kind, Role, State
-from hydra_node.dashboard.pages.activity import story
+from hydra_node.dashboard.pages.activity import recent_activity
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.snapshot import Snapshot
 
-HAPPENINGS = 15
-_OVER = {State.SETTLED, State.REFUNDED}
+MAX_ACTIVITY = 15
+_FINISHED = {State.SETTLED, State.REFUNDED}
 
 
-def page(seen: Snapshot) -> dict[str, Any]:
-    """The numbers, what goes on, the newest happenings."""
-    held = seen.books
-    going_on = {number: job for number, job in held.jobs.items() if job.state not in _OVER}
+def page(snapshot: Snapshot) -> dict[str, Any]:
+    projection = snapshot.projection
+    active = {number: job for number, job in projection.jobs.items() if job.state not in _FINISHED}
     return {
         "numbers": {
-            "campaigns": sum(job.kind == Kind.CAMPAIGN for job in held.jobs.values()),
-            "jobs": sum(job.kind == Kind.TRAINING for job in held.jobs.values()),
-            "items": sum(each.item_count for each in held.submissions.values()),
-            "validators": _with_stake(seen, Role.VALIDATOR),
-            "trainers": _with_stake(seen, Role.TRAINER),
-            "paid_wei": str(sum(held.claimed.values())),
+            "campaigns": sum(job.kind == Kind.CAMPAIGN for job in projection.jobs.values()),
+            "jobs": sum(job.kind == Kind.TRAINING for job in projection.jobs.values()),
+            "items": sum(each.item_count for each in projection.submissions.values()),
+            "validators": _count_stakers(snapshot, Role.VALIDATOR),
+            "trainers": _count_stakers(snapshot, Role.TRAINER),
+            "paid_wei": str(sum(projection.claimed.values())),
         },
         "going_on": [
             {
                 "number": number,
                 "kind": job.kind.name.lower(),
                 "reward_wei": str(job.deposited),
-                **phase_of(seen, number),
+                **phase_of(snapshot, number),
             }
-            for number, job in sorted(going_on.items(), reverse=True)
+            for number, job in sorted(active.items(), reverse=True)
         ],
-        "happened": story(seen, HAPPENINGS),
+        "happened": recent_activity(snapshot, MAX_ACTIVITY),
     }
 
 
-def _with_stake(seen: Snapshot, wanted: Role) -> int:
-    return sum(role == wanted and stake.active > 0 for (role, _), stake in seen.books.stakes.items())
+def _count_stakers(snapshot: Snapshot, wanted: Role) -> int:
+    return sum(role == wanted and stake.active > 0 for (role, _), stake in snapshot.projection.stakes.items())

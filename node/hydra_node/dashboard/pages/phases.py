@@ -1,4 +1,4 @@
-"""Where a campaign or a training job stands, as the pages show it."""
+"""The phase fields of a campaign or training job."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hydra_node.chain.contracts import phases
 from hydra_node.dashboard.snapshot import Snapshot
 
 
-def phase_of(seen: Snapshot, number: int) -> dict[str, Any]:
-    """`phase` in words; `until` is chain time, None where no deadline is known."""
-    phase = phases.phase_of(seen.history, seen.books, seen.now, number)
-    return {"phase": phase.words, "until": phase.until}
+def phase_of(snapshot: Snapshot, number: int) -> dict[str, Any]:
+    """Return the `phase` description and its deadline `until` in chain time (None if unknown)."""
+    phase = phases.phase_of(snapshot.history, snapshot.projection, snapshot.now, number)
+    return {"phase": phase.label, "until": phase.until}

@@ -1,4 +1,4 @@
-"""The nodes of this machine, who they are connected to, and how the machines share a training's batches."""
+"""The Swarm page: local nodes, their connections, and batch allocation."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from hydra_node.p2p.identity import peer_id_of
 MAX_PEERS = 200
 
 
-def page(seen: Snapshot) -> dict[str, Any]:
-    """Nodes with their peers and traffic; shares by peer over the steps of the newest training seen here."""
-    names = _names(seen)
+def page(snapshot: Snapshot) -> dict[str, Any]:
+    """Return each node's peers and traffic, and the local batch sizes in the latest job trained on this machine."""
+    names = _names(snapshot)
     return {
         "nodes": [
             {
@@ -26,20 +26,20 @@ def page(seen: Snapshot) -> dict[str, Any]:
                     for peer, address in node.peers[:MAX_PEERS]
                 ],
             }
-            for node in seen.nodes
+            for node in snapshot.nodes
         ],
-        "shares": _shares(max(seen.progress, key=lambda each: each.job, default=None), names),
+        "shares": _local_batches(max(snapshot.progress, key=lambda each: each.job, default=None), names),
     }
 
 
-def _names(seen: Snapshot) -> dict[str, str]:
-    """Peers by what people call them: trainers as they joined on chain, above all the nodes of this machine."""
-    joined = seen.history.find("TrainerJoined")
-    trainers = {str(peer_id_of(bytes(event.args["peerKey"]))): seen.name(event.args["trainer"]) for event in joined}
-    return trainers | {node.peer: node.name for node in seen.nodes}
+def _names(snapshot: Snapshot) -> dict[str, str]:
+    """Map peer IDs to display names, preferring local node names to on-chain trainer accounts."""
+    joined = snapshot.history.find("TrainerJoined")
+    trainers = {str(peer_id_of(bytes(event.args["peerKey"]))): snapshot.name(event.args["trainer"]) for event in joined}
+    return trainers | {node.peer: node.name for node in snapshot.nodes}
 
 
-def _shares(progress: Progress | None, names: dict[str, str]) -> dict[str, Any] | None:
+def _local_batches(progress: Progress | None, names: dict[str, str]) -> dict[str, Any] | None:
     if progress is None:
         return None
     peers = sorted({peer for step in progress.steps for peer in step.shares})

@@ -1,4 +1,4 @@
-"""Training jobs: how the model gets on, who trains, what the audits found."""
+"""The Training page: learning curves, trainers and audit results."""
 
 from __future__ import annotations
 
@@ -9,49 +9,51 @@ from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.progress import Progress
 from hydra_node.dashboard.snapshot import Snapshot
 
-SHOWN = 20
+MAX_JOBS = 20
 
 
-def page(seen: Snapshot) -> dict[str, Any]:
-    """The newest jobs first."""
-    numbers = sorted((number for number, job in seen.books.jobs.items() if job.kind == Kind.TRAINING), reverse=True)
-    return {"jobs": [_job(seen, number) for number in numbers[:SHOWN]]}
+def page(snapshot: Snapshot) -> dict[str, Any]:
+    """Return the latest training jobs, newest first."""
+    numbers = sorted(
+        (number for number, job in snapshot.projection.jobs.items() if job.kind == Kind.TRAINING), reverse=True
+    )
+    return {"jobs": [_job(snapshot, number) for number in numbers[:MAX_JOBS]]}
 
 
-def _job(seen: Snapshot, number: int) -> dict[str, Any]:
-    job, terms = seen.books.jobs[number], seen.books.trainings.get(number)
-    settled = seen.history.find("RoundSettled", jobId=number)
+def _job(snapshot: Snapshot, number: int) -> dict[str, Any]:
+    job, terms = snapshot.projection.jobs[number], snapshot.projection.trainings.get(number)
+    settled = snapshot.history.find("RoundSettled", jobId=number)
     return {
         "number": number,
-        **phase_of(seen, number),
+        **phase_of(snapshot, number),
         "reward_wei": str(job.deposited),
         "rate_wei": str(terms.rate_per_sample) if terms else "0",
         "stake_wei": str(terms.min_stake) if terms else "0",
         "steps": terms.steps if terms else 0,
-        "trainers": _trainers(seen, number),
+        "trainers": _trainers(snapshot, number),
         "rounds": [
             {"round": event.args["round"], "at": event.timestamp, "total_wei": str(event.args["total"])}
             for event in settled
         ],
-        "attested": len(seen.history.find("Attested", jobId=number)),
-        "seen_here": [_progress(each) for each in seen.progress if each.job == number],
+        "attested": len(snapshot.history.find("Attested", jobId=number)),
+        "seen_here": [_progress(each) for each in snapshot.progress if each.job == number],
     }
 
 
-def _trainers(seen: Snapshot, number: int) -> list[dict[str, Any]]:
+def _trainers(snapshot: Snapshot, number: int) -> list[dict[str, Any]]:
     banned = {
-        event.args["trainer"]: event.args["slashed"] for event in seen.history.find("TrainerBanned", jobId=number)
+        event.args["trainer"]: event.args["slashed"] for event in snapshot.history.find("TrainerBanned", jobId=number)
     }
-    tree = seen.rewards(number)
+    tree = snapshot.rewards(number)
     trainers = []
-    for event in seen.history.find("TrainerJoined", jobId=number):
+    for event in snapshot.history.find("TrainerJoined", jobId=number):
         account = str(event.args["trainer"])
         reward = tree.reward_of(account) if tree else None
         trainers.append(
             {
-                "name": seen.name(account),
+                "name": snapshot.name(account),
                 "account": account,
-                "mine": seen.is_mine(account),
+                "mine": snapshot.is_mine(account),
                 "earned_wei": str(reward.cumulative) if reward else "0",
                 "slashed_wei": str(banned[account]) if account in banned else None,
             }

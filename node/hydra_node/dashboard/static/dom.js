@@ -1,18 +1,18 @@
-// Elements made from values. Text is only ever text: nothing here reads markup, so a name cannot become a script.
+// DOM helpers. Strings always become text nodes and are never parsed as HTML, which prevents XSS.
 
 const SVG = "http://www.w3.org/2000/svg";
 
-/** An element with attributes and children; a function among the attributes listens to the event of that name. */
+/** Create an HTML element. Function-valued attributes become event listeners. */
 export function h(tag, attributes = {}, ...children) {
-  return filled(document.createElement(tag), attributes, children);
+  return populate(document.createElement(tag), attributes, children);
 }
 
-/** The same for SVG. */
+/** Create an SVG element. */
 export function s(tag, attributes = {}, ...children) {
-  return filled(document.createElementNS(SVG, tag), attributes, children);
+  return populate(document.createElementNS(SVG, tag), attributes, children);
 }
 
-function filled(element, attributes, children) {
+function populate(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (typeof value === "function") element.addEventListener(name, value);
     else if (value !== null && value !== undefined && value !== false) element.setAttribute(name, value === true ? "" : value);
@@ -23,7 +23,7 @@ function filled(element, attributes, children) {
 
 export const at = (id) => document.getElementById(id);
 
-/** Replace what an element holds; opened details stay open and the focus stays where it was. */
+/** Replace an element's children, preserving focus and open <details> elements. */
 export function show(id, ...children) {
   const place = at(id);
   const open = new Set([...place.querySelectorAll("details[open]")].map((each) => each.id));
@@ -33,7 +33,7 @@ export function show(id, ...children) {
   if (focused) at(focused)?.focus();
 }
 
-/** A table of rows; a column is [title, row => content, "number"?]. On a phone each row becomes a block. */
+/** Create a table. Each column is [title, row => content, "number"?]. On narrow screens, rows become blocks. */
 export function table(caption, columns, rows) {
   const heads = columns.map(([title, , kind]) => h("th", { scope: "col", class: kind }, title));
   const cells = (row) => columns.map(([title, content, kind]) => h("td", { class: kind, "data-label": title }, whole(content(row))));
@@ -45,13 +45,13 @@ export function table(caption, columns, rows) {
   );
 }
 
-/** Several parts of a cell as one: on a phone a cell stands beside its title. */
+/** Wrap multi-part content in one element, because narrow screens lay a cell out next to its title. */
 function whole(content) {
   const parts = [content].flat(9).filter(Boolean);
   return parts.length > 1 ? h("div", {}, parts) : parts;
 }
 
-/** Pairs of a name and a value; pairs without a value are left out. */
+/** Create a description list from [name, value] pairs, skipping empty values. */
 export function facts(...pairs) {
   const known = pairs.filter(([, value]) => value !== null && value !== undefined && value !== "");
   return h("dl", { class: "facts" }, known.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));

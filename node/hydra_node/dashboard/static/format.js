@@ -1,10 +1,10 @@
-// Values for people: amounts, times, sizes, accounts.
+// Formatting of amounts, times, sizes and accounts.
 
 import { h } from "./dom.js";
 
 const DECIMALS = 18;
 
-/** Wei, a decimal string, as an amount with at most four decimals; the exact one shows on hover. */
+/** Format a decimal string of wei with at most four decimals. The tooltip shows the exact amount. */
 export function amount(wei, unit = "HYDRA") {
   const digits = wei.padStart(DECIMALS + 1, "0");
   const whole = digits.slice(0, -DECIMALS);
@@ -17,14 +17,14 @@ export function amount(wei, unit = "HYDRA") {
 
 export const count = (number) => number.toLocaleString();
 
-/** "1.2 MB" */
+/** Format a byte count, such as "1.2 MB". */
 export function size(bytes) {
   const units = ["B", "kB", "MB", "GB", "TB"];
   const power = Math.min(units.length - 1, Math.floor(Math.log10(Math.max(1, bytes)) / 3));
   return `${(bytes / 1000 ** power).toLocaleString(undefined, { maximumFractionDigits: 1 })} ${units[power]}`;
 }
 
-/** Chain time as the visitor's clock shows it; the full date with its zone on hover. */
+/** Format a chain timestamp in local time. The tooltip shows the full date and time zone. */
 export function when(seconds) {
   const date = new Date(seconds * 1000);
   const today = date.toDateString() === new Date().toDateString();
@@ -34,12 +34,12 @@ export function when(seconds) {
 
 let now = 0;
 
-/** How long until a moment of chain time; `tick` keeps it true. */
+/** Create a countdown to a chain timestamp, updated by `tick`. */
 export function until(seconds) {
   return seconds ? h("span", { "data-until": seconds }, remaining(seconds)) : null;
 }
 
-/** A block was made: chain time has moved. */
+/** Update all countdowns to the given chain time. */
 export function tick(seconds) {
   now = seconds;
   for (const each of document.querySelectorAll("[data-until]")) each.textContent = remaining(Number(each.dataset.until));
@@ -53,5 +53,5 @@ function remaining(seconds) {
   return left < 172800 ? `${Math.round(left / 3600)} h left` : `${Math.round(left / 86400)} days left`;
 }
 
-/** An account: its name, with the whole address on hover. */
+/** Show an account's name, with its address as the tooltip. */
 export const account = (name, address) => h("span", { title: address }, name);

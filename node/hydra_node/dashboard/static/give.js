@@ -1,4 +1,4 @@
-// The form that gives data to a campaign.
+// The data submission form.
 
 import { at, h } from "./dom.js";
 import { size } from "./format.js";
@@ -7,8 +7,8 @@ import { wallet } from "./wallet.js";
 
 let open = new Map();
 
-/** Campaigns that take data now; what is chosen already stays chosen. */
-export function offer(campaigns) {
+/** List the campaigns that accept submissions, preserving the current selection. */
+export function setCampaigns(campaigns) {
   open = new Map(campaigns.filter((each) => each.takes_data && each.title !== null).map((each) => [String(each.number), each]));
   at("give-form").hidden = open.size === 0;
   at("give-closed").hidden = open.size > 0;
@@ -46,18 +46,18 @@ at("give-form").addEventListener("submit", async (event) => {
   event.preventDefault();
   const status = at("give-status");
   if (!wallet.account) {
-    status.textContent = "Connect a wallet first: it signs, and it is paid.";
+    status.textContent = "Connect a wallet first to sign the submission and receive the reward.";
     at("wallet").focus();
     return;
   }
   const [file] = at("file").files;
   at("give-button").disabled = true;
-  status.textContent = "Your node checks and stores the file …";
+  status.textContent = "Validating and storing the file …";
   try {
-    const about = new URLSearchParams({ campaign: at("campaign").value, licence: at("licence").value, account: wallet.account, name: file.name });
-    const kept = await post(`/submissions?${about}`, file);
-    status.textContent = `${kept.items} items, ${size(kept.size)}, kept as ${kept.cid}`;
-    await sign(`/submissions/${kept.key}/submit`);
+    const query = new URLSearchParams({ campaign: at("campaign").value, licence: at("licence").value, account: wallet.account, name: file.name });
+    const stored = await post(`/submissions?${query}`, file);
+    status.textContent = `${stored.items} items, ${size(stored.size)}, stored as ${stored.cid}`;
+    await sign(`/submissions/${stored.key}/submit`);
   } catch (error) {
     status.textContent = error.message;
   } finally {

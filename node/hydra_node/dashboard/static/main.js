@@ -1,8 +1,8 @@
-// One page, five views: the address after # chooses, the server's events fill them.
+// Single-page app: the URL fragment selects one of five views, and server-sent events update them.
 
 import { at, h } from "./dom.js";
 import { tick } from "./format.js";
-import { offer } from "./give.js";
+import { setCampaigns } from "./give.js";
 import * as pages from "./pages.js";
 import { open, sign } from "./signing.js";
 import { connect, reconnect, wallet, wallets } from "./wallet.js";
@@ -20,19 +20,19 @@ const draw = {
     status.className = "";
     status.textContent = `Live from chain ${id}.`;
   },
-  trouble: ({ text }) => say(text),
+  trouble: ({ text }) => showError(text),
   overview: pages.overview,
   swarm: pages.swarm,
   training: pages.training,
   data: (page) => {
     pages.data(page);
-    offer(page.campaigns);
+    setCampaigns(page.campaigns);
   },
   money: (page) => pages.money(page, (job) => sign(`/claims/${job}?account=${wallet.account}`)),
   mine: (page) => pages.mine(page, (key, action) => sign(`/submissions/${key}/${action}`)),
 };
 
-function say(text) {
+function showError(text) {
   status.className = "trouble";
   status.textContent = text;
 }
@@ -48,7 +48,7 @@ function listen() {
   }
   events.onerror = () => {
     const closed = events.readyState === EventSource.CLOSED;
-    say(closed ? "The dashboard was started anew: open the link that it printed." : "The dashboard does not answer; trying again …");
+    showError(closed ? "The dashboard was restarted. Open the new URL that it printed." : "Connection lost. Reconnecting …");
   };
 }
 
@@ -72,7 +72,7 @@ function changed() {
   listen();
 }
 
-async function take(chosen) {
+async function selectWallet(chosen) {
   try {
     await connect(chosen, changed);
     at("dialog").close();
@@ -83,12 +83,12 @@ async function take(chosen) {
 
 at("wallet").addEventListener("click", () => {
   const known = wallets();
-  if (known.length === 1) take(known[0]);
+  if (known.length === 1) selectWallet(known[0]);
   else if (known.length) open("Choose a wallet", known.map(choice), "");
   else open("No wallet found", h("p", {}, NO_WALLET), "");
 });
 
-const choice = (each) => h("p", {}, h("button", { type: "button", click: () => take(each) }, each.name));
+const choice = (each) => h("p", {}, h("button", { type: "button", click: () => selectWallet(each) }, each.name));
 
 addEventListener("hashchange", navigate);
 matchMedia("(max-width: 40rem)").addEventListener("change", () => Object.entries(newest).forEach(([name, page]) => draw[name](page)));

@@ -1,8 +1,8 @@
-// The dialog that says what a transaction does before the wallet opens.
+// The dialog that explains a transaction before the wallet prompts for a signature.
 
 import { at, facts, h, show } from "./dom.js";
 import { amount, when } from "./format.js";
-import { mined, send, wallet } from "./wallet.js";
+import { waitForReceipt, send, wallet } from "./wallet.js";
 
 const dialog = at("dialog");
 let go = () => {};
@@ -10,14 +10,14 @@ let go = () => {};
 at("dialog-go").addEventListener("click", () => go());
 at("dialog-close").addEventListener("click", () => dialog.close());
 
-/** Ask the server; its refusals are sentences for people. */
+/** POST to the server. Errors carry its user-facing message. */
 export async function post(path, body) {
-  const answer = await fetch(path, { method: "POST", body });
-  if (!answer.ok) throw new Error(await answer.text());
-  return answer.json();
+  const response = await fetch(path, { method: "POST", body });
+  if (!response.ok) throw new Error(await response.text());
+  return response.json();
 }
 
-/** Open the dialog with a title, a body and what its button does. */
+/** Open the dialog. Its primary button is labeled `verb` and calls `action`. */
 export function open(title, body, verb, action) {
   at("dialog-title").textContent = title;
   at("dialog-status").textContent = "";
@@ -29,41 +29,41 @@ export function open(title, body, verb, action) {
   if (!dialog.open) dialog.showModal();
 }
 
-/** Take the owner through the transaction that `path` proposes, and those that follow it. */
+/** Guide the user through signing the transaction proposed by `path` and any follow-up transactions. */
 export async function sign(path) {
   let proposal;
   try {
     proposal = await post(path);
   } catch (error) {
-    open("That does not work now", h("p", {}, error.message), "");
+    open("Cannot prepare the transaction", h("p", {}, error.message), "");
     return;
   }
   const body = [
     proposal.words.map((sentence) => h("p", {}, sentence)),
     facts(
       ...Object.entries(proposal.moments).map(([name, seconds]) => [name, when(seconds)]),
-      ["fee for the network, about", amount(proposal.fee_wei, "ETH")],
+      ["estimated network fee", amount(proposal.fee_wei, "ETH")],
       ["from", h("code", {}, proposal.transaction.from)],
       ["contract call", h("code", {}, proposal.contract)],
     ),
   ];
-  open(proposal.title, body, "Open the wallet", () => carryOut(proposal, path));
+  open(proposal.title, body, "Open the wallet", () => execute(proposal, path));
 }
 
-async function carryOut(proposal, path) {
+async function execute(proposal, path) {
   const status = at("dialog-status");
   at("dialog-go").disabled = true;
   try {
-    if (wallet.account.toLowerCase() !== proposal.transaction.from.toLowerCase()) throw new Error("Your wallet has another account selected now.");
-    status.textContent = "Your wallet asks you to sign …";
+    if (wallet.account.toLowerCase() !== proposal.transaction.from.toLowerCase()) throw new Error("A different account is selected in your wallet.");
+    status.textContent = "Confirm the transaction in your wallet …";
     const hash = await send(proposal.transaction, proposal.chain_id);
     status.textContent = "Sent. Waiting for the next block …";
-    await mined(hash);
+    await waitForReceipt(hash);
   } catch (error) {
     status.textContent = error.code === 4001 ? "You declined; nothing was sent." : error.message;
     at("dialog-go").disabled = false;
     return;
   }
   if (proposal.again) await sign(path);
-  else open("Done", h("p", {}, `${proposal.title}: it is on the chain.`), "");
+  else open("Done", h("p", {}, `${proposal.title}: transaction confirmed.`), "");
 }
