@@ -142,7 +142,7 @@ def home_of(process: psutil.Process) -> str | None:
 
 def test_prompt_input_is_not_echoed(tmp_path: Path) -> None:
     terminal, side = pty.openpty()
-    typed = {"phrase": PHRASE, "password": PASSWORD, "again": PASSWORD}
+    typed = {"phrase": PHRASE, "password": PASSWORD, "Confirm": PASSWORD}
     command = [sys.executable, "-m", "hydra_node", "wallet", "import", "me"]
     environment = {**os.environ, "HYDRA_HOME": str(tmp_path)}
     environment.pop("HYDRA_PASSWORD_FILE", None)
