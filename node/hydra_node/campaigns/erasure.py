@@ -17,10 +17,10 @@ class NotOwnerError(HydraError):
     """The submission does not exist or belongs to another account."""
 
 
-def forget_submission(client: ChainClient, folder: Path, submission: int) -> int:
+def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, submission: int) -> int:
     """Revoke a submission, delete its keys and blocks from `folder`, and return the number of keys destroyed.
 
-    Idempotent, and safe while the node is running. Raises NotOwnerError or RevertedError.
+    `secrets` is the submitter's store. Idempotent, and safe while the node runs. Raises NotOwnerError or RevertedError.
     """
     history = client.history
     history.refresh()
@@ -38,12 +38,10 @@ def forget_submission(client: ChainClient, folder: Path, submission: int) -> int
     if submission in revealed:
         payloads = [Cid.parse(revealed[submission])]
     else:
-        # The CID was never revealed, so only the local key ring has it.
-        payloads = [
-            record.payload
-            for record in ring.all()
-            if record.job == job and str(record.payload) not in revealed.values()
-        ]
+        # The CID was never revealed, so only the local record of the commitment has it.
+        records = secrets.pending(f"job-{job}-").values()
+        commitment = commits[0].args["commitment"]
+        payloads = [Cid.parse(str(record["cid"])) for record in records if record.get("commitment") == commitment]
     # Destroy the keys first: if removing the blocks fails, only ciphertext remains.
     destroyed = sum(ring.forget(payload) for payload in payloads)
     for payload in payloads:

@@ -20,7 +20,7 @@ from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.campaigns.scores import read_scores
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.chain.wallet.signatures import signer_of
+from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.datasets import items, sealing
 from hydra_node.datasets.dataset import Manifest, locked_entries
 from hydra_node.datasets.errors import KeyMissingError
@@ -165,7 +165,7 @@ class KeyExchange:
         except (msgspec.DecodeError, InvalidCidError) as error:
             raise MalformedFrameError(f"malformed key request: {error}") from error
         context = self._signing_context(request.job, payload, request.recipient)
-        wallet = await asyncio.to_thread(signer_of, context, request.signature)
+        wallet = await asyncio.to_thread(recover_signer, context, request.signature)
         record = await asyncio.to_thread(self.ring.get, payload)
         if wallet is None or record is None or record.job != request.job:
             raise AccessDeniedError(f"no keys for {payload} are available to {wallet or 'an invalid signer'}")

@@ -7,10 +7,10 @@ import asyncio
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.phases import name_of
+from hydra_node.chain.contracts.phases import display_name
 from hydra_node.chain.enums import Kind, State
 from hydra_node.chain.rewards.tree import ACTIVATION_SECONDS
-from hydra_node.chain.rpc.clock import chain_time, moment, wait_until
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.errors import HydraError
 
 ENDED = (State.SETTLED, State.REFUNDED)
@@ -29,8 +29,8 @@ async def refund(client: ChainClient, job: int) -> int:
     found = await asyncio.to_thread(client.escrow.job, job)
     if found.state not in ENDED and await asyncio.to_thread(chain_time, client.rpc) < found.exit_time:
         raise NotRefundableError(
-            f"{name_of(found.kind, job)} has not ended yet",
-            remedy=f"request the refund when it ends, or after {moment(found.exit_time)} at the latest",
+            f"{display_name(found.kind, job)} has not ended yet",
+            remedy=f"request the refund when it ends, or after {format_timestamp(found.exit_time)} at the latest",
         )
     if not await asyncio.to_thread(client.escrow.available, job):
         return 0
@@ -55,4 +55,6 @@ async def finish(client: ChainClient, job: int) -> None:
 
 
 def format_refund(kind: Kind, job: int, amount: int) -> str:
-    return f"{name_of(kind, job)}: " + (f"{format_hydra(amount)} refunded" if amount else "nothing is left to refund")
+    return f"{display_name(kind, job)}: " + (
+        f"{format_hydra(amount)} refunded" if amount else "nothing is left to refund"
+    )

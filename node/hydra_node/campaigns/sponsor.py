@@ -15,11 +15,11 @@ from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.campaigns.refund import finish, format_refund, refund
 from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.terms import EXIT_SECONDS, campaign_seconds, check_campaign, check_training
-from hydra_node.chain.amounts import counted
+from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.structs import CampaignTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.phases import name_of, phase_now
+from hydra_node.chain.contracts.phases import current_phase, display_name
 from hydra_node.chain.enums import Kind, State
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import POLL_SECONDS, EventStore, NotSeenOnChainError
@@ -137,7 +137,7 @@ class Sponsor:
         # Loading fetches every payload, so this node can provide the entire dataset.
         count = len(await asyncio.to_thread(partial(dataset.load, self._host.ipfs, cid, get_keys=get_keys)))
         fields = {"campaign": campaign, "cid": str(cid), "items": count}
-        self._report("dataset", f"dataset {cid}: {counted(count, 'item')}", fields)
+        self._report("dataset", f"dataset {cid}: {pluralize(count, 'item')}", fields)
         return cid
 
     async def wait_for_settlement(self, job: int, timeout: float) -> None:
@@ -148,9 +148,9 @@ class Sponsor:
             f"the settlement of job {job}",
             timeout,
         )
-        phase = await asyncio.to_thread(phase_now, self._client, job)
+        phase = await asyncio.to_thread(current_phase, self._client, job)
         fields = {"job": job, "state": State(event.args["state"]).name}
-        self._report("job_settled", f"{name_of(Kind.TRAINING, job)}: {phase}", fields)
+        self._report("job_settled", f"{display_name(Kind.TRAINING, job)}: {phase}", fields)
 
     async def refund(self, job: int) -> int:
         """Refund the unspent escrow of `job` after its challenge period and return the amount, in wei.

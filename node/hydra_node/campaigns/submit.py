@@ -25,7 +25,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.rpc.clock import chain_time, moment, wait_until
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items, sealing, tables
 from hydra_node.errors import HydraError
@@ -188,7 +188,7 @@ class Submitter:
             payload = await asyncio.to_thread(seal, prepared, self._campaign, ring)
         cid = await asyncio.to_thread(self._host.ipfs.add, payload)
         self._served[cid] = payload
-        secret = await asyncio.to_thread(self._load_or_create_salt, prepared, str(cid))
+        secret = await self._load_or_create_salt(prepared, str(cid))
         submission = await self._commit(prepared, str(cid), secret)
         await self._reveal(submission, prepared, str(cid), secret)
         return submission
@@ -228,14 +228,14 @@ class Submitter:
         cid = evidence_of(self._history, tallied[-1])
         return await claim_job(self._client, self._host.ipfs, self._campaign, cid)
 
-    def _load_or_create_salt(self, prepared: PreparedSubmission, cid: str) -> bytes:
+    async def _load_or_create_salt(self, prepared: PreparedSubmission, cid: str) -> bytes:
         key = self._key(prepared)
-        known = self._secrets.get(key)
-        if known is None:
-            known = {"salt": SecretStore.new_salt(), "cid": cid, "items_root": prepared.items_root}
-            self._secrets.put(key, known)
-        salt = known["salt"]
-        assert isinstance(salt, bytes)
+        if known := await asyncio.to_thread(self._secrets.get, key):
+            assert isinstance(known["salt"], bytes)
+            return known["salt"]
+        salt = SecretStore.new_salt()
+        known = {"salt": salt, "cid": cid, "commitment": await self._commitment(prepared, cid, salt)}
+        await asyncio.to_thread(self._secrets.put, key, known)
         return salt
 
     def _key(self, prepared: PreparedSubmission) -> str:
@@ -271,14 +271,14 @@ class Submitter:
         if self._is_revealed(submission):
             return
         campaign = await asyncio.to_thread(client.submissions.campaign, self._campaign)
-        again = f"run the same command again before {moment(campaign.reveal_end)}, or {_describe_penalty(campaign)}"
+        again = f"rerun this command before {format_timestamp(campaign.reveal_end)}, or {_describe_penalty(campaign)}"
         due = {
             "submission": submission,
             "reveal_from_at": campaign.commit_end,
             "reveal_until_at": campaign.reveal_end,
             "bond_wei": campaign.terms.bond,
         }
-        text = f"reveal scheduled for {moment(campaign.commit_end)}: keep this running; if it stops, {again}"
+        text = f"reveal scheduled for {format_timestamp(campaign.commit_end)}: keep this running; if it stops, {again}"
         self._report("reveal_due", text, due)
         revealed = self._reveal_args(prepared, cid)
         try:
@@ -301,7 +301,7 @@ class Submitter:
             raise NotRevealedError(f"submission {submission} was revoked")
         campaign = await asyncio.to_thread(self._client.submissions.campaign, self._campaign)
         if await asyncio.to_thread(chain_time, self._client.rpc) >= campaign.reveal_end:
-            ended = f"the reveal window for submission {submission} closed at {moment(campaign.reveal_end)}"
+            ended = f"the reveal window for submission {submission} closed at {format_timestamp(campaign.reveal_end)}"
             raise NotRevealedError(f"{ended}: {_describe_penalty(campaign)}")
 
     @staticmethod
@@ -314,8 +314,8 @@ class Submitter:
 
     async def _scoring_timeout(self) -> float:
         terms = (await asyncio.to_thread(self._client.submissions.campaign, self._campaign)).terms
-        windows = terms.reveal_seconds + terms.score_commit_seconds + terms.score_reveal_seconds
-        return float(terms.commit_seconds + windows) + GRACE_SECONDS
+        scoring = terms.score_commit_seconds + terms.score_reveal_seconds + GRACE_SECONDS
+        return terms.commit_seconds + terms.reveal_seconds + 2 * scoring  # A failed round is redrawn once.
 
     async def _wait_until(self, timestamp: int) -> None:
         remaining = timestamp - await asyncio.to_thread(chain_time, self._client.rpc)
