@@ -57,7 +57,7 @@ class AccessControl:
         foreign = origin is not None and origin.partition("://")[2] != request.headers[hdrs.HOST]
         if foreign or (request.method != hdrs.METH_GET and origin is None):
             raise web.HTTPForbidden(text="Cross-origin request rejected.")
-        if not request.path.startswith(PUBLIC_PATHS) and not self._is_authenticated(request):
+        if not request.path.startswith(PUBLIC_PATHS) and not await self._is_authenticated(request):
             if request.path == "/":
                 raise web.HTTPSeeOther("/login")
             raise web.HTTPUnauthorized(text="Not logged in. Open the URL printed by hydra-node dashboard.")
@@ -68,22 +68,24 @@ class AccessControl:
 
         Always raises a redirect: to the index on success, otherwise to the login page.
         """
-        if not self._matches(given):
-            async with self._login_lock:
-                await asyncio.sleep(FAILED_LOGIN_DELAY)
+        if not await self._matches(given):
             raise web.HTTPSeeOther("/login?wrong")
         response = web.HTTPSeeOther("/")
         response.set_cookie(_cookie_name(request), self._session, httponly=True, samesite="Lax", path="/")
         raise response
 
-    def _is_authenticated(self, request: web.Request) -> bool:
+    async def _is_authenticated(self, request: web.Request) -> bool:
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
-        if scheme.lower() == "bearer" and self._matches(token):
+        if scheme.lower() == "bearer" and await self._matches(token):
             return True
         return hmac.compare_digest(request.cookies.get(_cookie_name(request), "").encode(), self._session.encode())
 
-    def _matches(self, given: str) -> bool:
-        return hmac.compare_digest(given.encode(), self._secret)
+    async def _matches(self, given: str) -> bool:
+        # Correct guesses queue too; otherwise the lack of an immediate response would reveal a wrong one.
+        async with self._login_lock:
+            if not (matches := hmac.compare_digest(given.encode(), self._secret)):
+                await asyncio.sleep(FAILED_LOGIN_DELAY)
+        return matches
 
 
 def is_allowed_host(host: str) -> bool:

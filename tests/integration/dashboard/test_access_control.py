@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import http.client
+import time
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any
@@ -73,6 +74,14 @@ async def test_bearer_token_authentication(fetch: Fetch) -> None:
     assert (await fetch("GET", "/metrics", {"Authorization": "Bearer a guess"}))[0] == 401
     _, _, text = await fetch("GET", "/metrics", {"Authorization": f"Bearer {SECRET}"})
     assert text == "the chain was asked"
+
+
+async def test_login_and_bearer_guesses_share_one_rate_limit(fetch: Fetch, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 0.2)
+    started = time.monotonic()
+    guesses = [fetch("GET", "/metrics", {"Authorization": f"Bearer {guess}"}) for guess in range(2)]
+    await asyncio.gather(*guesses, fetch("GET", "/login?secret=guess"))
+    assert time.monotonic() - started > 0.55
 
 
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:1"])
