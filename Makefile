@@ -1,9 +1,14 @@
-# Hydra: everything a person runs. `make demo` and `make test` need Python 3.11+ (with venv), git and make; nothing else.
+# `make demo` and `make test` need only Python 3.11+ (with venv), git and make. `make help` lists the other targets.
 
 PYTHON ?= python3
 PIP_ARGS ?=
 CHAIN ?= embedded
 SEED ?= 1
+MINUTES ?= 60
+
+MAKEFLAGS += --no-print-directory
+# Tests start hundreds of Python processes. Without a bytecode cache, each compiles everything that it imports.
+unexport PYTHONDONTWRITEBYTECODE
 
 VENV := .venv
 PY := $(VENV)/bin/python
@@ -19,33 +24,41 @@ BROWNIE_HOME := $(CURDIR)/.home
 
 INSTALLED := $(VENV)/.installed
 DEV := $(VENV)/.dev
+CLUSTER := $(VENV)/.cluster
 NODE := node_modules/.installed
 BROWNIE := $(CONTRACTS_VENV)/.installed
 SLITHER := $(SLITHER_VENV)/.installed
 OTHERS := $(OTHERS_VENV)/.installed
 
-.PHONY: help install demo test verify lint bench chaos soak release portable contracts gas docs clean \
-	test-unit test-integration test-contracts test-contracts-anvil test-contracts-embedded test-slow test-browser test-faults \
-	test-chaos test-cheats test-outbox test-forge planted-bugs coverage slither mutants fuzz-contracts fuzz-peers \
-	simulate-dht recovery schedules
+.PHONY: help install install-dev demo clean test lint test-python test-unit test-integration test-contracts \
+	verify test-long long-python long-contracts schedules test-contracts-anvil test-contracts-embedded test-forge \
+	planted-bugs coverage slither test-outbox fuzz-peers simulate-dht test-chaos test-cheats recovery chaos soak \
+	portable release mutants fuzz-contracts contracts gas docs bench
 
 help:
-	@echo "make demo       the whole story on this machine (CHAIN=embedded|ganache|anvil SEED=n)"
-	@echo "make test       what every change must pass: lint, unit, integration, contracts (<= 15 min)"
-	@echo "make verify     make test, then the longer suites and the demo on two chains (<= 45 min)"
-	@echo "make install    the Python environment in $(VENV) (PIP_ARGS=... chooses another index or torch build)"
-	@echo "make contracts  compile the contracts and refresh what ships in the package"
-	@echo "make gas        measure gas and refresh the tracked table"
-	@echo "make mutants    whether the contracts' tests notice sampled mutants, docs/reference/mutants.md (half an hour)"
-	@echo "make fuzz-contracts  the contracts' invariants, 10,000 random walks of 500 moves (hours)"
-	@echo "make fuzz-peers      a million damaged frames and datagrams"
-	@echo "make simulate-dht    an hour of a DHT of a thousand nodes, half of them replaced"
-	@echo "make docs       the guide as web pages, in build/site"
-	@echo "make bench      every benchmark; build/benchmarks.md has all results, with plots (an hour)"
-	@echo "make chaos      the demo's economy while everything that can go wrong does (SEED=n MINUTES=60)"
-	@echo "make soak       fifty thousand steps and more: does a member hold more and more? (MINUTES=60)"
-	@echo "make release    the packages in dist/, checked and tried in an empty environment, with the list of what they bring"
-	@echo "make clean      remove what these commands made"
+	@echo "make demo            run the end-to-end demo (CHAIN=embedded|ganache|anvil SEED=n)"
+	@echo "make test            the gate: lint, types, unit and core integration tests, contracts on Ganache"
+	@echo "make test-long       the long suites (SUITES='p2p chain' selects some, SEED=n)"
+	@echo "make verify          both demos, the gate and all long suites with a fresh seed (SEED=n replays one)"
+	@echo "make install         create $(VENV) (PIP_ARGS=... selects another index or torch build)"
+	@echo "make install-dev     also install the test tools, Ganache and brownie"
+	@echo "make docs            build the documentation into build/site"
+	@echo "make contracts       compile the contracts and regenerate artifacts and bindings"
+	@echo "make gas             regenerate docs/reference/gas.md"
+	@echo "make bench           run all benchmarks and write build/benchmarks.md (an hour)"
+	@echo "make release         build dist/ with an SBOM and test the wheel in a clean environment"
+	@echo "make clean           remove environments, caches and build output"
+	@echo "Stress tests, not part of make verify:"
+	@echo "make chaos           the demo's economy under fault injection (SEED=n MINUTES=60)"
+	@echo "make test-chaos      MNIST training under 100 injected faults (SEED=n)"
+	@echo "make test-cheats     every trainer attack against the audit, on MNIST"
+	@echo "make test-outbox     500 crash schedules for the transaction outbox"
+	@echo "make recovery        time All-Reduce recovery from crashes, pauses and partitions"
+	@echo "make soak            check a swarm for resource leaks (MINUTES=60)"
+	@echo "make simulate-dht    simulate a DHT of 1,000 nodes under churn"
+	@echo "make fuzz-peers      fuzz a million frames and datagrams"
+	@echo "make fuzz-contracts  10,000 invariant runs of depth 500 (hours)"
+	@echo "make mutants         mutation-test the contracts and write docs/reference/mutants.md"
 
 # --- installation ---------------------------------------------------------------------------------------------------
 
@@ -64,6 +77,10 @@ $(DEV): $(INSTALLED)
 	$(PIP) -e '.[dev]'
 	@touch $@
 
+$(CLUSTER): $(DEV)
+	$(PIP) -e '.[cluster]'
+	@touch $@
+
 $(NODE): $(DEV) package.json package-lock.json
 	$(NPM) ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	@touch $@
@@ -80,7 +97,7 @@ $(SLITHER): $(VENV)/bin/python
 	$(SLITHER_VENV)/bin/python -m pip install --quiet --disable-pip-version-check $(PIP_ARGS) slither-analyzer==0.11.6
 	@touch $@
 
-# What benchmarks are compared with. Newer releases of the last two no longer go with torchft and hivemind.
+# Baselines for the benchmarks. Newer releases of the last two packages are incompatible with torchft and hivemind.
 $(OTHERS): $(VENV)/bin/python
 	$(PYTHON) -m venv $(OTHERS_VENV)
 	$(OTHERS_VENV)/bin/python -m pip install --quiet --disable-pip-version-check -c constraints.txt $(PIP_ARGS) \
@@ -89,7 +106,9 @@ $(OTHERS): $(VENV)/bin/python
 
 install: $(INSTALLED)
 
-# --- the story ------------------------------------------------------------------------------------------------------
+install-dev: $(NODE) $(BROWNIE)
+
+# --- demo -------------------------------------------------------------------------------------------------------------
 
 ifeq ($(CHAIN),embedded)
 DEMO_NEEDS := $(INSTALLED)
@@ -108,123 +127,106 @@ clean:
 	rm -rf build dist out cache reports .home .mypy_cache .ruff_cache .pytest_cache .hypothesis node_modules \
 		$(VENV) $(CONTRACTS_VENV) $(SLITHER_VENV) $(OTHERS_VENV) *.egg-info
 
-# --- what every change must pass ------------------------------------------------------------------------------------
+# --- the gate ---------------------------------------------------------------------------------------------------------
 
-# Most of the time of these tests is waiting for blocks and processes: two at a time, each file as a whole.
-PYTEST := $(PY) -m pytest -n 2 --dist loadfile
+# Whole files go to each worker, in the order given, so that the short unit tests fill the end of a run.
+WORKERS ?= 2
+PYTEST = HYDRA_SEED=$(SEED) $(PY) -m pytest --hypothesis-seed=$(SEED)
+PARALLEL = -n $(WORKERS) --dist loadfile --no-loadscope-reorder --junitxml=build/junit/$@.xml
 BROWNIE_RUN := HOME=$(BROWNIE_HOME) PATH="$(BROWNIE_HOME)/bin:$$PATH" $(CONTRACTS_VENV)/bin/brownie
+SOURCES := node validator tests benchmarks examples scripts
 
-# The last two wait for chains most of the time: side by side they take half as long.
-test: lint test-unit
-	$(MAKE) --jobs=2 --output-sync=target test-integration test-contracts
+# Integration tests often wait for other processes; the second job uses that time.
+test: install-dev
+	$(MAKE) --jobs=2 test-python lint test-contracts
 
 lint: $(DEV)
-	$(VENV)/bin/ruff check node validator tests benchmarks examples scripts
-	$(VENV)/bin/ruff format --check node validator tests benchmarks examples scripts
+	$(VENV)/bin/ruff check $(SOURCES)
+	$(VENV)/bin/ruff format --check $(SOURCES)
+	$(VENV)/bin/lint-imports --no-cache
 	$(VENV)/bin/mypy
 
-test-unit: $(NODE)
-	$(PYTEST) tests/unit -m "not slow"
+test-python: $(NODE)
+	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/integration tests/unit
 
-test-integration: $(NODE)
-	$(PYTEST) tests/integration -m "not slow"
+test-unit test-integration: test-%: $(NODE)
+	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/$*
 
-# brownie's home is made anew each time, with a port that is free now.
+# brownie's home is regenerated for each run, to pick a free port.
 test-contracts: $(BROWNIE) $(NODE)
 	$(PY) scripts/brownie_home.py
 	$(BROWNIE_RUN) test tests/contracts --network hydra-test
 
-# The same on the two other chains.
+# --- long suites ------------------------------------------------------------------------------------------------------
+
+# A suite is `contracts`, `schedules`, or the slow tests in tests/*/NAME. scripts/ci.py selects them for a change.
+ALL_SUITES = $(shell $(PYTHON) scripts/ci.py all)
+SUITES ?= $(ALL_SUITES)
+UNKNOWN_SUITES = $(filter-out $(ALL_SUITES),$(SUITES))
+SUITE_PATHS = $(strip $(foreach kind,faults browser integration unit,$(wildcard $(SUITES:%=tests/$(kind)/%))))
+SCHEDULES ?= 2000
+TRIALS ?= 10
+
+verify:
+	$(MAKE) --jobs=3 install-dev $(CLUSTER) $(SLITHER)
+	@$(PYTHON) scripts/ci.py verify $(if $(filter command line,$(origin SEED)),--seed $(SEED))
+
+test-long: install-dev $(CLUSTER)
+	$(if $(UNKNOWN_SUITES),$(error unknown suite $(UNKNOWN_SUITES); expected some of: $(ALL_SUITES)))
+	$(MAKE) --jobs=2 long-python $(if $(filter contracts,$(SUITES)),long-contracts) $(filter schedules,$(SUITES))
+
+long-python: install-dev
+	$(if $(SUITE_PATHS),HYDRA_TRIALS=$(TRIALS) $(PYTEST) $(PARALLEL) -m "slow and not stress" $(SUITE_PATHS))
+
+# Sequential, because they share brownie's home and Forge's cache.
+long-contracts:
+	$(MAKE) --jobs=1 test-contracts-anvil test-contracts-embedded test-forge planted-bugs coverage slither
+
 test-contracts-anvil test-contracts-embedded: test-contracts-%: $(BROWNIE) $(NODE)
 	$(PY) scripts/brownie_home.py
 	$(BROWNIE_RUN) test tests/contracts --network hydra-$*
 
-# --- the longer suites ----------------------------------------------------------------------------------------------
+# Simulated fault schedules for the All-Reduce. They run in virtual time, so they yield to tests with real timeouts.
+schedules: $(DEV)
+	nice -n 19 env HYDRA_SCHEDULES=$(SCHEDULES) $(PYTEST) -n $(WORKERS) tests/unit/collective/test_many_schedules.py
 
-# All that `make test` runs is in it. Two sets of tests at a time keep both cores of a small machine busy; the demos, which
-# must be through in minutes, have it for themselves.
-verify:
-	$(MAKE) --jobs=3 $(NODE) $(BROWNIE) $(SLITHER)
-	$(MAKE) lint
-	$(MAKE) --jobs=2 --output-sync=target verify-processes verify-contracts test-browser test-faults schedules \
-		TRIALS=10 SCHEDULES=18000
-	$(MAKE) demo CHAIN=embedded SEED=1
-	$(MAKE) demo CHAIN=ganache SEED=2
+# --- stress tests -----------------------------------------------------------------------------------------------------
 
-# $(call in_turn,TARGETS): one after the other, with the time that each took.
-in_turn = for suite in $(1); do begun=$$(date +%s); $(MAKE) --jobs=1 $$suite || exit 1; \
-	echo "$$suite took $$(($$(date +%s) - begun)) s"; done
-
-verify-processes:
-	@$(call in_turn,test-unit test-integration test-slow)
-
-# Not side by side: they share brownie's home and Forge's cache.
-verify-contracts:
-	@$(call in_turn,test-contracts test-contracts-anvil test-contracts-embedded test-forge planted-bugs coverage slither)
-
-test-slow: $(NODE) $(BROWNIE)
-	$(PYTEST) tests/unit tests/integration -m slow --ignore=tests/unit/collective/test_many_schedules.py
-
-# Schedules of faults for the All-Reduce, on all cores (20,000 take a quarter of an hour of processor time). `make verify`
-# runs 20,000, of which 2,000 are among the unit tests.
-SCHEDULES ?= 20000
-schedules: $(NODE)
-	HYDRA_SCHEDULES=$(SCHEDULES) $(PY) -m pytest -n auto tests/unit/collective/test_many_schedules.py
-
-# The dashboard in a real Chromium, with a wallet of the test's own; skipped where there is none.
-test-browser: $(NODE)
-	$(PY) -m pytest -rs tests/browser
-
-# 500 schedules of deaths and faults for the outbox, 250 on each of two chains (a quarter of an hour).
 test-outbox: $(NODE)
-	HYDRA_SCHEDULES=500 $(PY) -m pytest tests/faults/chain
+	HYDRA_SCHEDULES=500 $(PYTEST) tests/faults/chain
 
 fuzz-peers: $(DEV)
-	HYDRA_FUZZ=1000000 $(PY) -m pytest tests/unit/p2p/test_fuzz.py
+	HYDRA_FUZZ=1000000 $(PYTEST) tests/unit/p2p/test_fuzz.py
 
-# The real classes in virtual time.
 simulate-dht: $(DEV)
-	HYDRA_DHT_NODES=$${HYDRA_DHT_NODES:-1000} $(PY) -m pytest -s tests/unit/p2p/dht/test_simulated.py
+	HYDRA_DHT_NODES=$${HYDRA_DHT_NODES:-1000} $(PYTEST) -s tests/unit/p2p/dht/test_simulated.py
 
-# MNIST while 100 things happen to six trainers (half an hour on two busy cores).
 test-chaos: $(NODE)
-	HYDRA_FAULTS=100 HYDRA_SEED=$(SEED) $(PY) -m pytest -s tests/faults/trainer/test_chaos.py
+	HYDRA_FAULTS=100 $(PYTEST) -s tests/faults/trainer/test_chaos.py
 
-# MNIST with two cheats among eight trainers, each way of cheating in turn, and 500 rounds of honest work (ten minutes).
 test-cheats: $(DEV)
-	HYDRA_CHEATS=all $(PY) -m pytest -n auto --dist load -rP tests/unit/validator/audit/test_detection.py \
+	HYDRA_CHEATS=all $(PYTEST) -n auto --dist load -rP tests/unit/validator/audit/test_detection.py \
 		tests/unit/validator/audit/test_adversaries.py
 
-# They kill processes, stop them, and look for what is left. TRIALS deaths, stops and cuts of the network each come in the
-# middle of an All-Reduce.
-TRIALS ?= 100
-test-faults: $(NODE)
-	HYDRA_TRIALS=$(TRIALS) $(PYTEST) tests/faults
-
-# A hundred deaths, stops and cuts of the network each, of leaders and others, while 4 members add up 100 MB (half an hour).
 recovery: $(NODE)
 	$(PY) -m benchmarks.recovery --trials 50 --json build/bench-recovery.json
 
-# The demo's economy with more people, while a seeded script breaks whatever it can; runs until the time is over.
-chaos: export HYDRA_SEED = $(SEED)
-chaos: export HYDRA_MINUTES = $(MINUTES)
 chaos: $(NODE)
-	$(PY) -m pytest -s tests/faults/demo/test_economy.py
+	HYDRA_MINUTES=$(MINUTES) $(PYTEST) -s tests/faults/demo/test_economy.py
 
-MINUTES ?= 60
 soak: $(DEV)
 	$(PY) -m benchmarks.soak --minutes $(MINUTES) --json build/bench-soak.json
 
-# --- what is published ----------------------------------------------------------------------------------------------
+# --- release ----------------------------------------------------------------------------------------------------------
 
-# Checks for systems that are not here: the code as a type checker sees it there. Each keeps a cache of its own.
+# Type-check for the platforms and Python versions that the tests do not run on.
 portable: $(DEV)
 	for system in darwin win32; do \
 		$(VENV)/bin/mypy -p hydra_node -p hydra_validator --platform $$system --cache-dir .mypy_cache/$$system || exit 1; done
 	$(VENV)/bin/mypy --python-version 3.13 --cache-dir .mypy_cache/3.13
 
-# The demo is played by the installed wheel alone, in an environment and a folder of its own. Where on this machine the
-# wheel was installed from (direct_url.json) is nobody's business: the list of components would say it.
+# The installed wheel runs the demo in a clean environment. direct_url.json is removed because it would put a local
+# path into the SBOM.
 release: portable
 	rm -rf dist $(RELEASE)
 	$(PYTHON) -m venv $(RELEASE)/tools
@@ -244,12 +246,12 @@ release: portable
 
 FORGE_HOME = $(PY) scripts/brownie_home.py
 
-# Each function and revert, and random moves of everybody with the books checked after each.
+# Unit tests of each function and revert, and invariant tests.
 test-forge: $(NODE)
 	$(FORGE_HOME)
 	$(PY) scripts/forge.py test
 
-# Whether a bug in the contracts would be noticed by the invariants.
+# Check that the invariant tests detect injected bugs.
 planted-bugs: $(NODE)
 	$(FORGE_HOME)
 	$(PY) scripts/planted_bugs.py
@@ -278,6 +280,8 @@ gas: $(BROWNIE) $(NODE)
 	$(PY) scripts/brownie_home.py
 	HYDRA_GAS_TABLE=write $(BROWNIE_RUN) test tests/contracts/test_gas.py --network hydra-test
 
+# --- documentation and benchmarks -------------------------------------------------------------------------------------
+
 docs: $(DEV)
 	$(PIP) -e '.[docs]'
 	NO_MKDOCS_2_WARNING=1 $(PY) -m mkdocs build --strict --quiet
@@ -285,10 +289,10 @@ docs: $(DEV)
 
 # A folder of anomaly-detection sets, .npz with X and y; without it that benchmark is left out.
 ANOMALIES ?= ../shared/data/adbench
-# A text of a megabyte, likewise.
+# About 1 MB of text; also optional.
 TEXT ?= ../shared/data/tinyshakespeare.txt
 
-# Where the page of all results goes; docs has the one that is published.
+# Output directory of the report; the published one is in docs/reference.
 REPORT ?= build
 
 bench: export HYDRA_OTHERS := $(CURDIR)/$(OTHERS_VENV)/bin/python

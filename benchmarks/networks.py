@@ -53,13 +53,13 @@ def ip(*arguments: str) -> None:
     """Run `ip`. Raises NamespacesUnavailableError with its stderr on failure."""
     done = subprocess.run(["ip", *arguments], check=False, capture_output=True, text=True)
     if done.returncode:
-        raise NamespacesUnavailableError(f"ip {' '.join(arguments)}: {done.stderr.strip()}")
+        raise NamespacesUnavailableError(f"network namespaces: ip {' '.join(arguments)}: {done.stderr.strip()}")
 
 
 def _setns(namespace: int) -> None:
     """Move this thread into the network namespace given by a file descriptor."""
     if ctypes.CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET):
-        raise NamespacesUnavailableError(f"setns: {os.strerror(ctypes.get_errno())}")
+        raise NamespacesUnavailableError(f"network namespaces: setns: {os.strerror(ctypes.get_errno())}")
 
 
 class Network(ABC):

@@ -109,7 +109,7 @@ def load() -> dict[str, str]:
     for name, value in found.items():
         require(name)
         if not isinstance(value, str):
-            raise InvalidConfigError(f"{name} in {path} must be a string", remedy=f"hydra-node config set {name} VALUE")
+            raise InvalidConfigError(f"{name} in {path} must be a string", remedy="quote its value in the file")
     return found
 
 

@@ -31,8 +31,8 @@ from hydra_node.demo.runner import Demo, DemoOptions, Network
 from hydra_node.devnet.supervisor import Participant, Supervisor
 from hydra_node.storage.blockstore.store import BlockStore
 from tests.support.chain.fault_proxy import FaultProxy, Plan
+from tests.support.seeds import SEED
 
-SEED = int(os.environ.get("HYDRA_SEED", "1"))
 MINUTES = float(os.environ.get("HYDRA_MINUTES", "0"))
 CHAOS_PARTICIPANTS = Participants(
     contributors=(*PARTICIPANTS.contributors, Role("honest-c", "contributor", 10 * HYDRA)),
@@ -70,7 +70,8 @@ REQUIRED_CHECKS = (
 
 pytestmark = [
     pytest.mark.timeout(60 * MINUTES + 1200),
-    pytest.mark.skipif("HYDRA_MINUTES" not in os.environ, reason="a run of its own: make chaos"),
+    pytest.mark.stress,
+    pytest.mark.skipif("HYDRA_MINUTES" not in os.environ, reason="stress test: make chaos"),
 ]
 
 

@@ -20,9 +20,9 @@ from hydra_node.training.data.sampler_state import SamplerState
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.journal.journal import Journal
 from tests.support.paths import SHARED_DATA
+from tests.support.seeds import SEED
 from tests.support.training.chaos import Trainer, faults
 from tests.support.training.trainers import FIRST_TRAINER, World, is_
-from tests.support.seeds import SEED
 
 DATA = SHARED_DATA
 FAULTS = int(os.environ.get("HYDRA_FAULTS", "6"))

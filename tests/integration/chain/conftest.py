@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.devnet.chains import PROGRAMS, ChainNotInstalledError, ChainSpec, LocalChain, launch
-from tests.support.chain.network import Network
+from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, LocalChain, launch
 from tests.support.chain.backends import BACKENDS
+from tests.support.chain.network import Network
 
 
 def running(kind: str, directory: Path, block_time: int = 0) -> Iterator[LocalChain]:

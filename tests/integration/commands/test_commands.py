@@ -121,6 +121,7 @@ BAD_FILES: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("kind", BAD_FILES)
+@pytest.mark.slow
 def test_invalid_data_is_rejected_before_sending(hydra: Command, balances: Balances, tmp_path: Path, kind: str) -> None:
     path = tmp_path / "data.npz"
     BAD_FILES[kind](path)
@@ -133,6 +134,7 @@ def test_invalid_data_is_rejected_before_sending(hydra: Command, balances: Balan
     assert balances() == before
 
 
+@pytest.mark.slow
 def test_unknown_ids_are_reported(hydra: Command, tmp_path: Path) -> None:
     assert_error(hydra("campaign", "show", "99"), "99", "campaign list")
     assert_error(hydra("job", "show", "99"), "99", "job list")
@@ -174,6 +176,7 @@ def test_a_private_key_is_imported_from_a_file_and_never_shown(hydra: Command, t
     assert "1111" not in done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_a_recovery_phrase_is_imported_from_a_file_and_never_shown(tmp_path: Path) -> None:
     (tmp_path / "words").write_text("Test test test test test test test test test test test junk\n")
     words = ("--mnemonic-file", str(tmp_path / "words"))
@@ -245,6 +248,7 @@ OVERSPENDING = {
 
 
 @pytest.mark.parametrize("kind", OVERSPENDING)
+@pytest.mark.slow
 def test_insufficient_balance_fails_before_prompt(hydra: Command, tmp_path: Path, kind: str) -> None:
     assert_error(
         hydra(*(reference(tmp_path) if part == "FILE" else part for part in OVERSPENDING[kind])), "999", "devnet fund"
@@ -252,6 +256,7 @@ def test_insufficient_balance_fails_before_prompt(hydra: Command, tmp_path: Path
 
 
 @pytest.mark.parametrize(("field", "value"), [("classes", 5), ("shape", [8, 9])])
+@pytest.mark.slow
 def test_spec_dataset_mismatch_fails_before_prompt(
     home: Path, hydra: Command, tmp_path: Path, field: str, value: object
 ) -> None:
@@ -275,6 +280,7 @@ BAD_CAMPAIGNS = {
 
 
 @pytest.mark.parametrize("case", BAD_CAMPAIGNS)
+@pytest.mark.slow
 def test_invalid_campaign_is_rejected_before_escrow(
     hydra: Command, balances: Balances, tmp_path: Path, case: str
 ) -> None:
@@ -293,6 +299,7 @@ BAD_JOBS: dict[str, tuple[list[str], str]] = {
 
 
 @pytest.mark.parametrize("case", BAD_JOBS)
+@pytest.mark.slow
 def test_invalid_job_is_rejected_before_escrow(hydra: Command, balances: Balances, case: str) -> None:
     before = balances()
     options, named = BAD_JOBS[case]
@@ -339,6 +346,7 @@ def test_export_does_not_overwrite_a_file(home: Path, hydra: Command, tmp_path: 
 
 
 @pytest.mark.parametrize(("noun", "kind"), [("campaign", Kind.CAMPAIGN), ("job", Kind.TRAINING)])
+@pytest.mark.slow
 def test_unset_terms_are_not_shown_as_zeros(home: Path, hydra: Command, noun: str, kind: Kind) -> None:
     number = open_escrow(home, kind)
     shown = hydra(noun, "show", number).stdout
@@ -403,6 +411,7 @@ UNUSABLE = {
 
 @pytest.mark.parametrize("kind", UNUSABLE)
 @pytest.mark.parametrize("where", ["below a file", "in /proc"])
+@pytest.mark.slow
 def test_unusable_directory_is_reported(tmp_path: Path, kind: str, where: str) -> None:
     (tmp_path / "file").write_text("")
     folder = tmp_path / "file" / "sub" if where == "below a file" else Path("/proc/hydra")
@@ -418,6 +427,7 @@ def test_corrupt_keystore_is_reported(tmp_path: Path) -> None:
     assert str(keystore) in listed.stderr
 
 
+@pytest.mark.slow
 def test_only_wallet_is_the_default(tmp_path: Path) -> None:
     assert run_in(tmp_path, "wallet", "new", "bob").returncode == 0
     assert_error(run_in(tmp_path, "balance"), "no RPC endpoint configured")
@@ -437,6 +447,7 @@ def test_wallet_list_shows_full_addresses(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("content", [b"\xff\xfe\x00binary", b"", b"not a key", b"0x" + b"1" * 500, b"x" * 5000])
 @pytest.mark.parametrize(("option", "kind"), [("--key-file", "private key"), ("--mnemonic-file", "recovery phrase")])
+@pytest.mark.slow
 def test_invalid_key_file_is_rejected(tmp_path: Path, content: bytes, option: str, kind: str) -> None:
     (tmp_path / "key").write_bytes(content)
     assert_error(run_in(tmp_path, "wallet", "import", "old", option, str(tmp_path / "key")), kind)
@@ -447,6 +458,7 @@ def test_duplicate_wallet_name_fails_before_password_prompt(hydra: Command) -> N
     assert_error(hydra("wallet", "new", "me", password=None), "exists")
 
 
+@pytest.mark.slow
 def test_second_machine_joins_through_config(home: Path, hydra: Command, tmp_path: Path) -> None:
     status = last_line(hydra("devnet", "status", "--json").stdout)
     deployment = str(home / "devnet" / "deployment.json")

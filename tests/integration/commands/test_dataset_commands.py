@@ -28,6 +28,8 @@ from hydra_node.storage.ipld.cid import Cid, Codec
 from hydra_node.training.config.presets import digits_spec
 from tests.support.commands import PASSWORD, entry_of, node, run_in
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = items.Schema("u1", (2, 2), 16, 10)
 FEATURES = np.arange(24, dtype=np.uint8).reshape(6, 2, 2)
 
@@ -147,7 +149,6 @@ async def test_commands_use_the_running_local_node(tmp_path: Path, versions: tup
     assert (tmp_path / "file").read_bytes() == content
 
 
-@pytest.mark.slow
 def test_sealed_dataset_grant_revoke_and_open(tmp_path: Path) -> None:
     node_folder = tmp_path / "nodes" / "me"
     store, ring = BlockStore(node_folder / "store"), KeyRing(SecretStore(node_folder / "keys"))

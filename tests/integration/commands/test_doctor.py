@@ -26,6 +26,8 @@ from hydra_node.p2p.transport.manager import TransportOptions
 from hydra_node.p2p.transport.peerstore import write_json
 from tests.support.commands import PASSWORD, Command, run_in
 
+pytestmark = pytest.mark.slow
+
 
 def items(text: str) -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = json.loads(text)["items"]

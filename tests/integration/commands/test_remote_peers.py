@@ -13,6 +13,8 @@ import pytest
 from benchmarks.networks import NamespacesUnavailableError, Switch
 from tests.support.commands import run_in
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def network() -> Iterator[Switch]:

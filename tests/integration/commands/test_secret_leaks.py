@@ -19,6 +19,8 @@ import pytest
 from hydra_node.devnet import network_file
 from tests.support.commands import run_in
 
+pytestmark = pytest.mark.slow
+
 KEY = "5e1f" * 16
 PASSWORD = "swordfish between two mirrors"
 WRONG = "swordfish between three mirrors"

@@ -5,7 +5,11 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from tests.support.commands import Command
+
+pytestmark = pytest.mark.slow
 
 
 def test_list_and_show(hydra: Command) -> None:

@@ -10,6 +10,8 @@ import pytest
 from hydra_node.devnet import bootstrap_peer
 from hydra_node.p2p.address import PeerAddress
 
+pytestmark = pytest.mark.slow
+
 
 def test_restart_reuses_the_address_unless_the_port_is_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("HYDRA_LISTEN", raising=False)

@@ -19,7 +19,6 @@ from hydra_node.chain.rpc.clock import chain_time, wait_until
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import (
-    PROGRAMS,
     ChainFailedError,
     ChainNotInstalledError,
     ChainSpec,
@@ -32,6 +31,7 @@ from hydra_node.devnet.chains import (
     wait_ready,
 )
 from hydra_node.devnet.lifecycle import DevnetCorruptError, down, status, up
+from tests.support.chain.backends import BACKENDS
 from tests.support.chain.rpc import InterceptedRpc
 
 
@@ -44,7 +44,7 @@ def started(kind: str, directory: Path, block_time: int = 0) -> LocalChain:
         pytest.skip(str(error))
 
 
-@pytest.mark.parametrize("kind", PROGRAMS)
+@pytest.mark.parametrize("kind", BACKENDS)
 def test_contracts_deploy_without_an_admin(kind: str, tmp_path: Path) -> None:
     with started(kind, tmp_path) as chain:
         rpc = Rpc(chain.rpc_url)
@@ -72,7 +72,7 @@ def test_contracts_deploy_without_an_admin(kind: str, tmp_path: Path) -> None:
     assert chain.process.returncode is not None
 
 
-@pytest.mark.parametrize("kind", PROGRAMS)
+@pytest.mark.parametrize("kind", BACKENDS)
 def test_time_advances_without_transactions(kind: str, tmp_path: Path) -> None:
     with started(kind, tmp_path, block_time=1) as chain:
         rpc = Rpc(chain.rpc_url)
@@ -148,7 +148,7 @@ def test_startup_failure_reports_the_cause(tmp_path: Path) -> None:
         launch(ChainSpec("embedded", data=tmp_path), tmp_path / "log")
 
 
-@pytest.mark.parametrize("kind", PROGRAMS)
+@pytest.mark.parametrize("kind", BACKENDS)
 def test_devnet_keeps_its_contracts_across_restarts(kind: str, tmp_path: Path) -> None:
     directory = tmp_path / "devnet"
     assert not status(directory).running

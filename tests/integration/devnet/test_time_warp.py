@@ -11,15 +11,16 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time, wait_until
 from hydra_node.devnet import time_warp
-from hydra_node.devnet.chains import PROGRAMS, ChainNotInstalledError, ChainSpec, launch
+from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, launch
 from hydra_node.devnet.time_warp import TimeWarp
+from tests.support.chain.backends import BACKENDS
 
 WINDOW = 500
 FAR = 100
 """Seconds: less than a window, more than the test takes."""
 
 
-@pytest.mark.parametrize("kind", PROGRAMS)
+@pytest.mark.parametrize("kind", BACKENDS)
 async def test_completed_window_is_skipped(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     try:
         chain = launch(ChainSpec(kind, block_time=1), tmp_path / "log")

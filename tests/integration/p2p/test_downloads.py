@@ -102,6 +102,7 @@ def leaves_of(node: Served, file: Cid) -> list[Cid]:
     return [cid for cid in node.store().walk(file) if cid != file]
 
 
+@pytest.mark.slow
 async def test_the_seeder_sends_little_more_than_one_copy(tmp_path: Path) -> None:
     data = data_of(10 * MB)
     async with swarm(tmp_path, 6, cap=3) as (seeder, *leechers):
@@ -124,6 +125,7 @@ async def bandwidth(node: Served) -> dict[str, int]:
     return found
 
 
+@pytest.mark.slow
 async def test_all_finish_when_the_seeder_dies_as_soon_as_the_swarm_has_every_block(tmp_path: Path) -> None:
     data = data_of(10 * MB, 1)
     async with swarm(tmp_path, 5, cap=2) as (seeder, *leechers):

@@ -16,6 +16,7 @@ from hydra_node.storage.blockstore.fetching import FetchingReader
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
+from tests.support.seeds import SEED
 
 IMPORTER = """
     import io, random, sys
@@ -90,7 +91,7 @@ def _work(store: BlockStore, source: BlockStore, seed: int, told: int) -> None:
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="forks")
 def test_kills_at_200_random_points_of_import_collection_and_fetch_lose_nothing(tmp_path):
-    draw = random.Random(5)
+    draw = random.Random(5 * SEED)
     promised: set[Cid] = set()
     for round_ in range(200):
         reader, writer = os.pipe()

@@ -95,6 +95,7 @@ async def test_three_processes_match_a_single_process_bitwise(tmp_path: Path, st
     assert slow < 0.5 * fastest, "the throttled machine did not get less"
 
 
+@pytest.mark.slow
 async def test_torchrun_ranks_act_as_one_member(tmp_path: Path) -> None:
     spec = SPEC.model_copy(update={"steps": 15})
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2", "--no-python"]

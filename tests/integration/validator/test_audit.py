@@ -22,7 +22,7 @@ from hydra_node.jobs.job import load, swarm_id
 from hydra_node.p2p.identity import Identity
 from hydra_node.training.config.spec import make
 from hydra_validator.audit.verify import verify
-from tests.support.chain.projection_check import assert_books_are_the_contracts
+from tests.support.chain.projection_check import assert_projection_matches_contracts
 from tests.support.validator.audited_job import FEE, RATE, enlisted, open_job, post, publish_dataset
 from tests.support.validator.training_round import Swarm, Vector
 from tests.support.validator.validators import HYDRA, World, digits_files, eventually, quiet, running_world
@@ -121,4 +121,4 @@ async def test_honest_trainers_are_paid_and_the_cheat_is_banned(world: World) ->
             gains = await claim_everything(world.client(name), host.ipfs)
             assert sum(gains.amounts.values()) <= FEE, "one false verdict costs the fee of its round and of the last"
         assert [validator.stop() for validator in validators] == [130, 130]
-        await asyncio.to_thread(assert_books_are_the_contracts, sponsor)
+        await asyncio.to_thread(assert_projection_matches_contracts, sponsor)

@@ -144,5 +144,3 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
     assert len(facts["nearest_in_the_reference"]) == 5 and facts["picture"]
     assert [validator.stop() for validator in honest] == [130, 130]
     await asyncio.to_thread(assert_projection_matches_contracts, sponsor_client)
-
-

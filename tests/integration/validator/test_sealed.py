@@ -22,8 +22,8 @@ from hydra_node.campaigns.sponsor import Sponsor, read_reference
 from hydra_node.campaigns.submit import Submitter, prepare
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import dataset, sealing
+from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.host import Host
-from hydra_node.storage.errors import KeyMissingError
 from tests.support.validator.validators import HYDRA, TERMS, World, digits_files, eventually, quiet, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
@@ -58,16 +58,16 @@ async def test_judges_open_everything_and_the_sponsor_what_it_paid_for(world: Wo
             submission = await submitter.submit(prepare(policy, files["honest"], "CC0-1.0"))
             assert (await submitter.outcome(submission)).accepted >= 100
         # The contributor is gone: the judges have the keys too.
-        cid = await sponsor.dataset_of(campaign)
+        cid = await sponsor.build_dataset(campaign)
 
         manifest = await asyncio.to_thread(dataset.load_manifest, host.ipfs, cid)
         (entry,) = manifest.entries
         payload = await asyncio.to_thread(host.ipfs.cat, entry.payload)
         assert sealing.is_sealed(payload)
         ring = KeyRing(SecretStore(host.directory / "keys"))
-        keys = ring.keys_to(entry.payload)
+        keys = ring.get_keys(entry.payload)
         assert keys is not None and not keys.master and set(keys.items) == set(entry.accepted)
-        data = await asyncio.to_thread(partial(dataset.load, host.ipfs, cid, keys_to=ring.keys_to))
+        data = await asyncio.to_thread(partial(dataset.load, host.ipfs, cid, get_keys=ring.get_keys))
         with np.load(files["honest"]) as arrays:
             assert (data.features * 16 == arrays["X"][data.origins[:, 1]]).all()
         with pytest.raises(KeyMissingError):
@@ -79,10 +79,10 @@ async def test_judges_open_everything_and_the_sponsor_what_it_paid_for(world: Wo
                 await exchange.obtain(campaign, entry.payload, 3, sealing.unpack(payload).open)
             ring.grant(entry.payload, world.client("stranger").address)
             assert await exchange.unlock(manifest, 30) == 1
-            assert exchange.ring.keys_to(entry.payload) == keys
+            assert exchange.ring.get_keys(entry.payload) == keys
 
         own_folder = world.folder / "honest" / "node"
-        assert await asyncio.to_thread(forget_submission, contributor, own_folder, submission) == 1
+        assert await asyncio.to_thread(forget_submission, contributor, own_folder, secrets, submission) == 1
         judges = [SecretStore(world.folder / name / "data" / "keys") for name in ("validator-a", "validator-b")]
         await eventually(lambda: not any(judge.pending() for judge in judges), "the judges to destroy the keys")
     assert await asyncio.to_thread(renewed, world, node, str(cid)) == {

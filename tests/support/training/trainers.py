@@ -15,7 +15,8 @@ from sklearn.datasets import load_digits
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient, connect
-from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
+from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
+from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.logs import Event as ChainEvent
 from hydra_node.chain.rewards.tree import Reward, RewardTree
@@ -31,7 +32,6 @@ from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import TrainingSpec
 from tests.support.chain.snapshots import deployed_chain
-from hydra_node.chain.deployment import Deployment
 
 HYDRA = 10**18
 SPONSOR, VALIDATOR = 1, 2

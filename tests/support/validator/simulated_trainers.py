@@ -22,7 +22,7 @@ from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol.events import Action, Event
 from hydra_node.collective.protocol.keys import DOMAIN, IdentityKeys
 from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.runtime.result_buffer import add_up
+from hydra_node.collective.runtime.result_buffer import reduce_shard
 from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.piece import measure
 from hydra_node.p2p.identity import Identity, verify
@@ -97,7 +97,7 @@ class VirtualSwarm:
             adversary = cheats.get(peer)
             journal = self._exit.enter_context(Journal(folder / peer))
             manner = WorkerOptions(adversary=adversary)
-            workload = self._exit.enter_context(TrainingWorkload(spec, data, peer, manner=manner, journal=journal))
+            workload = self._exit.enter_context(TrainingWorkload(spec, data, peer, options=manner, journal=journal))
             kind = adversary.member_class() if adversary is not None else Member
             member = kind(
                 peer,
@@ -107,7 +107,7 @@ class VirtualSwarm:
                 options,
                 is_banned=self.banned.__contains__,
                 until=spec.steps,
-                outlook=workload.outlook,
+                constraints=workload.constraints,
             )
             workload.lineage = partial(_lineage, member)
             self.trainers[peer] = Trainer(member, workload, journal, adversary)
@@ -156,10 +156,10 @@ class VirtualSwarm:
                 self._at(self._now + TRAVELLING, lambda: self._feed(to, ev.Received(peer, message)))
                 return
             case ev.Sum():
-                total = add_up(action, np.empty(action.length, "<f4"), CODECS["fp32"])
+                total = reduce_shard(action, np.empty(action.length, "<f4"), CODECS["fp32"])
                 self._at(self._now + TRAVELLING, lambda: self._feed(peer, ev.Summed(action, total)))
                 return
-            case ev.AskContribution(step):
+            case ev.RequestContribution(step):
                 adversary = trainer.adversary
                 seconds = COMPUTING + (adversary.delay(step) if isinstance(adversary, Patient) else 0.0)
             case _:
@@ -170,19 +170,19 @@ class VirtualSwarm:
     async def _work(self, workload: TrainingWorkload, action: Action) -> Event:
         """As the driver does it."""
         match action:
-            case ev.AskPlan(step, members, telemetry):
+            case ev.RequestPlan(step, members, telemetry):
                 return ev.Planned(step, workload.plan(step, members, telemetry))
-            case ev.AskContribution(step, ranges):
+            case ev.RequestContribution(step, ranges):
                 if workload.training.step != step:
                     return ev.Tick()
                 done = await workload.contribute(step, ranges)
                 return ev.Contributed(step, ranges, done, measure(done.vector, len(done.vector)))
             case ev.Apply(committed):
-                return ev.Applied(committed.step, await workload.apply(committed), workload.outlook)
-            case ev.AskState():
-                return ev.StateTaken(*await workload.state())
+                return ev.Applied(committed.step, await workload.apply(committed), workload.constraints)
+            case ev.RequestSnapshot():
+                return ev.SnapshotTaken(*await workload.state())
             case ev.Restore(step, state):
-                return ev.Restored(step, await workload.restore(step, state), workload.outlook)
+                return ev.Restored(step, await workload.restore(step, state), workload.constraints)
         raise AssertionError(f"{action} is no work")
 
     def _at(self, when: float, action: Callable[[], None]) -> None:

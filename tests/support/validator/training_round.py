@@ -23,7 +23,7 @@ from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine import compute
 from hydra_node.training.engine.state import TrainState
-from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, bare
+from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, to_segment_entry
 from hydra_node.training.models import factory
 from hydra_validator.audit.certified_log import Promise
 
@@ -140,7 +140,7 @@ class Swarm:
             removed={},
             previous_digest=self.head,
         )
-        proof = certificate.encode(certificate.of_takeover(made, me, IdentityKeys(founder)))
+        proof = certificate.encode(certificate.sign_takeover(made, me, IdentityKeys(founder)))
         self.views.append(JournalView(EPOCH_VIEWS, record.encode(made), proof))
         self.here, self.view = [founder], EPOCH_VIEWS
         self.head, self.height = record.digest(made), self.height + 1
@@ -165,7 +165,7 @@ class Swarm:
             first=first,
             last=self.job.steps - 1 if last is None else last,
             views=tuple(self.views),
-            entries=tuple(bare(entry) for entry in entries),
+            entries=tuple(to_segment_entry(entry) for entry in entries),
             results=str(cid_of(files.results)),
             contributions=str(cid_of(files.contributions)) if files.contributions else "",
         )
@@ -175,7 +175,7 @@ class Swarm:
         here = self.here
         peers = tuple(str(identity.peer_id) for identity in here)
         step, batch = self.state.step, self.job.global_batch
-        cuts = [self.state.ledger.cursor + batch * i // len(peers) for i in range(len(peers) + 1)]
+        cuts = [self.state.sampler_state.cursor + batch * i // len(peers) for i in range(len(peers) + 1)]
         ranges = {peer: ((cuts[i], cuts[i + 1]),) for i, peer in enumerate(peers)}
         parts = [self.spoil(step, peer, self._gradient(peer, ranges[peer])) for peer in peers]
         counts = tuple(cuts[i + 1] - cuts[i] for i in range(len(peers)))
@@ -197,7 +197,7 @@ class Swarm:
         )  # fmt: skip
         proof = self.certificate(made, here)
         before = self.state.digest()
-        self.state.apply(result, self.state.ledger.after(ranges, peers, batch))
+        self.state.apply(result, self.state.sampler_state.after(ranges, peers, batch))
         for cheat in self.cheats.values():
             cheat.learn(result)
         for peer, part in zip(peers, parts, strict=True):
@@ -224,7 +224,7 @@ class Swarm:
 
     def _signature(self, who: Identity, step: int, ranges: record.Ranges, count: int, digest: bytes) -> bytes:
         peer = str(who.peer_id)
-        message = record.binding_message(self.swarm, step, peer, 1, ranges, count, digest)
+        message = record.commitment_message(self.swarm, step, peer, 1, ranges, count, digest)
         return bytes(64) if peer == self.unsigned else IdentityKeys(who).sign(message)
 
     def certificate(self, made: Record, voters: list[Identity]) -> bytes:

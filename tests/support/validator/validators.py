@@ -19,13 +19,14 @@ from sklearn.datasets import load_digits
 
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
+from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
-from hydra_node.devnet.chains import ChainSpec, LocalChain, launch
+from hydra_node.devnet.chains import LocalChain
 from hydra_node.devnet.time_warp import TimeWarp
+from tests.support.chain.snapshots import deployed_chain
 
 HYDRA = 10**18
 PASSWORD = "a password of a test"
@@ -179,13 +180,11 @@ async def eventually(
     return found
 
 
-def running_world(folder: Path, **parameters: int) -> Iterator[World]:
-    """A chain of one block a second with the contracts on it."""
-    with launch(ChainSpec("embedded", block_time=1), folder / "chain.log") as chain:
+def running_world(folder: Path, *, block_time: int = 1, **parameters: int) -> Iterator[World]:
+    """Yield a world on its own chain, and kill its validators afterward."""
+    with deployed_chain(folder, Parameters(**{"thaw_seconds": 30, **parameters}), block_time=block_time) as chain:
         rpc = Rpc(chain.rpc_url, chain_id=chain.chain_id)
-        sender = Sender(rpc, Wallet.from_key(chain.deployer_key()), folder / "deployer")
-        deployment = deploy(rpc, sender, folder / "deployment.json", Parameters(**{"thaw_seconds": 30, **parameters}))
-        world = World(folder, chain, rpc, deployment)
+        world = World(folder, chain, rpc, Deployment.load(folder / "deployment.json"))
         try:
             yield world
         finally:

@@ -15,7 +15,7 @@ from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.chain.enums import State
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.chain.wallet.signatures import signer_of
+from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.datasets.sealing import Keys
 from hydra_node.storage.ipld.cid import Cid, Codec
 
@@ -121,7 +121,7 @@ def test_a_ring_holds_the_keys_of_the_largest_submission(tmp_path: Path) -> None
 
 def test_request_signer_is_recovered() -> None:
     wallet = Wallet.create()
-    assert signer_of(b"a request", wallet.sign_message(b"a request")) == wallet.address
-    assert signer_of(b"another", wallet.sign_message(b"a request")) != wallet.address
-    assert signer_of(b"a request", bytes(65)) is None
-    assert signer_of(b"a request", b"short") is None
+    assert recover_signer(b"a request", wallet.sign_message(b"a request")) == wallet.address
+    assert recover_signer(b"another", wallet.sign_message(b"a request")) != wallet.address
+    assert recover_signer(b"a request", bytes(65)) is None
+    assert recover_signer(b"a request", b"short") is None

@@ -29,6 +29,7 @@ from hydra_node.p2p.transport.frames import (
     encode_control,
     encode_head,
 )
+from tests.support.seeds import SEED
 
 COUNT = int(os.environ.get("HYDRA_FUZZ", "10000")) // 2
 GROWTH = 64 * 1024 * 1024
@@ -69,7 +70,7 @@ def frames(draw: random.Random) -> Iterator[bytes]:
 
 
 def test_no_frame_breaks_the_reader() -> None:
-    draw = random.Random(5)
+    draw = random.Random(5 * SEED)
     before = psutil.Process().memory_info().rss
     reader, dropped = FrameReader(LIMITS), 0
     for _, frame in zip(range(COUNT), frames(draw), strict=False):
@@ -103,7 +104,7 @@ class NullTransport(asyncio.DatagramTransport):
 
 
 async def test_no_datagram_breaks_a_node() -> None:
-    draw = random.Random(6)
+    draw = random.Random(6 * SEED)
     now = 1_700_000_000.0
     storage = RecordStore()
     protocol = rpc.DhtProtocol(Identity.generate(), storage, lambda: now, wait=0.1, cooldown=1.0)

@@ -17,7 +17,7 @@ from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.keys import DOMAIN
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.record import GENESIS_VIEW, NO_DIGEST, Record, StepRecord, View, ViewRecord
-from hydra_node.collective.protocol.ruling import Rule, no_chain
+from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
 from hydra_node.collective.tensor.sharding import layout
 from hydra_node.p2p.identity import verify
 from hydra_node.training.journal.journal import SegmentDocument, SegmentEntry
@@ -89,7 +89,7 @@ class CertifiedLog:
     trainers: Collection[str]
     steps: int
     spool: Spool
-    rule: Rule = no_chain
+    rule: RulingProvider = no_chain
     _after: dict[bytes, dict[bytes, _Candidate]] = field(default_factory=dict)  # by digest of the record before
     _results: set[bytes] = field(default_factory=set)  # by digest
     _log: Log | None = None

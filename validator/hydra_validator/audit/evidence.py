@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from hydra_node.chain.events.logs import Event
-from hydra_node.collective.protocol.ruling import Rule, no_chain
+from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
 from hydra_node.errors import HydraError
 from hydra_node.jobs.job import Job
 from hydra_node.storage.errors import StorageError, TooLargeError
@@ -64,7 +64,7 @@ class Evidence:
         report: Report,
         *,
         seed: Callable[[Event], bytes],
-        rule: Rule = no_chain,
+        rule: RulingProvider = no_chain,
     ) -> None:
         self.job = job
         self._ipfs = ipfs
@@ -248,7 +248,7 @@ class Evidence:
         """Take in what is at a place, from now on kept and served. Raises StorageError."""
         part = range(place.at * self._spool.width, (place.at + 1) * self._spool.width)
         self._spool.add(
-            await asyncio.to_thread(self._ipfs.keep_part, Cid.parse(place.cid), part, timeout=FETCH_SECONDS)
+            await asyncio.to_thread(self._ipfs.pin_range, Cid.parse(place.cid), part, timeout=FETCH_SECONDS)
         )
 
     async def _fetch(self, cid: str, limit: int) -> bytes:

@@ -26,7 +26,7 @@ class ExactModel:
         torch.nn.utils.vector_to_parameters(torch.from_numpy(parameters.astype(np.float64)), self._parameters)
         self._flat.module.train()
         total = np.zeros(len(parameters), np.float64)
-        for start in range(0, len(samples), self._flat.chunk):
+        for start in range(0, len(samples), self._flat.micro_batch_size):
             loss = self._flat.losses(samples, start)[0].sum() / len(samples)
             parts = torch.autograd.grad(loss, self._parameters)
             total += torch.cat([part.reshape(-1) for part in parts]).numpy()

@@ -199,7 +199,7 @@ class Auditor:
         state, stopped = self._state_before(steps, places[0]), ""
         for step, peers in zip(steps[state.step : places[-1] + 1], todo[state.step :], strict=False):
             try:
-                ledger = state.ledger.after(step.ranges, step.contributors, self._spec.global_batch)
+                ledger = state.sampler_state.after(step.ranges, step.contributors, self._spec.global_batch)
             except InvalidPlanError as bad:
                 stopped = str(bad)
                 break
@@ -222,7 +222,7 @@ class Auditor:
         from hydra_node.training.engine import compute
         from hydra_validator.audit.fp64_reference import ExactModel
 
-        batch = self._samples.drawn(self._order, step.ranges.get(peer, ()))
+        batch = self._samples.draw(self._order, step.ranges.get(peer, ()))
         sent = self._vector(step.digests[peer])
         truth = compute.gradient(self._model, state.parameters, batch).vector
         error, least = distance(sent, truth), TOLERANCES[self._spec.precision][0]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from hydra_node.campaigns.policy import FEWEST_ITEMS
+from hydra_node.campaigns.policy import MIN_ITEMS
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,7 +12,7 @@ class Rule:
     """Every constant that decides an item's fate. Fractions are (numerator, denominator).
 
     The values were chosen on scikit-learn's digits and, for validity, on the sets that benchmarks/data_quality.py was
-    first run on; none depends on a campaign. docs/explanation/scoring.md says what each does and what it costs honest data.
+    first run on; none depends on a campaign. docs/explanation/scoring.md gives the effect of each on honest data.
     """
 
     name: str = "hydra-score-3"
@@ -33,7 +33,7 @@ class Rule:
     derived_low: int = 20  # hundredths of honest items that have a low rank: a submission must not surely have ...
     derived_share: int = 30  # ... more than so many hundredths ...
     derived_half_deviations: int = 3  # ... by so many halves of a standard deviation
-    least_items: int = FEWEST_ITEMS  # a submission with fewer good ones cannot show that it was not made from others
+    least_items: int = MIN_ITEMS  # a submission with fewer good ones cannot show that it was not made from others
     least_accepted: tuple[int, int] = (1, 10)  # a submission with fewer good items earns nothing
     bonus: int = 25  # hundredths that items of the class rarest in the reference earn more
     buckets: int = 64  # the best score of an item

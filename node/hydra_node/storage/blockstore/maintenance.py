@@ -65,6 +65,6 @@ class Maintenance:
                 if root in await asyncio.to_thread(self._store.wanted):  # it may have been removed during the fetch
                     await asyncio.to_thread(self._store.pin, root)
         except (HydraError, OSError) as error:  # OSError covers timeouts and a full disk
-            _log.warning("%s is not complete yet: %s", root, error or "timed out")
+            _log.warning("%s is not complete yet: %s", root, str(error) or "timed out")
             return False
         return True

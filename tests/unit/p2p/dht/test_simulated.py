@@ -190,6 +190,7 @@ def test_partition_heals_through_one_bridge_node() -> None:
     World(seed=2).run(scenario)
 
 
+@pytest.mark.stress
 @pytest.mark.skipif(not NODES, reason="make simulate-dht")
 @pytest.mark.timeout(7200)
 def test_large_network_survives_an_hour_of_churn() -> None:

@@ -86,3 +86,14 @@ async def test_fetch_is_retried_after_a_full_disk(tmp_path, monkeypatch):
     async with running(store, FetchingReader(store, fetch)):
         await until(lambda: not store.wanted())
     assert store.pins() == {cid: PinMode.RECURSIVE}
+
+
+async def test_a_timeout_is_logged_with_its_reason(tmp_path, caplog):
+    async def fetch(*wanted: Cid) -> None:
+        raise TimeoutError
+
+    store = BlockStore(tmp_path)
+    store.want(Cid.of(Codec.RAW, b"wanted"))
+    async with running(store, FetchingReader(store, fetch)):
+        await until(lambda: "not complete yet" in caplog.text)
+    assert "timed out" in caplog.text

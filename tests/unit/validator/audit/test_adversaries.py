@@ -17,8 +17,8 @@ import torch
 
 from hydra_node.jobs.admission import Roster
 from hydra_node.p2p.identity import PeerId
-from hydra_node.testing.adversaries.gradients import CHEATS, Adversary, Compute
-from hydra_node.testing.adversaries.members import MEMBERS
+from hydra_node.testing.adversaries.gradients import ATTACKS, Adversary, Compute
+from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
 from hydra_node.training.config.deterrence import required_rate, rounds_until_caught
 from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.data.samples import Samples
@@ -41,7 +41,7 @@ PAY, PENALTY = 10, 600  # of a sample, of a cheat
 HONEST = PAY * SHARE * STEPS
 TERMS = Terms(chain_id=1, job_id=7, rate_per_sample=PAY, audit_fee=0)
 SEEDS = range(8)
-GRADIENT_CHEATS = sorted(set(CHEATS) - {"slow", *MEMBERS})
+GRADIENT_CHEATS = sorted(set(ATTACKS) - {"slow", *PROTOCOL_ATTACKS})
 Shows = Callable[[Promise], bool]
 
 

@@ -19,7 +19,7 @@ from sklearn.datasets import load_digits
 
 from hydra_node.jobs.admission import Roster
 from hydra_node.p2p.identity import PeerId
-from hydra_node.testing.adversaries.gradients import CHEATS
+from hydra_node.testing.adversaries.gradients import ATTACKS
 from hydra_node.training.config.deterrence import rounds_until_caught
 from hydra_node.training.config.model_config import MlpSpec
 from hydra_node.training.config.presets import digits_spec
@@ -46,7 +46,7 @@ ROSTER = Roster({PeerId(peer): wallet_of(peer) for peer in PEERS}, {})
 TERMS = Terms(chain_id=1, job_id=7, rate_per_sample=10, audit_fee=0)
 LEFT_OUT = {"equivocate", "slow"}
 """Their contributions never count: they lose the pay, and no stake."""
-KINDS = sorted(CHEATS) if EVERYTHING else ["censor", "equivocate", "false-sum"]
+KINDS = sorted(ATTACKS) if EVERYTHING else ["censor", "equivocate", "false-sum"]
 
 pytestmark = pytest.mark.timeout(1200)
 

@@ -44,7 +44,7 @@ class Store:
             raise TooLargeError(f"{cid} is too large")
         return self.content[cid]
 
-    def keep_part(self, cid: Cid, part: range, *, timeout: float) -> bytes:
+    def pin_range(self, cid: Cid, part: range, *, timeout: float) -> bytes:
         self.parts.append((cid, part.start))
         if cid not in self.content:
             raise ContentNotFoundError(f"{cid} is nowhere")

@@ -31,7 +31,7 @@ def test_the_gradient_in_float64_is_the_one_in_float32_but_for_rounding(family: 
     job = spec(model=MODELS[family], shape=shape, classes=7)
     random = np.random.default_rng(1)
     data = Samples(random.integers(0, 7, (40, *shape)).astype(np.float32), random.integers(0, 7, 40))
-    batch = data.drawn(Sampler(1, 40), [(0, 30)])
+    batch = data.draw(Sampler(1, 40), [(0, 30)])
     model = compute.FlatModel.of(job)
     short, exact = compute.gradient(model, model.vector(), batch).vector, ExactModel(job)
     found = distance(short, exact.gradient(model.vector(), batch))
