@@ -1,4 +1,4 @@
-# Brownie runs with HOME=.home, which scripts/brownie_home.py makes: the npm compiler, Ganache on a free port.
+# Brownie runs with HOME=.home, where scripts/brownie_home.py configures the solc from npm and a free port for Ganache.
 project_structure:
   build: build/brownie
   interfaces: build/interfaces

@@ -1,4 +1,4 @@
-"""The packages import what pyproject.toml asks for: nothing comes along by luck, nothing is asked for in vain."""
+"""pyproject.toml has no missing or unused dependencies."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from importlib.metadata import packages_distributions
 from tests.support.paths import ROOT
 
 NEVER_IMPORTED = {"coincurve"}
-"""Found by eth-keys, which signs far slower without it."""
+"""Loaded by eth-keys as a much faster signing backend."""
 OPTIONAL = {"ray"}
-"""Imported only when a person asks for it."""
+"""Optional dependencies, imported on demand."""
 
 
 def canonical(name: str) -> str:
@@ -21,7 +21,7 @@ def canonical(name: str) -> str:
 
 
 def imported(source: str) -> set[str]:
-    """The top-level names of the modules that a source imports, anywhere in it."""
+    """Return the top-level names of all modules imported anywhere in `source`."""
     modules: set[str] = set()
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
@@ -31,7 +31,7 @@ def imported(source: str) -> set[str]:
     return {module.partition(".")[0] for module in modules}
 
 
-def test_every_imported_library_is_declared_and_every_declared_one_imported() -> None:
+def test_declared_dependencies_match_imports() -> None:
     declared = {
         canonical(re.split(r"[\[<>=!~; ]", requirement)[0])
         for requirement in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
@@ -45,5 +45,5 @@ def test_every_imported_library_is_declared_and_every_declared_one_imported() ->
     assert declared - {name for names in used.values() for name in names} - NEVER_IMPORTED == set()
 
 
-def test_an_import_inside_a_function_counts() -> None:
+def test_function_level_imports_are_detected() -> None:
     assert imported("def f():\n    import eth_abi.abi\n    from rlp import encode\n") == {"eth_abi", "rlp"}

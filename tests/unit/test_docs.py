@@ -1,4 +1,4 @@
-"""What the documentation says to type is understood, and its links lead somewhere."""
+"""Documented commands parse, and relative links resolve."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NAMES = [str(page.relative_to(ROOT)) for page in PAGES]
 
 
 def commands_in(text: str) -> Iterator[list[str]]:
-    """The words of each call of our programs in the shell blocks of a page, without what the shell does with it."""
+    """Yield the argv of each Hydra command in a page's bash blocks, without the surrounding shell syntax."""
     for block in re.findall(r"```bash\n(.*?)```", text, re.DOTALL):
         for line in block.replace("\\\n", " ").splitlines():
             for part in re.findall(r"(?:^|;|do )\s*(hydra-(?:node|validator) [^;|&>]*)", line):
@@ -29,35 +29,35 @@ def commands_in(text: str) -> Iterator[list[str]]:
 
 
 def parse(command: Any, words: list[str]) -> None:
-    """Read a command line as the program would, without running it."""
+    """Parse a command line without running it."""
     with command.make_context(words[0], words[1:]) as context:
-        below = getattr(command, "commands", None)
-        if below is not None:
+        subcommands = getattr(command, "commands", None)
+        if subcommands is not None:
             rest = [*context._protected_args, *context.args]
-            parse(below[rest[0]], rest)
+            parse(subcommands[rest[0]], rest)
 
 
 COMMANDS = sorted({shlex.join(words) for page in PAGES for words in commands_in(page.read_text(encoding="utf-8"))})
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_a_command_in_the_documentation_is_understood(command: str) -> None:
+def test_documented_command_parses(command: str) -> None:
     words = shlex.split(command)
     parse(PROGRAMS[words[0]], words)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)
-def test_its_links_lead_somewhere(page: Path) -> None:
+def test_relative_links_resolve(page: Path) -> None:
     words = re.sub(r"```.*?```", "", page.read_text(encoding="utf-8"), flags=re.DOTALL)
     links = re.findall(r"\]\((?!https?:)([^)#\s]+)", words)
     assert [link for link in links if not (page.parent / link).exists()] == []
 
 
-def test_a_command_that_is_not_there_is_noticed() -> None:
+def test_unknown_command_is_rejected() -> None:
     with pytest.raises(KeyError):
         parse(PROGRAMS["hydra-node"], ["hydra-node", "data", "sumbit"])
 
 
-def test_commands_are_found_among_what_the_shell_does() -> None:
+def test_commands_are_extracted_from_loops_and_redirections() -> None:
     page = "```bash\nfor name in a b; do hydra-node balance --wallet $name; done\nhydra-validator run > log &\n```"
     assert list(commands_in(page)) == [["hydra-node", "balance", "--wallet", "$name"], ["hydra-validator", "run"]]
