@@ -1,10 +1,11 @@
 site_name: Hydra
-site_description: Train a model together with people you do not have to trust
+site_description: Decentralized training on untrusted machines and data
 docs_dir: docs
 site_dir: build/site
+use_directory_urls: false  # links work when the site is opened from disk
 theme:
   name: material
-  font: false  # nothing is loaded from elsewhere
+  font: false
   features: [navigation.sections, content.code.copy, search.suggest]
   palette:
     - media: "(prefers-color-scheme: light)"
@@ -12,37 +13,80 @@ theme:
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
       primary: teal
-markdown_extensions: [admonition, toc, tables, fenced_code]
+hooks: [scripts/mkdocs_hooks.py]
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [node, validator]
+          options:
+            filters: ["!^_"]
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+markdown_extensions:
+  - admonition
+  - tables
+  - toc: { permalink: true }
+  - pymdownx.highlight
+  - pymdownx.superfences:
+      custom_fences:  # the theme loads Mermaid from a CDN
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_code_format
 validation:
-  nav: { omitted_files: ignore }
+  nav: { omitted_files: warn }
+  links: { anchors: warn }
+not_in_nav: decisions/0*.md  # listed in decisions/index.md
 nav:
-  - Hydra: index.md
-  - Begin:
-      - Five minutes with Hydra: tutorials/quickstart.md
-      - By hand: tutorials/walkthrough.md
-      - Questions: how-to/faq.md
-  - Take part:
-      - I have data: how-to/contribute-data.md
-      - I have a machine: how-to/run-a-trainer.md
-      - I want a model: how-to/sponsor-a-job.md
-      - I want to validate: how-to/run-a-validator.md
-      - The dashboard: how-to/dashboard.md
-      - Two machines: how-to/lan.md
-      - Other chains, other stores: how-to/other-chains.md
-      - Configuration: reference/configuration.md
-  - How it works:
-      - Architecture: explanation/architecture.md
+  - Home: index.md
+  - Tutorials:
+      - tutorials/quickstart.md
+      - tutorials/walkthrough.md
+  - How-to guides:
+      - how-to/contribute-data.md
+      - how-to/run-a-trainer.md
+      - how-to/sponsor-a-job.md
+      - how-to/run-a-validator.md
+      - how-to/pytorch-loop.md
+      - how-to/dashboard.md
+      - how-to/lan.md
+      - how-to/other-chains.md
+      - how-to/faq.md
+  - Reference:
+      - reference/cli.md
+      - Python API:
+          - Overview: reference/api/index.md
+          - reference/api/swarm.md
+          - reference/api/training.md
+          - reference/api/roles.md
+          - reference/api/collective.md
+          - reference/api/p2p.md
+          - reference/api/storage.md
+          - reference/api/chain.md
+      - reference/configuration.md
+      - reference/training.md
       - Contracts: reference/contracts.md
-      - The chain: explanation/chain.md
-      - Storage: explanation/storage.md
-      - Peers: explanation/p2p.md
-      - All-Reduce: explanation/allreduce.md
-      - Batch shares: explanation/batching.md
-      - Training jobs: reference/training.md
-      - Scores: explanation/scoring.md
-      - Audits: explanation/audit.md
-      - Who may lie: explanation/threat-model.md
-      - Gas: reference/gas.md
-      - How far it goes: explanation/scalability.md
-      - What was aimed at: reference/targets.md
+      - Gas costs: reference/gas.md
+      - Mutation testing: reference/mutants.md
+      - reference/targets.md
       - Benchmarks: reference/benchmarks.md
+      - reference/glossary.md
+  - Explanation:
+      - explanation/architecture.md
+      - explanation/data-flow.md
+      - explanation/training.md
+      - explanation/allreduce.md
+      - explanation/batching.md
+      - explanation/p2p.md
+      - explanation/storage.md
+      - explanation/chain.md
+      - Data scoring: explanation/scoring.md
+      - Audits: explanation/audit.md
+      - Threat model: explanation/threat-model.md
+      - explanation/scalability.md
+      - Design decisions: decisions/index.md

@@ -72,7 +72,7 @@ def newcomer(hydra: Command, home: Path, tmp_path: Path) -> tuple[Path, int]:
     status = json.loads(hydra("devnet", "status", "--json").stdout)
     (tmp_path / "deployment.json").write_bytes((home / "devnet" / "deployment.json").read_bytes())
     given = {"rpc": status["rpc"], "deployment": str(tmp_path / "deployment.json"), "bootstrap": status["peers"][0]}
-    commands = documented_commands("tutorials/quickstart.md", "Joining a network that runs already")
+    commands = documented_commands("tutorials/quickstart.md", "Join an existing network")
     assert [command[:2] for command in commands] == [["config", "set"]] * 3 + [["wallet", "new"]]
     for *words, name, _example in commands[:-1]:
         done = run_in(tmp_path, *words, name, given[name])
@@ -86,7 +86,9 @@ def newcomer(hydra: Command, home: Path, tmp_path: Path) -> tuple[Path, int]:
 def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
     home, count = newcomer
     save(home / "my-digits.npz", 100, 150)
-    listing, showing, submitting, looking = documented_commands("how-to/contribute-data.md", "On the command line")
+    listing, showing, submitting, looking = documented_commands(
+        "how-to/contribute-data.md", "Submit from the command line"
+    )
     assert TITLE in run_in(home, *listing).stdout
     shown = run_in(home, *showing[:-1], campaign).stdout
     assert f"title: {TITLE}" in shown and "commit until: " in shown
@@ -98,7 +100,7 @@ def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
 
 def test_first_training_job(home: Path, newcomer: tuple[Path, int]) -> None:
     folder, count = newcomer
-    (training,) = documented_commands("how-to/run-a-trainer.md", "I have a machine")[:1]
+    (training,) = documented_commands("how-to/run-a-trainer.md", "Start training")[:1]
     made = run_in(home, "dataset", "create", save(folder / "own.npz", 0, 200), "--scale", "16", "--json", password=None)
     job = ("job", "create", "--dataset", json.loads(made.stdout)["cid"], "--reward", "20 HYDRA")
     with started(home, *job, "--steps", "4", "--round-steps", "2", "--min-trainers", "1") as sponsor:
