@@ -1,4 +1,4 @@
-"""The story of docs/explanation/architecture.md on the chain alone, with its cheats, until the books balance."""
+"""The story of docs/explanation/data-flow.md on the chain alone, with its cheats, until the books balance."""
 
 from brownie import reverts
 from merkle import Tree

@@ -309,7 +309,7 @@ def test_an_owner_who_did_not_vote_for_a_false_sum_is_not_blamed() -> None:
 def test_a_false_sum_that_several_groups_worked_on_is_found_and_blamed_on_nobody(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(sharding, "LARGEST", 2)
+    monkeypatch.setattr(sharding, "MAX_GROUP_SIZE", 2)
     sharding.layout.cache_clear()
     try:
         swarm = trained(false_sums={str(identities(3)[2].peer_id): 2})

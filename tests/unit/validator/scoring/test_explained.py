@@ -58,7 +58,7 @@ def test_a_contributor_sees_what_was_measured(published: Published, campaign: Ca
 
 def test_another_file_explains_nothing(published: Published, campaign: Cast, tmp_path: Path) -> None:
     file = saved(tmp_path, campaign.submissions[0].items)
-    with pytest.raises(NoSuchItemError, match="not what submission 5 held"):
+    with pytest.raises(NoSuchItemError, match="does not match submission 5"):
         measures(published, campaign.reference, 5, 0, file)
 
 
