@@ -12,6 +12,7 @@ import hmac
 import ipaddress
 import secrets
 import socket
+import time
 from collections.abc import Awaitable, Callable
 from typing import Final, NoReturn
 
@@ -46,7 +47,7 @@ class AccessControl:
     def __init__(self, secret: str) -> None:
         self._secret = secret.encode()
         self._session = secrets.token_urlsafe(32)
-        self._login_lock = asyncio.Lock()
+        self._next_attempt = 0.0
 
     @web.middleware
     async def check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -81,11 +82,15 @@ class AccessControl:
         return hmac.compare_digest(request.cookies.get(_cookie_name(request), "").encode(), self._session.encode())
 
     async def _matches(self, given: str) -> bool:
-        # Correct guesses queue too; otherwise the lack of an immediate response would reveal a wrong one.
-        async with self._login_lock:
-            if not (matches := hmac.compare_digest(given.encode(), self._secret)):
-                await asyncio.sleep(FAILED_LOGIN_DELAY)
-        return matches
+        """Check a guess, or raise 429 right after a wrong one. Existing sessions are never throttled."""
+        if time.monotonic() < self._next_attempt:
+            raise web.HTTPTooManyRequests(text="Too many failed logins. Try again.", headers={hdrs.RETRY_AFTER: "1"})
+        if hmac.compare_digest(given.encode(), self._secret):
+            return True
+        # The deadline enforces the limit, since a disconnect cancels the sleep. Clients that wait never hit it.
+        self._next_attempt = time.monotonic() + FAILED_LOGIN_DELAY
+        await asyncio.sleep(FAILED_LOGIN_DELAY)
+        return False
 
 
 def is_allowed_host(host: str) -> bool:

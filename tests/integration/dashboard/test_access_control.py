@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import http.client
-import time
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any
@@ -76,12 +75,19 @@ async def test_bearer_token_authentication(fetch: Fetch) -> None:
     assert text == "the chain was asked"
 
 
-async def test_login_and_bearer_guesses_share_one_rate_limit(fetch: Fetch, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 0.2)
-    started = time.monotonic()
-    guesses = [fetch("GET", "/metrics", {"Authorization": f"Bearer {guess}"}) for guess in range(2)]
-    await asyncio.gather(*guesses, fetch("GET", "/login?secret=guess"))
-    assert time.monotonic() - started > 0.55
+async def test_disconnecting_does_not_bypass_the_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 3600)
+    async with server.Dashboard(NoChain(), None, SECRET).running("127.0.0.1", 0) as port, asyncio.timeout(30):
+        correct = partial(asyncio.to_thread, raw, port, "GET", "/metrics", {"Authorization": f"Bearer {SECRET}"})
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer guess\r\n\r\n")
+        while (await correct())[0] != 429:
+            pass
+        writer.write_eof()
+        await reader.read()
+        writer.close()
+        assert (await correct())[0] == 429
+        assert (await asyncio.to_thread(raw, port, "GET", "/login?secret=guess", {}))[0] == 429
 
 
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:1"])
