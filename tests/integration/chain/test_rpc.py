@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 GOOD = {"jsonrpc": "2.0", "id": 0, "result": "0x539"}
 ACCOUNT = "0x2c7536E3605D9C16a7a3D7b1898e529396a65c23"
+HASH = "0x" + "12" * 32
+BLOCK = {"number": "0x1", "hash": HASH, "timestamp": "0x7"}
 Answer = tuple[int, bytes]
 
 
@@ -74,6 +76,9 @@ def test_unreachable_endpoint_gives_a_one_line_error(unused_port: int) -> None:
         (503, b""),
         (200, b'{"jsonrpc": "2.0", "res'),
         (500, b"<html>"),
+        (200, b'{"error": {"code": -32005, "message": "d\xe9bit"}}'),
+        (200, b'{"error": {"message": "\xc3'),
+        *(answer({**GOOD, "result": result}) for result in (None, "0x", "ok", [], {})),
         answer({"jsonrpc": "2.0", "id": 0, "error": {"code": -32005, "message": "limit exceeded"}}),
         answer({"jsonrpc": "2.0", "id": 0, "error": {"code": 429, "message": "too many requests"}}),
     ],
@@ -208,5 +213,26 @@ def test_offchain_lookup_is_an_ordinary_revert() -> None:
 
 
 def test_proof_of_authority_block_is_accepted() -> None:
-    with server([answer({**GOOD, "result": {"timestamp": "0x7", "extraData": "0x" + "ab" * 97}})]) as (url, _):
+    with server([answer({**GOOD, "result": {**BLOCK, "extraData": "0x" + "ab" * 97}})]) as (url, _):
         assert chain_time(Rpc(url)) == 7
+
+
+def test_nonstandard_fields_that_hydra_does_not_read_are_ignored() -> None:
+    block = {**BLOCK, "uncles": None, "miner": "0x0", "difficulty": "0x", "nonce": HASH, "baseFeePerGas": None}
+    receipt = dict.fromkeys(("blockNumber", "transactionIndex", "status", "gasUsed"), "0x1")
+    odd = {"blockHash": HASH, "transactionHash": HASH, "logs": [], "contractAddress": "", "type": "legacy"}
+    with server([answer({**GOOD, "result": result}) for result in (block, receipt | odd)]) as (url, _):
+        assert chain_time(Rpc(url)) == 7
+        assert Rpc(url).w3.eth.get_transaction_receipt(HASH)["status"] == 1
+
+
+@pytest.mark.parametrize("block", [None, {"hash": HASH}, {**BLOCK, "timestamp": "soon"}])
+def test_malformed_head_block_is_retried(block: object) -> None:
+    with server([answer({**GOOD, "result": result}) for result in (block, BLOCK)]) as (url, _):
+        assert chain_time(Rpc(url)) == 7
+
+
+def test_send_with_a_malformed_result_is_not_repeated() -> None:
+    with server([answer({**GOOD, "result": "ok"})]) as (url, asked), pytest.raises(RpcUnavailableError):
+        Rpc(url).w3.eth.send_raw_transaction(b"signed")
+    assert asked == ["eth_sendRawTransaction"]

@@ -20,7 +20,8 @@ class Rpc:
         timeout: Maximum seconds that one attempt waits for the endpoint.
 
     Attributes:
-        w3: The `Web3` instance. Its requests raise the same errors as `request`.
+        w3: The `Web3` instance. Its requests raise the same errors as `request`. Blocks and receipts contain only the
+            fields that Hydra reads; `request` returns them in full.
 
     Raises:
         UnknownEndpointError: A URL is malformed.

@@ -17,20 +17,23 @@ import random
 import threading
 import time
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, cast
 from urllib.parse import SplitResult, urlsplit
 
+import msgspec
 import requests
 from eth_abi.codec import ABICodec
 from eth_abi.decoding import StringDecoder
 from eth_abi.registry import registry
 from web3 import HTTPProvider, Web3
-from web3.middleware import ExtraDataToPOAMiddleware
+from web3.middleware import FormattingMiddlewareBuilder
 from web3.providers import BaseProvider, JSONBaseProvider
 from web3.types import RPCEndpoint, RPCResponse
 
 from hydra_node.chain.rpc.endpoints import ChainInfo, EndpointPool
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError
+from hydra_node.chain.rpc.schema import RESULTS, parse_result
 
 INITIAL_TIMEOUT = 2.0
 INITIAL_BACKOFF = 0.05
@@ -52,7 +55,9 @@ for _name in (HTTPProvider.logger.name, "urllib3.connectionpool", "urllib3.conne
 
 def create_web3(provider: BaseProvider | None = None) -> Web3:
     """Return a `Web3` without ENS or the default middleware, which add requests. It is offline without a provider."""
-    w3 = Web3(provider or BaseProvider(), middleware=[ExtraDataToPOAMiddleware], ens=cast(Any, None))
+    formatters = {method: partial(parse_result, method, ()) for method in RESULTS}
+    middleware = FormattingMiddlewareBuilder.build(result_formatters=formatters)
+    w3 = Web3(provider or BaseProvider(), middleware=[middleware], ens=cast(Any, None))
     # Solidity does not validate UTF-8, so with strict decoding anyone could emit a log that stops every reader.
     lenient = cast(Any, registry).copy()
     lenient.unregister_decoder("string")
@@ -117,13 +122,14 @@ class FailoverProvider(JSONBaseProvider):
                 check_timeout = INITIAL_TIMEOUT * _TIMEOUT_FACTOR ** min(state.failures, 16)
                 self._check_health(index, min(check_timeout, self._timeout))
             response = self._http[index].attempt(method, params, timeout)
+            _validate(method, params, response)
         except (NoResponseError, UnknownEndpointError):
             with self._lock:
                 self._endpoints = self._endpoints.record_failure(index, time.monotonic())
             raise
         head = response.get("result") if method == "eth_blockNumber" else None
         with self._lock:
-            self._endpoints = self._endpoints.record_success(index, int(str(head), 16) if head else 0)
+            self._endpoints = self._endpoints.record_success(index, int(str(head), 0) if head else 0)
         return _unwrap(method, response)
 
     def _check_health(self, index: int, timeout: float) -> None:
@@ -184,7 +190,7 @@ class HttpEndpoint:
             self._local.session = requests.Session()
             self._local.session.trust_env = self._host not in _LOOPBACK  # ignore HTTP_PROXY for a local chain
         # A provider's timeout is fixed, so each attempt gets its own. The session keeps the connection alive.
-        provider = HTTPProvider(
+        provider = _LenientHTTPProvider(
             self._url, {"timeout": timeout}, self._local.session, exception_retry_configuration=None
         )
         token = _in_request.set(True)
@@ -221,6 +227,21 @@ class HttpEndpoint:
 
     def _not_json_rpc(self) -> UnknownEndpointError:
         return UnknownEndpointError(f"{self.name} is not a JSON-RPC endpoint", remedy="check the RPC URL")
+
+
+class _LenientHTTPProvider(HTTPProvider):
+    @staticmethod
+    def decode_rpc_response(raw_response: bytes) -> RPCResponse:
+        # Error messages and truncated bodies may be invalid UTF-8, which does not make the endpoint unusable.
+        return cast(RPCResponse, json.loads(raw_response.decode(errors="replace")))
+
+
+def _validate(method: str, params: Any, response: RPCResponse) -> None:
+    if response.get("error") is None:
+        try:
+            parse_result(method, params, response.get("result"))
+        except msgspec.ValidationError as error:
+            raise NoResponseError(f"malformed result of {method}: {error}") from None
 
 
 def _unwrap(method: str, response: RPCResponse) -> Any:

@@ -1,0 +1,66 @@
+"""The parts of JSON-RPC results that Hydra reads.
+
+web3.py converts every field of a result and raises built-in exceptions for any that it cannot, long after the provider
+could have failed over. Results are therefore validated on arrival, and web3.py sees only the validated fields.
+"""
+
+from typing import Annotated, Any, NotRequired, TypedDict
+
+import msgspec
+
+_Quantity = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{1,64}\Z")] | int
+_Data = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]*\Z")]
+_Hash = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{64}\Z")]
+_Address = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{40}\Z")]
+
+
+class _Block(TypedDict):
+    number: _Quantity
+    hash: _Hash
+    timestamp: _Quantity
+    baseFeePerGas: NotRequired[_Quantity]
+
+
+class _Mined(TypedDict):
+    blockHash: _Hash
+    blockNumber: _Quantity
+    transactionHash: _Hash
+    transactionIndex: _Quantity
+
+
+class _Log(_Mined):
+    address: _Address
+    topics: list[_Hash]
+    data: _Data
+    logIndex: _Quantity
+    removed: NotRequired[bool | None]
+
+
+class _Receipt(_Mined):
+    status: _Quantity
+    gasUsed: _Quantity
+    logs: list[_Log]
+    contractAddress: NotRequired[_Address]
+
+
+RESULTS: dict[str, Any] = {
+    **dict.fromkeys(("eth_blockNumber", "eth_chainId", "eth_getBalance", "eth_getTransactionCount"), _Quantity),
+    **dict.fromkeys(("eth_estimateGas", "eth_gasPrice", "eth_maxPriorityFeePerGas"), _Quantity),
+    **dict.fromkeys(("eth_call", "eth_getCode"), _Data),
+    **dict.fromkeys(("eth_getBlockByHash", "eth_getBlockByNumber"), _Block | None),
+    "eth_getLogs": list[_Log],
+    "eth_getTransactionReceipt": _Receipt | None,
+    "eth_sendRawTransaction": _Hash,
+}
+
+
+def parse_result(method: str, params: Any, result: Any) -> Any:
+    """Return the fields of `result` that Hydra reads. Raises `msgspec.ValidationError` if one is malformed."""
+    if method not in RESULTS:
+        return result
+    if isinstance(result, dict):
+        # Nodes spell an absent field as null or "", and some return blocks and receipts that are still pending.
+        result = {name: value for name, value in result.items() if value not in (None, "")}
+        result = result if result.keys() & {"hash", "blockHash"} else None
+    always_exists = method == "eth_getBlockByNumber" and "latest" in params
+    return msgspec.convert(result, _Block if always_exists else RESULTS[method])
