@@ -8,6 +8,7 @@ from typing import TypeVar
 import pytest
 
 from scripts.ci import ALL
+from tests.support.paths import ROOT
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
@@ -20,8 +21,11 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Reject slow tests that no long suite would run."""
+    """Reject tests that no make target would run."""
+    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
     for item in items:
+        if item.get_closest_marker("stress") and item.nodeid.partition("::")[0] not in makefile:
+            raise pytest.UsageError(f"{item.nodeid} is a stress test without a target in the Makefile")
         parts = item.nodeid.split("/")
         if parts[0] == "tests" and item.get_closest_marker("slow") and ALL.isdisjoint(parts[2:3]):
             raise pytest.UsageError(f"{item.nodeid} is slow but in no long suite; add its directory to scripts/ci.py")
