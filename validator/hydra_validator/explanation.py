@@ -16,11 +16,11 @@ from hydra_validator.scoring.score import seed_of
 
 
 class NoSuchItemError(HydraError):
-    """A submission or an item that the report does not speak of, or a file that is not what was submitted."""
+    """The submission or item is not in the report, or the file does not match the submission."""
 
 
 def verdict(found: Published, submission: int, item: int) -> dict[str, Any]:
-    """What the validators agreed on about the item. Raises NoSuchItemError."""
+    """Return an item's published verdict and score. Raises NoSuchItemError."""
     entry = _entry(found, submission)
     if entry.fault:
         raise NoSuchItemError(f"submission {submission} was not scored: {entry.fault}")
@@ -41,7 +41,7 @@ def verdict(found: Published, submission: int, item: int) -> dict[str, Any]:
 def measures(
     found: Published, reference: Sequence[items.Item], submission: int, item: int, file: Path
 ) -> dict[str, Any]:
-    """Each signal's number and the nearest items of the reference, measured on the contributor's file.
+    """Recompute an item's signals and nearest reference items from the contributor's file.
 
     Raises NoSuchItemError when the file is not the one that was submitted.
     """
@@ -53,9 +53,9 @@ def measures(
         )
     measured = explain(own[item], reference, schema, seed=seed_of(found.report.seed, found.job))
     facts: dict[str, Any] = {
-        "strangeness": _beside(measured.strangeness),
-        "distance_to_the_nearest": _beside(measured.nearest),
-        "doubt_about_the_label": _beside(measured.doubt),
+        "strangeness": _format_with_threshold(measured.strangeness),
+        "distance_to_the_nearest": _format_with_threshold(measured.nearest),
+        "doubt_about_the_label": _format_with_threshold(measured.doubt),
         "novelty": f"{measured.novelty} of {RULE.buckets}",
         "nearest_in_the_reference": [
             f"item {each.place} (label {each.label}) at {each.distance}" for each in measured.neighbours
@@ -69,7 +69,7 @@ def measures(
     return facts
 
 
-def _beside(measured: tuple[int, int]) -> str:
+def _format_with_threshold(measured: tuple[int, int]) -> str:
     return f"{measured[0]}, accepted up to {measured[1]}"
 
 

@@ -33,16 +33,16 @@ CONSENT = "consent-differs"
 
 _ITEM_OVERHEAD = 64  # bytes of a packed item beyond its features
 _PAYLOAD_OVERHEAD = 64 * 1024
-_AT_ONCE = 4  # payloads fetched at the same time: bounds memory
+_MAX_CONCURRENT_FETCHES = 4  # bounds memory use
 
 
 class NoSpecificationError(HydraError):
-    """A job that the chain does not know, or whose document is not in the store."""
+    """The job does not exist on this chain."""
 
 
 @dataclass(frozen=True, slots=True)
 class Gathered:
-    """Everything `score_campaign` takes, and what each submission revealed."""
+    """The inputs of `score_campaign`, and each submission's revealed items root and CID."""
 
     policy: CampaignPolicy
     reference: tuple[items.Item, ...]
@@ -51,9 +51,9 @@ class Gathered:
 
 
 def revealed(watch: Watch, job_id: int, opened: Event) -> list[Event]:
-    """The reveals that count in the round opened by `opened`, in the order of their commits.
+    """Return the reveals included in the round `opened`, in commit order.
 
-    Revealed before the round was opened and not revoked by then: later events would make validators differ.
+    Reveals and revocations after the round opened are ignored, so that all validators score the same inputs.
     """
 
     def before(event: Event) -> bool:
@@ -73,8 +73,7 @@ def revealed(watch: Watch, job_id: int, opened: Event) -> list[Event]:
 
 
 async def fetch_policy(watch: Watch, ipfs: IpfsClient, job_id: int) -> CampaignPolicy:
-    """The campaign's policy, checked against the hash on chain, and served from now on: the report is read with it when
-    the sponsor has gone. Raises NoSpecificationError, InvalidPolicyError, StorageError."""
+    """Fetch, verify and pin a campaign's policy. Raises NoSpecificationError, InvalidPolicyError, StorageError."""
     opened = watch.first("JobOpened", "JobEscrow", jobId=job_id)
     if opened is None:
         raise NoSpecificationError(f"job {job_id} was never opened on this chain")
@@ -88,25 +87,25 @@ async def fetch_policy(watch: Watch, ipfs: IpfsClient, job_id: int) -> CampaignP
 async def gather(
     watch: Watch, ipfs: IpfsClient, exchange: KeyExchange, job_id: int, opened: Event, *, max_items: int, timeout: float
 ) -> Gathered:
-    """Policy, reference and payloads of a campaign; payloads that cannot be had within `timeout` s in all are faults.
+    """Fetch a campaign's policy, reference set and payloads, using `exchange` for the keys of sealed ones.
 
-    `exchange` gets the keys to sealed ones. Policy and reference are needed by everybody: their absence raises, and the
-    caller tries again.
+    Payloads not fetched within a total of `timeout` seconds are marked as faults. A missing policy or reference set
+    raises instead, so that the caller retries.
     """
     policy = await fetch_policy(watch, ipfs, job_id)
     place = Cid.parse(policy.reference)
     packed = await asyncio.to_thread(ipfs.cat, place, _limit(policy, MAX_REFERENCE))
     reference = items.unpack(packed, schema=policy.item_schema).items
-    # Kept and served: scores are explained by it when the sponsor has gone.
+    # Explaining scores requires the policy and the reference set, even after the sponsor goes offline.
     await asyncio.to_thread(ipfs.pin, place)
     reveals = revealed(watch, job_id, opened)
     deadline = time.monotonic() + timeout
-    gate = asyncio.Semaphore(_AT_ONCE)
+    gate = asyncio.Semaphore(_MAX_CONCURRENT_FETCHES)
 
     async def one(event: Event) -> Submission:
         submission_id, contributor = int(event.args["submissionId"]), str(event.args["contributor"]).lower()
         found: tuple[items.Item, ...] = ()
-        fault = _refusal(policy, event, max_items)
+        fault = _rejection_reason(policy, event, max_items)
         if not fault:
             async with gate:
                 found, fault = await _fetch(ipfs, exchange, policy, event, deadline)
@@ -122,8 +121,8 @@ async def gather(
     )
 
 
-def _refusal(policy: CampaignPolicy, event: Event, max_items: int) -> str:
-    """Why a submission is not even fetched, or ""."""
+def _rejection_reason(policy: CampaignPolicy, event: Event, max_items: int) -> str:
+    """Return the reason to reject a submission without fetching it, or an empty string."""
     if not 0 < int(event.args["itemCount"]) <= min(max_items, policy.max_items):
         return TOO_MANY
     if bytes(event.args["licenceHash"]) not in {hashlib.sha256(text.encode()).digest() for text in policy.licences}:
@@ -136,7 +135,7 @@ def _refusal(policy: CampaignPolicy, event: Event, max_items: int) -> str:
 async def _fetch(
     ipfs: IpfsClient, exchange: KeyExchange, policy: CampaignPolicy, event: Event, deadline: float
 ) -> tuple[tuple[items.Item, ...], str]:
-    """(items, "") or ((), why not); `deadline` by the monotonic clock."""
+    """Return (items, "") on success and ((), fault) on failure. `deadline` is in monotonic time."""
     timeout = deadline - time.monotonic()
     if timeout <= 0:
         return (), UNAVAILABLE
@@ -152,16 +151,16 @@ async def _fetch(
         if policy.sealed:
             found = await _unseal(exchange, policy, event, packed, deadline)
         else:
-            # Items are refused one by one when they are scored: one bad item costs nobody the others.
+            # Scoring validates items individually, so one invalid item does not void the submission.
             unpacked = await asyncio.to_thread(items.unpack, packed, schema=policy.item_schema, check_items=False)
             found = unpacked.items
     except KeyMissingError:
         return (), NO_KEYS
     except StorageError:
         return (), MALFORMED
-    fault = await asyncio.to_thread(_difference, event, found)
+    fault = await asyncio.to_thread(_commitment_fault, event, found)
     if not fault:
-        # Kept and served: the dataset is made of it, and its contributor may be gone by then.
+        # The contributor may be offline by the time the dataset is built.
         await asyncio.to_thread(ipfs.pin, cid)
     return (() if fault else found), fault
 
@@ -169,7 +168,7 @@ async def _fetch(
 async def _unseal(
     exchange: KeyExchange, policy: CampaignPolicy, event: Event, packed: bytes, deadline: float
 ) -> tuple[items.Item, ...]:
-    """The items of a sealed payload, with keys from its contributor or from another judge."""
+    """Decrypt a sealed payload with keys from its contributor or another validator."""
     sealed = await asyncio.to_thread(sealing.unpack, packed, schema=policy.item_schema)
     cid = Cid.parse(str(event.args["cid"]))
     held = await asyncio.to_thread(exchange.ring.get_keys, cid)
@@ -177,8 +176,8 @@ async def _unseal(
     return await asyncio.to_thread(sealed.open, keys)
 
 
-def _difference(event: Event, found: tuple[items.Item, ...]) -> str:
-    """In what the items differ from those that were committed to, or ""."""
+def _commitment_fault(event: Event, found: tuple[items.Item, ...]) -> str:
+    """Return the fault if the items do not match their commitment, or an empty string."""
     if len(found) != int(event.args["itemCount"]):
         return COUNT_DIFFERS
     if items.root([items.item_hash(item) for item in found]) != bytes(event.args["itemsRoot"]):

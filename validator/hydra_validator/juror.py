@@ -17,18 +17,18 @@ from hydra_node.logs import bind_context
 from hydra_validator.watch import Report, Watch
 
 RETRY_SECONDS = 2.0
-LAST_SECONDS = 30
-"""Of the time to vote: whoever has not voted by its end loses stake."""
-_NOT_YET = frozenset(
+VOTE_MARGIN_SECONDS = 30
+"""Stop waiting for missing data this long before the deadline, since a juror that does not vote is slashed."""
+_TRANSIENT_REVERTS = frozenset(
     {"WrongDisputeState", "AnswersOpen", "DrawPending", "AlreadyVoted", "VotesClosed", "VotesOpen", "NotJuror"}
 )
-"""What the chain says when another was faster, or the newest block was not the one that we saw."""
+"""Reverts caused by a lost race or a stale view of the chain."""
 
 
 class Juror:
     """Follows the disputes of one deployment.
 
-    `holds` says of a job whether its newest result is right; None if too much is missing to tell.
+    `holds(job_id)` returns whether a job's latest result is valid, or None if the data is unavailable.
     """
 
     def __init__(self, watch: Watch, holds: Callable[[int], Awaitable[bool | None]], report: Report) -> None:
@@ -38,7 +38,7 @@ class Juror:
         self._report = report
 
     async def run(self) -> None:
-        """Follow every dispute until cancelled; a failure in one never stops another."""
+        """Follow all disputes until canceled. A failure in one does not affect the others."""
         seen: set[int] = set()
         async with asyncio.TaskGroup() as group:
             while True:
@@ -57,14 +57,14 @@ class Juror:
             try:
                 await self._advance(dispute_id, job_id)
             except RevertedError as error:
-                if error.error_name not in _NOT_YET:
+                if error.error_name not in _TRANSIENT_REVERTS:
                     self._report("dispute_failed", str(error), {"job": job_id, "dispute": dispute_id})
             except HydraError as error:
                 self._report("dispute_failed", str(error), {"job": job_id, "dispute": dispute_id})
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _advance(self, dispute_id: int, job_id: int) -> None:
-        """Does what is due now, if anything is."""
+        """Send the dispute's next transaction, if one is due."""
         disputes, now = self._client.disputes, self._watch.now
         dispute = await asyncio.to_thread(disputes.dispute, dispute_id)
         if dispute.state == DisputeState.DRAWING:
@@ -73,9 +73,9 @@ class Juror:
         elif dispute.state == DisputeState.VOTING:
             if now >= dispute.vote_end or dispute.voted == dispute.jurors:
                 await asyncio.to_thread(disputes.resolve, dispute_id)
-            elif self._is_asked(dispute_id):
+            elif self._must_vote(dispute_id):
                 holds = await self._holds(job_id)
-                if holds is None and self._watch.now < dispute.vote_end - LAST_SECONDS:
+                if holds is None and self._watch.now < dispute.vote_end - VOTE_MARGIN_SECONDS:
                     return
                 uphold = holds is not False
                 await asyncio.to_thread(disputes.vote, dispute_id, uphold)
@@ -83,8 +83,8 @@ class Juror:
                 fields = {"job": job_id, "dispute": dispute_id, "uphold": uphold}
                 self._report("voted", f"job {job_id}: the disputed result is {shown}", fields)
 
-    def _is_asked(self, dispute_id: int) -> bool:
-        """Whether this validator is on the newest jury, and has not voted there."""
+    def _must_vote(self, dispute_id: int) -> bool:
+        """Return whether this validator is on the latest jury and has not voted yet."""
         me = self._client.address.lower()
         events = self._watch.all("JurySeated", "Voted")
         mine = [event for event in events if event.args["disputeId"] == dispute_id]

@@ -18,12 +18,12 @@ from hydra_validator.scoring.report import Report, verify
 
 
 class NotFinalError(HydraError):
-    """The campaign's scores are not settled: what they rest on is not told yet."""
+    """The campaign's scores are not final yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class Published:
-    """A campaign whose scores nobody can dispute any more."""
+    """A campaign's policy and final scoring report."""
 
     job: int
     policy: CampaignPolicy
@@ -33,7 +33,7 @@ class Published:
 async def fetch(client: ChainClient, host: Host, job: int) -> Published:
     """Fetch and check the report of campaign `job` and its policy.
 
-    Raises NotFinalError, InvalidReportError, NoSuchCampaignError, and the store's errors.
+    Raises NotFinalError, InvalidReportError, NoSuchCampaignError, StorageError.
     """
     history = client.history
     policy = await fetch_policy(client, host, history, job)
@@ -50,6 +50,6 @@ async def fetch(client: ChainClient, host: Host, job: int) -> Published:
 
 
 async def fetch_reference(host: Host, policy: CampaignPolicy) -> tuple[items.Item, ...]:
-    """The sponsor's reference set, from the sponsor or a validator. Raises the store's errors."""
+    """Fetch the reference set from the sponsor or a validator. Raises StorageError."""
     packed = await asyncio.to_thread(host.ipfs.cat, Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
     return items.unpack(packed, schema=policy.item_schema).items

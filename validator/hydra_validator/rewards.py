@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 
 def split(reward: int, weights: Sequence[int]) -> list[int]:
-    """floor(reward x weight / all weights) each: in proportion, and rounding favours the contract.
+    """Split `reward` in proportion to `weights`, rounding down so that the sum never exceeds it.
 
     >>> split(100, [1, 1, 1])
     [33, 33, 33]

@@ -29,12 +29,12 @@ from hydra_validator.watch import DeadlinePassedError, Report, Watch
 
 FETCH_SHARE = 0.4  # of the commit window, for payloads to arrive; the rest is for scoring and committing
 RETRY_SECONDS = 2.0
-LONGEST_RETRY_SECONDS = 30.0
+MAX_RETRY_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """What a validator commits to, and later shows."""
+    """A validator's committed result and the salt needed to reveal it."""
 
     root: bytes
     total: int
@@ -66,7 +66,7 @@ class ScoringAgent:
         self._cluster = cluster
 
     async def run(self) -> None:
-        """Follow every campaign (or those asked for) until cancelled; a failure in one never stops another."""
+        """Score all selected campaigns until canceled. A failure in one does not affect the others."""
         seen: set[int] = set()
         async with asyncio.TaskGroup() as group:
             while True:
@@ -90,11 +90,11 @@ class ScoringAgent:
             except HydraError as error:
                 self._report("scoring_failed", str(error), {"job": job})
             await asyncio.sleep(pause)
-            pause = min(2 * pause, LONGEST_RETRY_SECONDS)
+            pause = min(2 * pause, MAX_RETRY_SECONDS)
 
     async def score(self, job: int) -> None:
-        """Take one campaign to its end, from wherever it stands."""
-        await self._close_what_ended_without_us(job)
+        """Drive a campaign's scoring to completion, resuming from its on-chain state."""
+        await self._discard_stale_votes(job)
         if self._is_over(job):
             return
         campaign = await asyncio.to_thread(self._client.submissions.campaign, job)
@@ -105,8 +105,8 @@ class ScoringAgent:
                 return
             await self._take_part(job, campaign, opened)
 
-    async def _close_what_ended_without_us(self, job: int) -> None:
-        """Others may end a round while this validator is down: its secret is of no more use then."""
+    async def _discard_stale_votes(self, job: int) -> None:
+        """Delete the stored votes of rounds that ended while this validator was offline."""
         for opened in self._watch.find("RoundOpened", "QualityRounds", jobId=job):
             round_id = int(opened.args["roundId"])
             key = f"round-{round_id}"
@@ -115,7 +115,7 @@ class ScoringAgent:
                 self._report_end(job, round_id)
 
     async def holds(self, job: int) -> bool | None:
-        """Whether the newest result of a campaign is what this validator finds; None if data is missing to tell."""
+        """Return whether a campaign's latest result is reproducible, or None if the data is unavailable."""
         campaign = await asyncio.to_thread(self._client.submissions.campaign, job)
         opened = self._watch.find("RoundOpened", "QualityRounds", jobId=job)[-1]
         document, tree = await self._evaluate(job, campaign, int(opened.args["roundId"]), opened)
@@ -135,18 +135,17 @@ class ScoringAgent:
             else:
                 await self._vote(job, campaign, round_id, opened)
         except DeadlinePassedError as error:
-            # The round must end all the same, and anybody may end it.
+            # The round still has to be tallied, which any account may do.
             self._report("scoring_missed", str(error), {"job": job, "round": round_id})
         await self._tally(job, round_id, opened)
 
     async def _opened(self, job: int, campaign: Campaign) -> Event | None:
-        """The event that opened the job's newest round, unless that one has ended; draws its committee when nobody else
-        does. None when nothing was revealed."""
+        """Return the active round's `RoundOpened` event, opening it if needed, or None if there is nothing to score."""
         await self._watch.until_time(campaign.reveal_end)
         quality = self._client.quality
 
         def seek() -> Event | None:
-            # Its block's hash seeds the scores: nobody starts on one that may still be replaced.
+            # The block hash seeds the scores, so wait until the block is final.
             rounds = self._watch.find("RoundOpened", "QualityRounds", final=True, jobId=job)
             return rounds[-1] if rounds and not self._has_ended(int(rounds[-1].args["roundId"])) else None
 
@@ -162,8 +161,7 @@ class ScoringAgent:
         return event
 
     async def _race(self, act: Callable[[], object], *lost: str) -> bool:
-        """Send something that any validator may send. Errors in `lost` mean that another was faster, or that the
-        newest block was not the one we saw; False when there is nothing to do at all."""
+        """Send a permissionless call, ignoring the reverts in `lost`. Return False if nothing was revealed."""
         try:
             await asyncio.to_thread(act)
         except RevertedError as error:
@@ -178,7 +176,7 @@ class ScoringAgent:
         ballot = await asyncio.to_thread(self._client.quality.ballot, round_id, self._client.address)
         if ballot.revealed:
             return self._secrets.delete(key)
-        vote = self._remembered(key)
+        vote = self._load_vote(key)
         if vote is None:
             if ballot.commitment != bytes(32):
                 raise DeadlinePassedError(f"round {round_id} has a commitment, but its salt is not stored locally")
@@ -196,7 +194,7 @@ class ScoringAgent:
         return self._secrets.delete(key)
 
     async def _prepare(self, job: int, campaign: Campaign, round_id: int, opened: Event) -> Vote:
-        self._in_time(int(opened.args["commitEnd"]), "scoring")
+        self._check_deadline(int(opened.args["commitEnd"]), "scoring")
         document, tree = await self._evaluate(job, campaign, round_id, opened)
         cid = await asyncio.to_thread(self._ipfs.put_node, document)
         accepted = sum(1 for entry in document["submissions"] for bucket in entry["buckets"] if bucket)
@@ -224,7 +222,7 @@ class ScoringAgent:
             if entry.fault:
                 fields = {"job": job, "submission": entry.submission_id, "reason": entry.fault}
                 self._report("submission_refused", f"submission {entry.submission_id}: {entry.fault}", fields)
-        bind_context = Round(
+        context = Round(
             chain_id=self._client.deployment.chain_id,
             job_id=job,
             round_id=round_id,
@@ -234,7 +232,7 @@ class ScoringAgent:
             price=gathered.policy.price_wei,
         )
         score = await asyncio.to_thread(self._score, gathered, seed_of(opened.block_hash, job))
-        return build(bind_context, gathered.payloads, score)
+        return build(context, gathered.payloads, score)
 
     def _score(self, gathered: Gathered, seed: int) -> CampaignScore:
         policy = gathered.policy
@@ -250,7 +248,7 @@ class ScoringAgent:
             )
 
     async def _commit(self, job: int, round_id: int, vote: Vote, by: int) -> None:
-        self._in_time(by, "the commitment")
+        self._check_deadline(by, "the commitment")
         quality, me = self._client.quality, self._client.address
         commitment = await asyncio.to_thread(
             quality.commitment_of, round_id, me, vote.root, vote.total, vote.evidence, vote.salt
@@ -265,7 +263,7 @@ class ScoringAgent:
         self._report("revealed", f"campaign {job}: revealed", {"job": job, "round": round_id})
 
     async def _tally(self, job: int, round_id: int, opened: Event) -> None:
-        """Tally as soon as it can be done, whoever does it first."""
+        """Tally the round as soon as possible, unless another validator does so first."""
         members, quality = len(opened.args["committee"]), self._client.quality
 
         def due() -> bool | None:
@@ -287,10 +285,10 @@ class ScoringAgent:
 
     async def _until_state(self, round_id: int, state: RoundState, by: int) -> None:
         while (await asyncio.to_thread(self._client.quality.round, round_id)).state < state:
-            self._in_time(by, f"the state {state.name}")
+            self._check_deadline(by, f"the state {state.name}")
             await self._watch.until_time(self._watch.now + 1)
 
-    def _in_time(self, by: int, what: str) -> None:
+    def _check_deadline(self, by: int, what: str) -> None:
         if self._watch.now >= by:
             raise DeadlinePassedError(f"too late for {what} at chain time {self._watch.now}", expected=f"before {by}")
 
@@ -301,7 +299,7 @@ class ScoringAgent:
         ends = ("Tallied", "Redrawing", "Failed")
         return any(self._watch.first(name, "QualityRounds", roundId=round_id) for name in ends)
 
-    def _remembered(self, key: str) -> Vote | None:
+    def _load_vote(self, key: str) -> Vote | None:
         record = self._secrets.get(key)
         if record is None:
             return None

@@ -154,7 +154,15 @@ class Dataset:
         return Origin(submission, item)
 
     def index_of(self, submission: int, item: int) -> int:
-        """Return the sample index of an item, or raise KeyError if it is not in the dataset."""
+        """Return the sample index of an item.
+
+        Args:
+            submission: Submission ID.
+            item: Index of the item within the submission's payload.
+
+        Raises:
+            KeyError: The item is not in the dataset.
+        """
         return self._positions[Origin(submission, item)]
 
     @cached_property

@@ -73,7 +73,7 @@ def _checks(report: Report) -> Sequence[NamedCheck]:
             for name, participant in _of_kind(report, "trainer")
             if participant["adversary"]
         ],
-        ("no honest trainer was accused", _nobody_else_accused),
+        ("no honest trainer was accused", _no_honest_trainer_accused),
         ("every trainer's claim equals its verified samples times the rate", _claims_match),
         ("all published rewards were claimed", _all_claimed),
         ("test accuracy is at least 0.93", _accuracy),
@@ -224,7 +224,7 @@ def _caught(name: str) -> Callable[[Report], Result]:
     return check
 
 
-def _nobody_else_accused(report: Report) -> Result:
+def _no_honest_trainer_accused(report: Report) -> Result:
     honest = [name for name, participant in _of_kind(report, "trainer") if not participant["adversary"]]
     accused = [n for n in honest if report["trainers"][n]["banned"] or report["trainers"][n]["slashed_wei"]]
     return bool(honest) and not accused, f"accused: {accused}" if accused else f"{len(honest)} honest trainers"

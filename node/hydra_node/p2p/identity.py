@@ -143,7 +143,7 @@ class Identity:
             key = load_pem_private_key(pem, password=None)
         except (ValueError, TypeError) as error:
             raise IdentityFileUnusableError(
-                f"the peer key {path} is damaged", remedy="restore it, or move it away to get a new identity"
+                f"the peer key {path} is corrupt", remedy="restore it, or move it away to get a new identity"
             ) from error
         if not isinstance(key, Ed25519PrivateKey):
             raise IdentityFileUnusableError(f"the peer key {path} has the wrong key type", expected="an Ed25519 key")

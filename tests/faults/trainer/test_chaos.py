@@ -56,20 +56,20 @@ def committed(trainers: list[Trainer]) -> list[records.StepRecord]:
 
 def check_samples(spec: TrainingSpec, steps: list[records.StepRecord]) -> None:
     """Check against the sampler state that each position was trained once or explicitly skipped."""
-    ledger = SamplerState()
+    sampler_state = SamplerState()
     counted = np.zeros(2 * len(steps) * spec.global_batch, int)
     for record in steps:
-        ledger = ledger.after(record.ranges, record.contributors, spec.global_batch)
+        sampler_state = sampler_state.after(record.ranges, record.contributors, spec.global_batch)
         for peer in record.contributors:
             for start, stop in record.ranges.get(peer, ()):
                 counted[start:stop] += 1
     assert counted.max() == 1, "a sample was counted twice"
     named = np.zeros_like(counted)
-    for skip in ledger.closed().skipped:
+    for skip in sampler_state.closed().skipped:
         named[skip.start : skip.stop] += 1
         assert skip.reason
-    assert (counted + named == (np.arange(len(counted)) < ledger.cursor)).all(), "a sample was lost"
-    print(f"{len(steps)} steps, {ledger.cursor} samples, {named.sum()} of them skipped by name")
+    assert (counted + named == (np.arange(len(counted)) < sampler_state.cursor)).all(), "a sample was lost"
+    print(f"{len(steps)} steps, {sampler_state.cursor} samples, {named.sum()} of them skipped by name")
 
 
 async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -210,21 +210,21 @@ async def test_no_corrupt_block_is_stored_with_a_fifth_of_peers_malicious(tmp_pa
         first = await stack.enter_async_context(peer())
         nodes = [first] + [await stack.enter_async_context(peer(first)) for _ in range(9)]
         members = [Member(node, tmp_path / str(number), cap=2.0 * MB) for number, node in enumerate(nodes)]
-        seeder, liars, honest = members[0], members[1:3], members[3:]
+        seeder, attackers, honest = members[0], members[1:3], members[3:]
         root = seed(seeder, data)
-        for attacker in liars:
+        for attacker in attackers:
             seed(attacker, data)
             attacker.node._handlers[PROTOCOL] = corrupting_handler(attacker.store)
-        for member in (seeder, *liars):
+        for member in (seeder, *attackers):
             await member.exchange.provide(root)
         await asyncio.gather(*(member.fetch(root) for member in honest))
         for member in honest:
             report = member.store.fsck()
             assert report.quarantined == ()
             assert b"".join(unixfs.export_file(root, member.store.get)) == data
-            assert member.exchange.banlist.peers <= {attacker.node.peer_id for attacker in liars}
+            assert member.exchange.banlist.peers <= {attacker.node.peer_id for attacker in attackers}
         caught = set().union(*(member.exchange.banlist.peers for member in honest))
-        assert caught == {attacker.node.peer_id for attacker in liars}
+        assert caught == {attacker.node.peer_id for attacker in attackers}
         assert all(
             BanList(tmp_path / str(n) / "liars.json").peers == members[n].exchange.banlist.peers for n in range(3, 10)
         )

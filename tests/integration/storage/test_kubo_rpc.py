@@ -162,11 +162,11 @@ def test_cidv0_content_is_verified_block_by_block(client, store):
 
 
 def test_forged_responses_are_detected(tmp_path):
-    class Liar(BlockStore):
+    class CorruptStore(BlockStore):
         def get(self, cid: Cid) -> bytes:
             return super().get(cid)[:-1] + b"!"
 
-    store = Liar(tmp_path)
+    store = CorruptStore(tmp_path)
     with serving(store) as server, IpfsClient(server.api) as client:
         cid = client.add(b"the truth")
         with pytest.raises(CorruptBlockError):

@@ -1,7 +1,6 @@
-"""Validators audit a real job on a real chain: honest work is paid to the wei, a cheat is banned, the job is settled.
+"""On-chain audit of a job: honest work is paid exactly, a cheater is banned and the job is settled.
 
-The training itself runs in this process (its exchange over sockets has tests of its own); what trainers post, and all
-that validators do with it, is real.
+Training runs in-process, without sockets. Posting, auditing and settlement use real contracts and validators.
 """
 
 from __future__ import annotations
@@ -23,13 +22,13 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.training.config.spec import make
 from hydra_validator.audit.verify import verify
 from tests.support.chain.projection_check import assert_projection_matches_contracts
-from tests.support.validator.audited_job import FEE, RATE, enlisted, open_job, post, publish_dataset
+from tests.support.validator.audited_job import FEE, RATE, open_job, post, publish_dataset, register_trainer
 from tests.support.validator.training_round import Swarm, Vector
 from tests.support.validator.validators import HYDRA, World, digits_files, eventually, quiet, running_world
 
 TRAINERS = ("ann", "ben", "eve")
-LIARS = {"liar": "false-verdict", "parrot": "believe-trainers"}
-NAMES = ("sponsor", "validator-a", "validator-b", *TRAINERS, *LIARS)
+ADVERSARIES = {"liar": "false-verdict", "parrot": "believe-trainers"}
+NAMES = ("sponsor", "validator-a", "validator-b", *TRAINERS, *ADVERSARIES)
 
 
 @pytest.fixture
@@ -51,12 +50,14 @@ async def test_honest_trainers_are_paid_and_the_cheat_is_banned(world: World) ->
         )  # fmt: skip
         validators = [world.validator(name, str(host.address)) for name in NAMES[1:3]]
         few = ("--stake", "100 HYDRA")
-        liars = [world.validator(name, str(host.address), *few, "--adversary", kind) for name, kind in LIARS.items()]
+        adversaries = [
+            world.validator(name, str(host.address), *few, "--adversary", kind) for name, kind in ADVERSARIES.items()
+        ]
         job_id = await asyncio.to_thread(open_job, sponsor, host, spec)
         await asyncio.gather(
-            *(asyncio.to_thread(enlisted, c, i, job_id) for c, i in zip(clients, identities, strict=True))
+            *(asyncio.to_thread(register_trainer, c, i, job_id) for c, i in zip(clients, identities, strict=True))
         )
-        for validator in (*validators, *liars):
+        for validator in (*validators, *adversaries):
             await validator.wait_for("staked")
 
         cheat = str(identities[2].peer_id)
@@ -82,13 +83,13 @@ async def test_honest_trainers_are_paid_and_the_cheat_is_banned(world: World) ->
                 )
             )
 
-        # Until the second one goes on there is no quorum: the liars have all the time that they need.
+        # Suspending one honest validator prevents a quorum until the adversaries have attested.
         validators[1].send(signal.SIGSTOP)
         await round_of([0, 1, 2], 0, 3)
-        for liar in liars:
-            await liar.wait_for("attested")
+        for adversary in adversaries:
+            await adversary.wait_for("attested")
         validators[1].send(signal.SIGCONT)
-        await eventually(lambda: settled(0), "the first settlement", beside=validators[0])
+        await eventually(lambda: settled(0), "the first settlement", monitor=validators[0])
         banned = history.find("TrainerBanned", jobId=job_id)
         assert [str(event.args["trainer"]) for event in banned] == [clients[2].address]
         assert sponsor.stakes.stake_of(Role.TRAINER, clients[2].address) == 60 * HYDRA
@@ -102,14 +103,14 @@ async def test_honest_trainers_are_paid_and_the_cheat_is_banned(world: World) ->
         posted = await asyncio.to_thread(chain_time, sponsor.rpc)
         await wait_until(sponsor.rpc, posted + 6, 60)
         await round_of([1], 4, 7)
-        await eventually(lambda: settled(1), "the settlement of all steps", beside=validators[0])
+        await eventually(lambda: settled(1), "the settlement of all steps", monitor=validators[0])
         assert not history.find("RoundSettled", jobId=job_id)[1].args["last"], "the second one could still post"
-        await eventually(lambda: settled(2), "the last settlement", beside=validators[0])
+        await eventually(lambda: settled(2), "the last settlement", monitor=validators[0])
         assert history.find("RoundSettled", jobId=job_id)[2].args["last"]
         assert sponsor.escrow.job(job_id).state == State.CHALLENGE
 
         again = await verify(sponsor, host.ipfs, job_id, quiet)
-        assert again.holds and again.missing == 0, "anybody finds the same root in chain and store"
+        assert again.holds and again.missing == 0, "the root is reproducible from public data"
         assert list(again.offences) == [cheat]
 
         paid = [(await claim_everything(client, host.ipfs)).amounts for client in clients]
@@ -117,7 +118,7 @@ async def test_honest_trainers_are_paid_and_the_cheat_is_banned(world: World) ->
         assert paid == [{job_id: RATE * (4 * 8 + 4 * 12)}] * 2 + [{}]
         fees = [(await claim_everything(world.client(name), host.ipfs)).amounts for name in NAMES[1:3]]
         assert fees == [{job_id: 3 * FEE}] * 2
-        for name in LIARS:
+        for name in ADVERSARIES:
             gains = await claim_everything(world.client(name), host.ipfs)
             assert sum(gains.amounts.values()) <= FEE, "one false verdict costs the fee of its round and of the last"
         assert [validator.stop() for validator in validators] == [130, 130]

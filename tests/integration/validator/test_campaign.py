@@ -1,4 +1,4 @@
-"""Validators score a real campaign on a real chain: they agree, a copied commitment fails, a crash loses nothing."""
+"""On-chain scoring of a campaign: consensus, a copied commitment and crash recovery."""
 
 from __future__ import annotations
 
@@ -54,8 +54,10 @@ async def contribute(world: World, host: Host, name: str, policy: CampaignPolicy
     return await submitter.submit(prepare(policy, file, "CC0-1.0"))
 
 
-def explained(world: World, validator: ValidatorProcess, campaign: int, submission: int, file: Path) -> dict[str, Any]:
-    """What `hydra-validator explain` says of the submission's item 7, with nobody but a validator to ask."""
+def run_explain(
+    world: World, validator: ValidatorProcess, campaign: int, submission: int, file: Path
+) -> dict[str, Any]:
+    """Run `hydra-validator explain` on item 7 of a submission, with a validator as the only peer."""
     command = [
         *(sys.executable, "-m", "hydra_validator", "explain", str(campaign), str(submission), "7", "--json"),
         *("--file", str(file), "--bootstrap", str(validator.events("validator_started")[-1]["listen"])),
@@ -68,8 +70,8 @@ def explained(world: World, validator: ValidatorProcess, campaign: int, submissi
     return found
 
 
-def comes_back_to_a_settled_round(validator: ValidatorProcess, restore_secret: Callable[[], None]) -> None:
-    """As if it had died after its reveal was mined and before it forgot the secret, while others ended the round."""
+def restart_with_stale_secret(validator: ValidatorProcess, restore_secret: Callable[[], None]) -> None:
+    """Simulate a crash between revealing and deleting the secret, with a restart after the round has ended."""
     validator.kill()
     restore_secret()
     validator.start()
@@ -78,7 +80,7 @@ def comes_back_to_a_settled_round(validator: ValidatorProcess, restore_secret: C
 async def test_a_campaign_is_scored_and_paid(world: World) -> None:
     world.fund(*NAMES)
     files = digits_files(world.folder)
-    async with Host.start(world.folder / "host") as host, world.nobody_waits(contributors=2, validators=2):
+    async with Host.start(world.folder / "host") as host, world.time_warp(contributors=2, validators=2):
         address = str(host.address)
         honest = [world.validator(name, address) for name in NAMES[3:5]]
         copier = world.validator(NAMES[5], address, "--adversary", "copy-commitment")
@@ -108,7 +110,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
             history.refresh()
             return list(history.find("Tallied", jobId=campaign))
 
-        await eventually(tallied, "the tally", beside=honest[1])
+        await eventually(tallied, "the tally", monitor=honest[1])
         final = history.find("Tallied", jobId=campaign)[0]
         document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(evidence_of(history, final)))
         report = verify(document, bytes(final.args["root"]), int(final.args["total"]))
@@ -124,21 +126,21 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
         assert sponsor_client.escrow.job(campaign).state == State.CHALLENGE
         revealed = {str(e.args["validator"]) for e in history.find("Revealed", "QualityRounds")}
         assert revealed == {world.client(name).address for name in NAMES[3:5]}, "the killed one revealed too"
-        assert len(honest[0].events("scored")) == 1, "what was committed before the crash was not computed again"
+        assert len(honest[0].events("scored")) == 1, "the committed vote is not recomputed after the crash"
         await honest[0].wait_for("round_settled")
         assert not secrets.pending("round-")
-        await asyncio.to_thread(comes_back_to_a_settled_round, honest[0], lambda: secrets.put(key, secret))
-        await eventually(lambda: len(honest[0].events("round_settled")) == 2, "word of the end", beside=honest[0])
-        assert not secrets.pending("round-"), "what others ended leaves nothing to reveal"
+        await asyncio.to_thread(restart_with_stale_secret, honest[0], lambda: secrets.put(key, secret))
+        await eventually(lambda: len(honest[0].events("round_settled")) == 2, "the second report", monitor=honest[0])
+        assert not secrets.pending("round-"), "the stale secret is deleted"
         active_at = sponsor_client.rewards.current(campaign)[2]
         await wait_until(sponsor_client.rpc, active_at, 60)
         published = await fetch(sponsor_client, host, campaign)
         assert published.report == report
         exchange, own = KeyExchange(host, sponsor_client), SecretStore(world.folder / "juror")
         juror = ScoringAgent(Watch(sponsor_client, quiet), host.ipfs, exchange, own, quiet)
-        assert await juror.holds(campaign), "whoever is on a jury finds the same"
-    # Sponsor and contributors have gone: what explains a score is with the validators.
-    facts = await asyncio.to_thread(explained, world, honest[0], campaign, submissions[0], files["honest"])
+        assert await juror.holds(campaign), "a juror reproduces the result"
+    # The sponsor and contributors are offline, so the validators must serve the data.
+    facts = await asyncio.to_thread(run_explain, world, honest[0], campaign, submissions[0], files["honest"])
     (honest_one,) = (entry for entry in report.submissions if entry.id == submissions[0])
     assert facts["score"] == f"{honest_one.buckets[7]} of 64"
     assert len(facts["nearest_in_the_reference"]) == 5 and facts["picture"]

@@ -15,7 +15,7 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path, block_time=0)
 
 
-async def test_a_wallet_without_stake_is_told_so_in_one_line(world: World) -> None:
+async def test_missing_stake_is_reported_in_one_line(world: World) -> None:
     world.fund("validator-a")
     async with Host.start(world.folder / "host") as host:
         validator = world.validator("validator-a", str(host.address), "--stake", "")
@@ -30,7 +30,7 @@ async def test_bad_input_is_one_line_and_exit_2(world: World) -> None:
     home = world.folder / "validator-a"
     wrong = world.folder / "wrong"
     wrong.write_text("not the password")
-    for options, told in (
+    for options, expected in (
         (("--rpc", "http://127.0.0.1:1"), "127.0.0.1:1"),
         (("--deployment", str(world.folder / "nowhere.json")), "nowhere.json"),
         (("--password-file", str(wrong)), "password"),
@@ -42,4 +42,4 @@ async def test_bad_input_is_one_line_and_exit_2(world: World) -> None:
         validator = world.validator("validator-a", "/ip4/127.0.0.1/tcp/1/p2p/x", *options)
         assert await asyncio.to_thread(validator.process.wait, 60) == 2, validator.errors()  # type: ignore[union-attr]  # just started
         lines = validator.errors().strip().splitlines()
-        assert len(lines) == 1 and told in lines[0], lines
+        assert len(lines) == 1 and expected in lines[0], lines

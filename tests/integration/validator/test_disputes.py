@@ -1,7 +1,4 @@
-"""Two validators settle a false root while they are alone; a trainer appeals, and an honest one takes it back.
-
-Contracts, validators and the appeal are the real ones, each in a process of its own.
-"""
+"""Two colluding validators settle a false root, a trainer disputes it, and an honest juror overturns it."""
 
 from __future__ import annotations
 
@@ -19,12 +16,12 @@ from hydra_node.jobs.job import load, swarm_id
 from hydra_node.p2p.identity import Identity
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.training.config.spec import make
-from tests.support.validator.audited_job import enlisted, open_job, post, publish_dataset
+from tests.support.validator.audited_job import open_job, post, publish_dataset, register_trainer
 from tests.support.validator.training_round import Swarm
 from tests.support.validator.validators import HYDRA, World, digits_files, eventually, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
-LIARS = {"liar": "false-verdict", "yes-man": "sign-anything"}
+ADVERSARIES = {"liar": "false-verdict", "yes-man": "sign-anything"}
 STAKE = 50 * HYDRA
 
 
@@ -34,7 +31,7 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 async def appeal(world: World, who: str, bootstrap: str, job_id: int) -> int:
-    """`hydra-validator verify --dispute`; its exit status."""
+    """Run `hydra-validator verify --dispute` and return its exit status."""
     home = world.folder / who
     options = {
         "--wallet": who, "--keystore": str(home / "keystore"), "--password-file": str(home / "password"),
@@ -48,8 +45,8 @@ async def appeal(world: World, who: str, bootstrap: str, job_id: int) -> int:
         return await process.wait()
 
 
-async def test_false_verdicts_cost_their_signers_more_than_they_bring(world: World) -> None:
-    world.fund("sponsor", "ann", "honest", *LIARS)
+async def test_false_verdicts_are_unprofitable(world: World) -> None:
+    world.fund("sponsor", "ann", "honest", *ADVERSARIES)
     async with Host.start(world.folder / "host") as host:
         bootstrap, sponsor, ann = str(host.address), world.client("sponsor"), world.client("ann")
         spec = make(
@@ -57,15 +54,15 @@ async def test_false_verdicts_cost_their_signers_more_than_they_bring(world: Wor
             classes=10, model={"family": "mlp", "hidden": (8,)}, optimizer={"name": "adamw", "lr": 0.01},
             global_batch=24, steps=4, seed=3, round_steps=4, audit_rate=1.0,
         )  # fmt: skip
-        liars = [
+        adversaries = [
             world.validator(name, bootstrap, "--stake", f"{STAKE} wei", "--adversary", kind)
-            for name, kind in LIARS.items()
+            for name, kind in ADVERSARIES.items()
         ]
         job_id = await asyncio.to_thread(open_job, sponsor, host, spec)
         identity = Identity.generate()
-        await asyncio.to_thread(enlisted, ann, identity, job_id)
-        for liar in liars:
-            await liar.wait_for("staked")
+        await asyncio.to_thread(register_trainer, ann, identity, job_id)
+        for adversary in adversaries:
+            await adversary.wait_for("staked")
         job = await asyncio.to_thread(load, sponsor, host.ipfs, job_id)
         name = swarm_id(world.chain.chain_id, world.deployment.address("TrainingRegistry"), job_id)
         swarm = Swarm(spec, job.samples, [identity], swarm=name)
@@ -77,22 +74,22 @@ async def test_false_verdicts_cost_their_signers_more_than_they_bring(world: Wor
             history.refresh()
             return len(history.find(event, jobId=job_id)) >= times
 
-        await eventually(lambda: happened("RoundSettled"), "the false settlement", beside=liars[0])
+        await eventually(lambda: happened("RoundSettled"), "the false settlement", monitor=adversaries[0])
         promised = sponsor.rewards.current(job_id)
         assert promised.total > 0
-        for liar in liars:
-            liar.stop()
+        for adversary in adversaries:
+            adversary.stop()
 
         honest = world.validator("honest", bootstrap)
         await honest.wait_for("staked")
         assert await appeal(world, "ann", bootstrap, job_id) == 1, (world.folder / "ann" / "appeal.txt").read_text()
-        await eventually(lambda: happened("RoundReopened"), "the verdict", beside=honest)
+        await eventually(lambda: happened("RoundReopened"), "the verdict", monitor=honest)
         assert history.find("RoundReopened", jobId=job_id)[0].args["wrong"]
-        await eventually(lambda: happened("RoundSettled", 2), "the true settlement", beside=honest)
+        await eventually(lambda: happened("RoundSettled", 2), "the true settlement", monitor=honest)
 
         event = history.find("RoundSettled", jobId=job_id)[1]
         document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(str(event.args["evidenceCid"])))
-        assert [leaf["account"] for leaf in document["leaves"]] == [ann.address.lower()], "who lied has no fee"
-        for who in LIARS:
+        assert [leaf["account"] for leaf in document["leaves"]] == [ann.address.lower()], "adversaries earn no fee"
+        for who in ADVERSARIES:
             wallet = world.client(who).address
-            assert sponsor.stakes.stake_of(Role.VALIDATOR, wallet) == STAKE * 9 // 10, "they were silent on the jury"
+            assert sponsor.stakes.stake_of(Role.VALIDATOR, wallet) == STAKE * 9 // 10, "slashed for not voting"

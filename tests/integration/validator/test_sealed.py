@@ -1,4 +1,4 @@
-"""A sealed campaign, every participant with a node of its own: who opens what, and what revoking does."""
+"""Key access and revocation in a sealed campaign, with one node per participant."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path)
 
 
-async def test_judges_open_everything_and_the_sponsor_what_it_paid_for(world: World) -> None:
+async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(world: World) -> None:
     world.fund("sponsor", "honest", "stranger", "validator-a", "validator-b")
     files = digits_files(world.folder)
     node = world.folder / "sponsor" / "node"
-    async with Host.start(node) as host, world.nobody_waits(contributors=1, validators=2):
+    async with Host.start(node) as host, world.time_warp(contributors=1, validators=2):
         bootstrap = [str(host.address)]
         for name in ("validator-a", "validator-b"):
             await world.validator(name, bootstrap[0]).wait_for("staked")
@@ -57,7 +57,7 @@ async def test_judges_open_everything_and_the_sponsor_what_it_paid_for(world: Wo
             submitter = Submitter(own, contributor, secrets, campaign, quiet)
             submission = await submitter.submit(prepare(policy, files["honest"], "CC0-1.0"))
             assert (await submitter.outcome(submission)).accepted >= 100
-        # The contributor is gone: the judges have the keys too.
+        # The contributor is offline, so the keys must come from the validators.
         cid = await sponsor.build_dataset(campaign)
 
         manifest = await asyncio.to_thread(dataset.load_manifest, host.ipfs, cid)
@@ -83,20 +83,20 @@ async def test_judges_open_everything_and_the_sponsor_what_it_paid_for(world: Wo
 
         own_folder = world.folder / "honest" / "node"
         assert await asyncio.to_thread(forget_submission, contributor, own_folder, secrets, submission) == 1
-        judges = [SecretStore(world.folder / name / "data" / "keys") for name in ("validator-a", "validator-b")]
-        await eventually(lambda: not any(judge.pending() for judge in judges), "the judges to destroy the keys")
-    assert await asyncio.to_thread(renewed, world, node, str(cid)) == {
+        key_stores = [SecretStore(world.folder / name / "data" / "keys") for name in ("validator-a", "validator-b")]
+        await eventually(lambda: not any(store.pending() for store in key_stores), "the validators to destroy the keys")
+    assert await asyncio.to_thread(run_renew, world, node, str(cid)) == {
         "version": 2,
         "items": 0,
         "removed": 1,
     }
 
 
-def renewed(world: World, folder: Path, dataset_cid: str) -> dict[str, int]:
-    """What `hydra-node dataset renew` says of the next version."""
+def run_renew(world: World, folder: Path, dataset_cid: str) -> dict[str, int]:
+    """Run `hydra-node dataset renew` and return the new version's summary."""
     options = ["--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json"), "--json"]
     command = [sys.executable, "-m", "hydra_node", "dataset", "renew", dataset_cid, "--data-dir", str(folder), *options]
     environment = {**os.environ, "HYDRA_HOME": str(world.folder / "home")}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
-    said = json.loads(done.stdout)
-    return {name: said[name] for name in ("version", "items", "removed")}
+    summary = json.loads(done.stdout)
+    return {name: summary[name] for name in ("version", "items", "removed")}

@@ -1,4 +1,4 @@
-"""A training job on the test's chain: its dataset, its trainers, and what they post."""
+"""Helpers to open a training job on a test chain, register trainers and post their segments."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def open_job(client: ChainClient, host: Host, spec: TrainingSpec) -> int:
     return job_id
 
 
-def enlisted(client: ChainClient, identity: Identity, job_id: int) -> None:
+def register_trainer(client: ChainClient, identity: Identity, job_id: int) -> None:
     registration.stake_up_to(client, 120 * HYDRA)
     registration.bind_peer(client, identity)
     registration.join(client, identity, job_id)

@@ -1,4 +1,4 @@
-"""A campaign on scikit-learn's digits with honest and dishonest contributors, split anew by each seed."""
+"""A seeded campaign on scikit-learn's digits with honest and dishonest contributors."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SCHEMA = ItemSchema(modality="image", dtype="u1", shape=(8, 8), scale=16.0, clas
 class Cast:
     reference: tuple[Item, ...]
     submissions: tuple[Submission, ...]  # honest, honest, noise, copier, flipper
-    flipped: np.ndarray  # of the flipper's items, those with a wrong label
+    flipped: np.ndarray  # mask of the flipper's mislabeled items
 
 
 def items(pixels: np.ndarray, labels: np.ndarray) -> tuple[Item, ...]:

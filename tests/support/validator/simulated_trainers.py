@@ -1,7 +1,4 @@
-"""Trainers in virtual time: real members, workloads, journals and keys; only sockets and the clock are not.
-
-An honest machine computes for a tenth of a second, and a message travels for a millisecond.
-"""
+"""Trainers with production members, workloads, journals and keys, on a simulated network and clock."""
 
 from __future__ import annotations
 
@@ -33,11 +30,11 @@ from hydra_node.training.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_node.training.journal.journal import Journal, SegmentDocument, read_segment
 from tests.support.validator.training_round import SegmentFiles, files_of
 
-COMPUTING, TRAVELLING = 0.1, 0.001
+COMPUTE_SECONDS, LATENCY_SECONDS = 0.1, 0.001
 
 
-class Patient(Adversary):
-    """One that keeps others waiting in virtual time."""
+class VirtualTimeAdversary(Adversary):
+    """An adversary whose delays elapse in virtual time."""
 
     def pause(self, step: int) -> float:
         return 0.0
@@ -73,7 +70,7 @@ def _lineage(member: Member) -> Sequence[Entry]:
 
 
 class VirtualSwarm:
-    """Use it as a context. Whoever is in `banned` is shut out, as the chain would have it."""
+    """A simulated swarm, used as a context manager. `banned` stands in for the on-chain ban list."""
 
     def __init__(
         self,
@@ -96,8 +93,10 @@ class VirtualSwarm:
             peer = str(identity.peer_id)
             adversary = cheats.get(peer)
             journal = self._exit.enter_context(Journal(folder / peer))
-            manner = WorkerOptions(adversary=adversary)
-            workload = self._exit.enter_context(TrainingWorkload(spec, data, peer, options=manner, journal=journal))
+            worker_options = WorkerOptions(adversary=adversary)
+            workload = self._exit.enter_context(
+                TrainingWorkload(spec, data, peer, options=worker_options, journal=journal)
+            )
             kind = adversary.member_class() if adversary is not None else Member
             member = kind(
                 peer,
@@ -121,13 +120,13 @@ class VirtualSwarm:
         self._exit.close()
 
     def train(self, until: int) -> None:
-        """Goes on until everybody who is not banned has applied the steps below `until`."""
+        """Run until all unbanned trainers have applied the steps before `until`."""
         while any(t.workload.training.step < until for peer, t in self.trainers.items() if peer not in self.banned):
             self._now, _, action = heapq.heappop(self._queue)
             action()
 
     def segments(self, first: int, last: int) -> Iterator[tuple[SegmentDocument, SegmentFiles]]:
-        """What everybody who is not banned posts of these steps."""
+        """Yield each unbanned trainer's segment for steps first..last."""
         for peer, trainer in self.trainers.items():
             files = files_of(trainer.journal.entries(first, last))
             if files.results and peer not in self.banned:
@@ -143,7 +142,7 @@ class VirtualSwarm:
             self._perform(peer, trainer, action)
         if (wake := trainer.member.wake_at) != trainer.wakes:
             trainer.wakes = wake
-            self._at(max(wake, self._now + TRAVELLING), lambda: self._wake(peer, wake))
+            self._at(max(wake, self._now + LATENCY_SECONDS), lambda: self._wake(peer, wake))
 
     def _wake(self, peer: str, due: float) -> None:
         if self.trainers[peer].wakes == due:
@@ -153,22 +152,24 @@ class VirtualSwarm:
     def _perform(self, peer: str, trainer: Trainer, action: Action) -> None:
         match action:
             case ev.Send(to, message):
-                self._at(self._now + TRAVELLING, lambda: self._feed(to, ev.Received(peer, message)))
+                self._at(self._now + LATENCY_SECONDS, lambda: self._feed(to, ev.Received(peer, message)))
                 return
             case ev.Sum():
                 total = reduce_shard(action, np.empty(action.length, "<f4"), CODECS["fp32"])
-                self._at(self._now + TRAVELLING, lambda: self._feed(peer, ev.Summed(action, total)))
+                self._at(self._now + LATENCY_SECONDS, lambda: self._feed(peer, ev.Summed(action, total)))
                 return
             case ev.RequestContribution(step):
                 adversary = trainer.adversary
-                seconds = COMPUTING + (adversary.delay(step) if isinstance(adversary, Patient) else 0.0)
+                seconds = COMPUTE_SECONDS + (
+                    adversary.delay(step) if isinstance(adversary, VirtualTimeAdversary) else 0.0
+                )
             case _:
                 seconds = 0.0
         trainer.busy_until = max(trainer.busy_until, self._now) + seconds
         self._at(trainer.busy_until, lambda: self._feed(peer, self._loop.run(self._work(trainer.workload, action))))
 
     async def _work(self, workload: TrainingWorkload, action: Action) -> Event:
-        """As the driver does it."""
+        """Run a workload action like the production driver."""
         match action:
             case ev.RequestPlan(step, members, telemetry):
                 return ev.Planned(step, workload.plan(step, members, telemetry))
@@ -183,7 +184,7 @@ class VirtualSwarm:
                 return ev.SnapshotTaken(*await workload.state())
             case ev.Restore(step, state):
                 return ev.Restored(step, await workload.restore(step, state), workload.constraints)
-        raise AssertionError(f"{action} is no work")
+        raise AssertionError(f"{action} is not a workload action")
 
     def _at(self, when: float, action: Callable[[], None]) -> None:
         heapq.heappush(self._queue, (when, next(self._order), action))

@@ -1,4 +1,4 @@
-"""A small job, trained honestly in this process by a few peers with real keys, as their journals would show it."""
+"""In-process training of a small job that produces signed journals for audit tests."""
 
 from __future__ import annotations
 
@@ -62,13 +62,13 @@ class SegmentFiles(NamedTuple):
 
 
 def files_of(entries: Iterable[JournalEntry]) -> SegmentFiles:
-    """The vectors of these entries, one after the other."""
+    """Concatenate the vectors of the entries."""
     entries = list(entries)
     return SegmentFiles(b"".join(entry.result for entry in entries), b"".join(entry.contribution for entry in entries))
 
 
 class Posted(NamedTuple):
-    """What one trainer posts: a segment's document and its files."""
+    """A trainer's posted segment document and its files."""
 
     document: SegmentDocument
     files: SegmentFiles
@@ -83,9 +83,9 @@ class Swarm:
     identities: list[Identity]
     spoil: Spoil = lambda _step, _peer, vector: vector
     swarm: bytes = SWARM
-    unsigned: str = ""  # a peer whose contributions bear no signature of its own
+    unsigned: str = ""  # a peer whose contribution signatures are invalid
     cheats: dict[str, Adversary] = field(default_factory=dict)
-    false_sums: dict[str, int] = field(default_factory=dict)  # in which step an owner sums falsely
+    false_sums: dict[str, int] = field(default_factory=dict)  # shard owner -> step at which it forges its sum
     silent_voter: str = ""
     entries: dict[str, list[JournalEntry]] = field(default_factory=dict)
     views: list[JournalView] = field(default_factory=list)
@@ -97,7 +97,7 @@ class Swarm:
         self.here = self.identities
         self.state = TrainState.start(self.job)
         self.model = compute.FlatModel(factory.build(self.job))
-        self.order = Sampler(self.job.seed, len(self.data))
+        self.sampler = Sampler(self.job.seed, len(self.data))
         self.entries = {peer: [] for peer in self.peers}
         self.change_view(())
 
@@ -110,7 +110,7 @@ class Swarm:
             self._step()
 
     def change_view(self, absent: tuple[str, ...]) -> None:
-        """The next view holds everybody but `absent`; those of the view before vote for it, all for the first."""
+        """Commit a view of all peers except `absent`, certified by the previous view (by all peers at genesis)."""
         before = self.here
         self.here = [identity for identity in self.identities if identity.peer_id not in absent]
         peers = tuple(str(identity.peer_id) for identity in self.here)
@@ -128,7 +128,7 @@ class Swarm:
         self.head, self.height, self.view = record.digest(made), self.height + 1, self.view + 1
 
     def take_over(self, founder: Identity) -> None:
-        """From now on `founder` trains alone, in a new epoch."""
+        """Start a new epoch with `founder` as its only member."""
         me = str(founder.peer_id)
         made = ViewRecord(
             swarm=self.swarm,
@@ -150,13 +150,13 @@ class Swarm:
         return self.posted(peer, [entry for entry in self.entries[peer] if first <= entry.step <= last], first, last)
 
     def promise(self, peer: str, steps: range, seed: bytes) -> Promise:
-        """What the chain and the segment of these steps say, once a round with this seed has closed."""
+        """Return the peer's posted record digests for `steps`, with the audit seed."""
         entries = self.entries[peer]
         records = {entry.step: hashlib.sha256(entry.record).digest() for entry in entries if entry.step in steps}
         return Promise(peer, steps, seed, records)
 
     def posted(self, peer: str, entries: list[JournalEntry], first: int = 0, last: int | None = None) -> Posted:
-        """A segment that shows these entries, whatever they are."""
+        """Build a segment from the entries without validating them."""
         files = files_of(entries)
         document = SegmentDocument(
             version=1,
@@ -215,7 +215,7 @@ class Swarm:
         self.head, self.height = record.digest(made), self.height + 1
 
     def _gradient(self, peer: str, ranges: record.Ranges) -> Vector:
-        where = np.concatenate([self.order.indices(start, stop) for start, stop in ranges])
+        where = np.concatenate([self.sampler.indices(start, stop) for start, stop in ranges])
         parameters, batch = self.state.parameters, self.data.take(where)
         honest = partial(compute.gradient, self.model)
         if peer in self.cheats:

@@ -1,4 +1,4 @@
-"""A chain of the test's own with a sponsor, contributors and validators; validators are real processes."""
+"""A per-test chain with a sponsor, contributors and validator subprocesses."""
 
 from __future__ import annotations
 
@@ -45,16 +45,16 @@ TERMS = CampaignTerms(
     relay_fee=0,
     gas_pool=0,
 )
-"""Windows that no machine is too slow for: see `World.nobody_waits`."""
+"""The windows are long enough for slow machines; `World.time_warp` skips the idle time."""
 T = TypeVar("T")
 
 
-class NotHappened(AssertionError):
-    """Something that the test waits for did not happen in time."""
+class WaitFailedError(AssertionError):
+    """An awaited condition timed out, or the monitored process exited."""
 
 
 def quiet(_kind: str, _text: str, _fields: dict[str, Any]) -> None:
-    """What agents of the test report to."""
+    """Discard an agent's event."""
 
 
 @dataclass
@@ -68,7 +68,7 @@ class World:
     validators: list[ValidatorProcess] = field(default_factory=list)
 
     def fund(self, *names: str) -> None:
-        """Give each name a wallet with tokens and coins for gas, keystores included."""
+        """Create a keystore for each name and fund it with tokens and ether."""
         deployer = Sender(self.rpc, Wallet.from_key(self.chain.deployer_key()), self.folder / "deployer")
         grants = {}
         for name in names:
@@ -90,21 +90,21 @@ class World:
         return process
 
     @contextlib.asynccontextmanager
-    async def nobody_waits(self, *, contributors: int, validators: int) -> AsyncIterator[None]:
-        """Meanwhile a campaign's window ends as soon as so many have committed, or revealed, in it."""
-        hourglass = TimeWarp(ChainClient(self.rpc, self.deployment), contributors, validators)
-        turning = asyncio.create_task(hourglass.run(), name="hourglass")
+    async def time_warp(self, *, contributors: int, validators: int) -> AsyncIterator[None]:
+        """Skip to the end of each campaign window once this many participants have committed or revealed."""
+        warp = TimeWarp(ChainClient(self.rpc, self.deployment), contributors, validators)
+        task = asyncio.create_task(warp.run(), name="time warp")
         try:
             yield
         finally:
-            turning.cancel()
+            task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
-                await turning
+                await task
 
 
 @dataclass
 class ValidatorProcess:
-    """One validator, its events so far, and its life."""
+    """A validator subprocess and its event log."""
 
     world: World
     name: str
@@ -139,18 +139,18 @@ class ValidatorProcess:
         return found[0]
 
     def send(self, number: signal.Signals) -> None:
-        """Send it a signal."""
+        """Send a signal to the process."""
         assert self.process is not None
         self.process.send_signal(number)
 
     def kill(self) -> None:
-        """End it as a loss of power would."""
+        """Simulate a crash with SIGKILL."""
         assert self.process is not None
         self.process.kill()
         self.process.wait()
 
     def stop(self) -> int:
-        """Ask it to end; its status."""
+        """Terminate the process gracefully and return its exit status."""
         assert self.process is not None
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
@@ -165,18 +165,18 @@ class ValidatorProcess:
 
 
 async def eventually(
-    seek: Callable[[], T], what: str, seconds: float = HUNG_SECONDS, beside: ValidatorProcess | None = None
+    probe: Callable[[], T], what: str, seconds: float = HUNG_SECONDS, monitor: ValidatorProcess | None = None
 ) -> T:
-    """Wait until `seek` finds something; fails at once when the process `beside` has ended."""
+    """Poll until `probe` returns a truthy value. Fail immediately if the process `monitor` exits."""
     try:
         async with asyncio.timeout(seconds):
-            while not (found := await asyncio.to_thread(seek)):
-                if beside is not None and beside.process is not None and beside.process.poll() is not None:
-                    raise NotHappened(f"{beside.name} ended while waiting for {what}: {beside.errors()}")
+            while not (found := await asyncio.to_thread(probe)):
+                if monitor is not None and monitor.process is not None and monitor.process.poll() is not None:
+                    raise WaitFailedError(f"{monitor.name} ended while waiting for {what}: {monitor.errors()}")
                 await asyncio.sleep(POLL_SECONDS)
     except TimeoutError:
-        told = f": {beside.events()[-5:]} {beside.errors()}" if beside is not None else ""
-        raise NotHappened(f"{what} did not happen in {seconds:.0f} s{told}") from None
+        details = f": {monitor.events()[-5:]} {monitor.errors()}" if monitor is not None else ""
+        raise WaitFailedError(f"{what} did not happen in {seconds:.0f} s{details}") from None
     return found
 
 
@@ -194,7 +194,7 @@ def running_world(folder: Path, *, block_time: int = 1, **parameters: int) -> It
 
 
 def digits_files(folder: Path) -> dict[str, Path]:
-    """A reference set, an honest contributor's data, and noise."""
+    """Write a reference set, an honest submission and a noise submission, and return their paths."""
     bunch = load_digits()
     order = np.random.default_rng(3).permutation(len(bunch.target))
     images, labels = bunch.images[order].astype(np.uint8), bunch.target[order].astype(np.int64)

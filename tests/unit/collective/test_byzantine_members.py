@@ -42,7 +42,7 @@ class UnvalidatedSlot(Slot):
 
 
 def simulator_with(proposer: type[Proposer] = Proposer, slot: type[Slot] = Slot, peers: int = 4) -> Simulator:
-    kind = type("Liar", (Member,), {"proposer_class": proposer, "slot_class": slot})
+    kind = type("ByzantineMember", (Member,), {"proposer_class": proposer, "slot_class": slot})
     return Simulator(Schedule(seed=1, peers=peers, steps=6, limit=60.0), kind, Options(min_members=peers))
 
 
@@ -206,7 +206,9 @@ class Behind(Member):
 
 @pytest.mark.parametrize("state", [b"garbage", None], ids=["malformed snapshot", "forged snapshot"])
 def test_false_behind_message_does_not_replace_local_state(state: bytes | None) -> None:
-    sim = Simulator(Schedule(seed=1, peers=4, steps=6, limit=60.0), type("Liar", (Behind,), {"state": state}))
+    sim = Simulator(
+        Schedule(seed=1, peers=4, steps=6, limit=60.0), type("ByzantineMember", (Behind,), {"state": state})
+    )
     sim.byzantine.add(OTHER)
     finish(sim)
 

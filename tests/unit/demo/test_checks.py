@@ -34,7 +34,7 @@ def contributor(accepted: int, paid: int) -> dict[str, Any]:
 
 
 def good_report() -> dict[str, Any]:
-    book = {"deposited": 10, "paid": 6, "refunded": 4, "slashed": 0, "remaining": 0, "balanced": True}
+    escrow = {"deposited": 10, "paid": 6, "refunded": 4, "slashed": 0, "remaining": 0, "balanced": True}
     return {
         "processes": 99,
         "cast": {
@@ -79,7 +79,7 @@ def good_report() -> dict[str, Any]:
             "restarted_from_step_0": False,
             "final_digests": {"steady": "aa", "slow": "aa", "killed": "aa"},
         },
-        "books": {"accounts": {"escrow of job 1": book, "escrow of job 2": book}, "balanced": True},
+        "books": {"accounts": {"escrow of job 1": escrow, "escrow of job 2": escrow}, "balanced": True},
     }
 
 

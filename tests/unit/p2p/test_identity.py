@@ -82,7 +82,7 @@ def test_a_damaged_or_exposed_key_file_is_never_replaced(tmp_path: Path) -> None
         Identity.load_or_create(path)
     path.chmod(0o600)
     path.write_bytes(b"")
-    with pytest.raises(IdentityFileUnusableError, match="damaged"):
+    with pytest.raises(IdentityFileUnusableError, match="is corrupt"):
         Identity.load_or_create(path)
     assert path.read_bytes() == b""
 

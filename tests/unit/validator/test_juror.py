@@ -6,7 +6,7 @@ from typing import cast
 import pytest
 
 from hydra_node.chain.enums import DisputeState
-from hydra_validator.juror import LAST_SECONDS, Juror
+from hydra_validator.juror import VOTE_MARGIN_SECONDS, Juror
 from hydra_validator.watch import Watch
 
 ME = "0xAb"
@@ -18,8 +18,8 @@ VOTE_END = 1000
     [
         (True, 1, [True]),
         (False, 1, [False]),
-        (None, VOTE_END - LAST_SECONDS - 1, []),
-        (None, VOTE_END - LAST_SECONDS, [True]),
+        (None, VOTE_END - VOTE_MARGIN_SECONDS - 1, []),
+        (None, VOTE_END - VOTE_MARGIN_SECONDS, [True]),
     ],
     ids=["right", "wrong", "waits while something is missing", "not shown to be wrong"],
 )

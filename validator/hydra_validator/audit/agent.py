@@ -28,8 +28,8 @@ from hydra_validator.audit.windows import Window
 from hydra_validator.watch import DeadlinePassedError, Report, Watch
 
 RETRY_SECONDS = 2.0
-LONGEST_RETRY_SECONDS = 15.0
-PATIENCE_SECONDS = 12  # chain time after a round's cutoff for missing segments to appear
+MAX_RETRY_SECONDS = 15.0
+GRACE_SECONDS = 12  # chain time after a round's cutoff for missing segments to appear
 REATTEST_SECONDS = 10  # chain time without a quorum after which everything is computed afresh
 _ATTEST_GAS = 1_000_000  # a settlement with 64 validators takes less; what is not used is not paid
 _BAN_GAS = 150_000
@@ -67,7 +67,7 @@ class AuditAgent:
             except HydraError as error:
                 self._report("audit_failed", str(error), {"job": job_id})
             await asyncio.sleep(pause)
-            pause = min(2 * pause, LONGEST_RETRY_SECONDS)
+            pause = min(2 * pause, MAX_RETRY_SECONDS)
 
     async def _audit(self, job_id: int) -> None:
         """Attest every round; a dispute may take even the last one back, which is then attested anew."""
@@ -163,7 +163,7 @@ class JobAudit:
         while len(self._rounds.settled()) <= window.number:
             rounds = [*self._rounds.windows(evidence.job.terms)[: window.number], window]
             missing = await evidence.fetch(rounds, self._rounds.peers())
-            if missing and self._watch.now <= window.cutoff + PATIENCE_SECONDS:
+            if missing and self._watch.now <= window.cutoff + GRACE_SECONDS:
                 await self._watch.until_time(self._watch.now + 1)
                 continue
             findings = await evidence.judge()

@@ -71,7 +71,7 @@ class Evidence:
         self._report = report
         self._spool = spool
         self._seed = seed
-        self._material = CertifiedLog(swarm, (), job.spec.steps, spool, rule)
+        self._certified_log = CertifiedLog(swarm, (), job.spec.steps, spool, rule)
         self._auditor: Auditor | None = None
         self._promises: tuple[Promise, ...] = ()
         # By post: the records of the steps to which its document says it contributed; None if the document is none.
@@ -88,7 +88,7 @@ class Evidence:
 
         `peers` are all who ever joined the job, with their wallets.
         """
-        self._material.trainers = peers
+        self._certified_log.trainers = peers
         posts = [post for window in rounds for post in window.posts]
         for post in posts:
             if _key(post) not in self._read:
@@ -131,7 +131,7 @@ class Evidence:
     def _judge(self) -> Findings:
         if self._auditor is None:
             self._auditor = Auditor(self.job.spec, self.job.samples, self._spool.get)
-        return find(self._auditor, self._material, self._promises)
+        return find(self._auditor, self._certified_log, self._promises)
 
     def _promise(self, post: Event, wallets: Mapping[str, str], seed: bytes) -> Promise:
         """What a post obliges its trainer to show: all of its steps, unless its document says that it has less."""
@@ -155,7 +155,7 @@ class Evidence:
             self._report("segment_refused", f"{trainer} posted a segment of {document.peer}", fields)
             self._read[_key(post)] = None
             return
-        contents = await asyncio.to_thread(self._material.add, document)
+        contents = await asyncio.to_thread(self._certified_log.add, document)
         for fault in contents.faults[:FAULTS_SHOWN]:
             self._report("entry_refused", fault, fields)
         results = _Results(document.results, contents.results, trainer)
@@ -178,11 +178,11 @@ class Evidence:
     async def _take_results(self) -> None:
         """Fetch results until those of all steps are known: a file that nobody needs any more is not fetched."""
         for key, file in list(self._owed_results.items()):
-            if self._material.lacks(file.parts) and not await self._took_results(file):
+            if self._certified_log.lacks(file.parts) and not await self._took_results(file):
                 continue
             del self._owed_results[key]
         # What was not to be had may have come with another trainer's.
-        self._owed_results = {key: f for key, f in self._owed_results.items() if self._material.lacks(f.parts)}
+        self._owed_results = {key: f for key, f in self._owed_results.items() if self._certified_log.lacks(f.parts)}
 
     async def _took_results(self, file: _Results) -> bool:
         """Take in one file, and keep it if it is of use; False when it is not to be had (yet)."""
@@ -195,7 +195,7 @@ class Evidence:
         except StorageError as error:
             self._report("file_missing", f"results of {file.trainer}: {error}", fields)
             return False
-        if wrong := self._material.add_results(file.parts, digests):
+        if wrong := self._certified_log.add_results(file.parts, digests):
             text = f"results of {file.trainer} in {len(wrong)} steps are not those in the records"
             self._report("file_refused", text, {**fields, "steps": list(wrong[:FAULTS_SHOWN])})
         if len(wrong) < len(file.parts):
@@ -210,8 +210,8 @@ class Evidence:
 
     def _lacking(self) -> list[bytes]:
         """The digests of drawn contributions that are not here."""
-        steps, rate = self._material.chain(), self.job.spec.audit_rate
-        shown = self._material.shown(steps, self._promises)
+        steps, rate = self._certified_log.chain(), self.job.spec.audit_rate
+        shown = self._certified_log.shown(steps, self._promises)
         return [
             steps[step].digests[peer]
             for (step, peer), each in shown.items()

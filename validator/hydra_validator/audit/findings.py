@@ -22,13 +22,13 @@ class Findings:
     left_out: Mapping[str, Mapping[str, int]]
 
 
-def find(auditor: Auditor, material: CertifiedLog, promises: Iterable[Promise]) -> Findings:
-    """Judge everything at hand. Pure: every auditor with the same material and promises finds the same."""
-    steps = material.chain()
-    replay = auditor.judge(steps, material.shown(steps, promises))
-    offences = {peer: f"voted for two records at height {height}" for peer, height in material.double_votes().items()}
+def find(auditor: Auditor, log: CertifiedLog, promises: Iterable[Promise]) -> Findings:
+    """Judge everything at hand. Pure: every auditor with the same log and promises finds the same."""
+    steps = log.chain()
+    replay = auditor.judge(steps, log.shown(steps, promises))
+    offences = {peer: f"voted for two records at height {height}" for peer, height in log.double_votes().items()}
     for step, owner in replay.false_sums:
-        if material.vouched(steps[step], owner):
+        if log.vouched(steps[step], owner):
             offences.setdefault(owner, f"summed falsely in step {step}")
     for (step, peer), judgement in replay.judgements.items():
         if judgement.verdict is Verdict.CONTRADICTED:

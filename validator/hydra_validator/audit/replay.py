@@ -199,7 +199,7 @@ class Auditor:
         state, stopped = self._state_before(steps, places[0]), ""
         for step, peers in zip(steps[state.step : places[-1] + 1], todo[state.step :], strict=False):
             try:
-                ledger = state.sampler_state.after(step.ranges, step.contributors, self._spec.global_batch)
+                sampler_state = state.sampler_state.after(step.ranges, step.contributors, self._spec.global_batch)
             except InvalidPlanError as bad:
                 stopped = str(bad)
                 break
@@ -207,7 +207,7 @@ class Auditor:
                 self._distances[step.digest, peer] = self._distance(state, step, peer)
             if step.digest not in self._right_state:
                 self._right_state[step.digest] = step.state_digest in {b"", state.digest()}
-            state.apply(self._vector(step.result), ledger)
+            state.apply(self._vector(step.result), sampler_state)
         if state.step:
             self._states.append((steps[state.step - 1].digest, state))
         return stopped

@@ -66,11 +66,19 @@ class ChainClient:
         return f"hydra-node {arguments}" + (f" --wallet {name}" if name else "")
 
     def sign_message(self, message: bytes) -> bytes:
-        """Sign an EIP-191 personal message. Raises `NoWalletError` on a read-only client."""
+        """Return the 65-byte signature of an EIP-191 personal message.
+
+        Raises:
+            NoWalletError: The client is read-only.
+        """
         return self._require_sender().sign_message(message)
 
     def sign_typed_data(self, typed: Mapping[str, Any]) -> bytes:
-        """Sign a full EIP-712 message. Raises `NoWalletError` on a read-only client."""
+        """Return the 65-byte signature of a full EIP-712 message.
+
+        Raises:
+            NoWalletError: The client is read-only.
+        """
         return self._require_sender().sign_typed_data(typed)
 
     @cached_property

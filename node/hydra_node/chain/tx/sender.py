@@ -250,15 +250,32 @@ class Sender:
         return self.outbox.in_state(TxState.MINED, TxState.SENT)
 
     def bump(self, number: int, fees: Fees | None = None) -> Entry:
-        """Replace the latest attempt of entry `number`, even a cancellation, with `fees` (default: 25% more).
+        """Resend the latest attempt of a transaction, even a cancellation, with higher fees.
 
-        Raises `FeeTooLowError`, `NotPendingError`, `TransactionRejectedError`.
+        Args:
+            number: Outbox entry number.
+            fees: Fees of the replacement. Default: 25% more, or the market rate if that is higher.
+
+        Raises:
+            NotPendingError: The transaction is not pending.
+            FeeTooLowError: The replacement would exceed the fee cap.
+            TransactionRejectedError: The node rejected the replacement.
         """
         entry = self._pending_entry(number)
         return self._replace(entry, fees, cancels=entry.is_canceled)
 
     def cancel(self, number: int, fees: Fees | None = None) -> Entry:
-        """Send a no-op with the nonce of entry `number`. The original may still be mined first."""
+        """Send a no-op with the nonce of a pending transaction. The original may still be mined first.
+
+        Args:
+            number: Outbox entry number.
+            fees: Fees of the replacement. Default: 25% more, or the market rate if that is higher.
+
+        Raises:
+            NotPendingError: The transaction is not pending.
+            FeeTooLowError: The replacement would exceed the fee cap.
+            TransactionRejectedError: The node rejected the replacement.
+        """
         return self._replace(self._pending_entry(number), fees, cancels=True)
 
     def replacement_fees(self, number: int) -> Fees:

@@ -93,7 +93,11 @@ class Wallet:
 
     @classmethod
     def from_key(cls, key: bytes | str) -> Wallet:
-        """Create a wallet from a 32-byte private key, as bytes or hex. Raises `InvalidWalletError`."""
+        """Create a wallet from a 32-byte private key, as bytes or hex.
+
+        Raises:
+            InvalidWalletError: The key is invalid.
+        """
         account = _account(key)
         del key
         if account is None:
@@ -156,12 +160,22 @@ class WalletStore:
         self._kdf = kdf
 
     def new(self, name: str, password: str) -> Wallet:
-        """Create, store and return a wallet with a random key. Raises `WalletExistsError`."""
+        """Create, store and return a wallet with a random key.
+
+        Raises:
+            WalletExistsError: The name is in use.
+            InvalidWalletError: The name is invalid or the password is empty.
+        """
         password = Password(password)
         return self._store(name, Wallet.create(), password)
 
     def import_key(self, name: str, key: bytes | str, password: str) -> Wallet:
-        """Store a raw private key and return its wallet. Raises `InvalidWalletError`, `WalletExistsError`."""
+        """Store a 32-byte private key, as bytes or hex, and return its wallet.
+
+        Raises:
+            WalletExistsError: The name is in use.
+            InvalidWalletError: The key or name is invalid, or the password is empty.
+        """
         account, password = _account(key), Password(password)
         del key
         if account is None:
@@ -198,7 +212,14 @@ class WalletStore:
         return self._store(name, Wallet._of(account), password)
 
     def import_keystore(self, name: str, file: Path, password: str) -> Wallet:
-        """Import a version 3 keystore, keeping its password. Raises `WalletExistsError` and the errors of `load`."""
+        """Import the version 3 keystore `file`, keeping its password.
+
+        Raises:
+            WalletExistsError: The name is in use.
+            WalletNotFoundError: The file does not exist.
+            WrongPasswordError: The password is wrong.
+            InvalidWalletError: The name is invalid or the keystore is corrupt.
+        """
         password = Password(password)
         return self._store(name, _decrypt(file, password), password)
 

@@ -55,6 +55,9 @@ class BlockStore:
 
     Args:
         directory: Root of the store, created if missing.
+
+    Raises:
+        StorageError: The directory cannot be created.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -238,7 +241,11 @@ class BlockStore:
                 self._pins.set(cid, PinMode.RECURSIVE if recursive else PinMode.DIRECT)
 
     def unpin(self, cid: Cid) -> None:
-        """Remove a pin, or raise NotPinnedError if there is none."""
+        """Remove a pin.
+
+        Raises:
+            NotPinnedError: `cid` is not pinned.
+        """
         with self._locked():
             self._pins.remove(cid)
 

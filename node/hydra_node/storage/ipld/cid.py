@@ -80,7 +80,11 @@ class Cid:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Self:
-        """Parse a binary CID, as used in dag-pb links and CAR files. Raises InvalidCidError."""
+        """Parse a binary CID, as used in dag-pb links and CAR files.
+
+        Raises:
+            InvalidCidError: The CID is malformed or unsupported.
+        """
         if len(data) > MAX_TEXT:
             raise InvalidCidError(f"invalid CID: {len(data)} bytes", expected=f"at most {MAX_TEXT}")
         # Fast path: nearly every link has one of three prefixes, and multiformats takes 300 us per CID.

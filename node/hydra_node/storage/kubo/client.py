@@ -227,7 +227,11 @@ class IpfsClient:
         self._call(f"pin {cid}", timeout, lambda client, **kwargs: client.pin.add(str(cid), **kwargs))
 
     def unpin(self, cid: Cid, *, timeout: float | None = None) -> None:
-        """Remove a pin, allowing garbage collection. Raises StorageError if `cid` is not pinned."""
+        """Remove a pin, allowing garbage collection.
+
+        Raises:
+            StorageError: `cid` is not pinned.
+        """
         self._call(f"unpin {cid}", timeout, lambda client, **kwargs: client.pin.rm(str(cid), **kwargs))
 
     def pins(self, *, timeout: float | None = None) -> set[Cid]:

@@ -106,7 +106,7 @@ def test_fake_contacts_do_not_stall_lookups() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 40)
         await asyncio.sleep(60)
-        liars, honest = world.nodes[5:9], [*world.nodes[:5], *world.nodes[9:]]
+        attackers, honest = world.nodes[5:9], [*world.nodes[:5], *world.nodes[9:]]
 
         def invented(target: bytes) -> list[Contact]:
             """Return fake contacts closer to the target than any real node."""
@@ -122,7 +122,7 @@ def test_fake_contacts_do_not_stall_lookups() -> None:
 
         loop, seconds = asyncio.get_running_loop(), []
         with contextlib.ExitStack() as stack:
-            for attacker in liars:
+            for attacker in attackers:
                 stack.enter_context(patch.object(attacker.dht._protocol, "_near", invented))
             for _ in range(40):
                 began = loop.time()
@@ -161,10 +161,10 @@ def test_fake_contact_cannot_redirect_records_to_a_victim() -> None:
     async def scenario(world: World) -> None:
         await grow(world, 12)
         await asyncio.sleep(60)
-        publisher, *liars = world.nodes
+        publisher, *attackers = world.nodes
         world.network.protocols["203.0.113.1", 9] = victim = Victim()
         nearest = Contact(location_of("k"), "203.0.113.1", 9)
-        for attacker in liars:
+        for attacker in attackers:
             attacker.dht._protocol._near = lambda target: [nearest]  # type: ignore[method-assign]
         assert await publisher.dht.publish("k", bytes(4000), 600) >= 7
         assert 0 < max(victim.sizes) < 100, "the victim receives only small requests"

@@ -33,7 +33,7 @@ from hydra_validator.audit.rounds import work_of
 from hydra_validator.audit.settlement import Terms, settle
 from hydra_validator.audit.spool import Spool
 from tests.support.paths import SHARED_DATA
-from tests.support.validator.simulated_trainers import Patient, VirtualSwarm
+from tests.support.validator.simulated_trainers import VirtualSwarm, VirtualTimeAdversary
 from tests.support.validator.training_round import identities, wallet_of
 
 MNIST = SHARED_DATA
@@ -134,7 +134,7 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Outcome
 
     @cache
     def train(kind: str) -> Outcome:
-        cheats = {peer: Patient(kind) for peer in CHEATING} if kind else {}
+        cheats = {peer: VirtualTimeAdversary(kind) for peer in CHEATING} if kind else {}
         folder = tmp_path_factory.mktemp(kind or "honest")
         with VirtualSwarm(spec, data, SWARM, MEMBERS, folder, cheats) as swarm, Spool(parameter_count(spec)) as spool:
             court, unaudited = Court(spec, data, spool), {}

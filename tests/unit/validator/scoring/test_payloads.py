@@ -59,7 +59,7 @@ def revealed(found: tuple[items.Item, ...], count: int | None = None, licence: s
 
 
 async def fetched(payload: bytes | None, event: Any) -> tuple[tuple[items.Item, ...], str]:
-    fault = gather._refusal(POLICY, event, 1000)
+    fault = gather._rejection_reason(POLICY, event, 1000)
     if fault:
         return (), fault
     store: Any = Store(payload)
