@@ -22,7 +22,7 @@ import numpy as np
 import torch
 from safetensors.numpy import save_file
 
-from hydra_node.batching import network
+from hydra_node.batching import policy_network
 from hydra_node.batching.features import MIN_SIZE
 from hydra_node.batching.residual import Residual, apply_corrections
 from hydra_node.batching.water_filling import FloatArray, round_sizes
@@ -73,7 +73,7 @@ def collect(
         costs = cluster.costs
         best = costs.best_seconds(total)
         observation = policy.observation(total, costs.present)
-        change, exclude = network.corrections(weights, observation.features, costs.present.astype(np.float64))
+        change, exclude = policy_network.corrections(weights, observation.features, costs.present.astype(np.float64))
         if step % SUBSAMPLE == 1:
             draws = [costs, *(cluster.resample_costs(rng) for _ in range(COST_SAMPLES - 1))]
             kept.append(
@@ -105,9 +105,9 @@ def collect(
 def loss(weights: Mapping[str, torch.Tensor], steps: Rollouts, chosen: torch.Tensor) -> torch.Tensor:
     """Return the minibatch's mean step time relative to the oracle, with the policy gradient attached."""
     present, baseline = steps.present[chosen], steps.baseline[chosen]
-    change, exclude = network.corrections(weights, steps.features[chosen], present)
+    change, exclude = policy_network.corrections(weights, steps.features[chosen], present)
     targets = ((baseline + MIN_SIZE) * change.exp() - MIN_SIZE).clip(0.0) * present
-    exclusion = torch.distributions.Bernoulli(logits=LOGIT_SCALE * (exclude - network.EXCLUDE_THRESHOLD))
+    exclusion = torch.distributions.Bernoulli(logits=LOGIT_SCALE * (exclude - policy_network.EXCLUDE_THRESHOLD))
     excluded = exclusion.sample((ACTION_SAMPLES,))
     kept = targets * (1.0 - excluded)
     kept = torch.where(kept.sum(-1, keepdim=True) >= 1.0, kept, targets)
@@ -162,9 +162,9 @@ def train(weights: Mapping[str, torch.Tensor], data: Sequence[Rollouts], epochs:
 
 def init_weights() -> dict[str, torch.Tensor]:
     """Initialize hidden layers randomly and output layers to zero, so that the initial policy is water-filling."""
-    weights = {name: torch.zeros(shape) for name, shape in network.SHAPES.items()}
+    weights = {name: torch.zeros(shape) for name, shape in policy_network.SHAPES.items()}
     for name in ("own", "mixed", "others"):
-        weights[name] = torch.randn(network.SHAPES[name]) / network.SHAPES[name][0] ** 0.5
+        weights[name] = torch.randn(policy_network.SHAPES[name]) / policy_network.SHAPES[name][0] ** 0.5
     return {name: value.requires_grad_() for name, value in weights.items()}
 
 

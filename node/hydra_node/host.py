@@ -99,7 +99,7 @@ class Host:
             )
             assert node.address is not None
             exchange = BlockExchange(
-                node, store, ExchangeOptions(upload=upload_limit), BanList(directory / "peer" / "liars.json")
+                node, store, ExchangeOptions(upload=upload_limit), BanList(directory / "peer" / "banlist.json")
             )
             downloads = Downloads(node, store, exchange)
             reader = FetchingReader(store, exchange.fetch, downloads.fetch_below)

@@ -6,7 +6,7 @@ from importlib import resources
 import numpy as np
 from safetensors.numpy import load
 
-from hydra_node.batching import network
+from hydra_node.batching import policy_network
 from hydra_node.batching.fallback import Fallback
 from hydra_node.batching.features import MIN_SIZE, Observation, build_observation
 from hydra_node.batching.forecast import Forecast
@@ -16,7 +16,7 @@ from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray, r
 
 
 @functools.cache
-def pretrained_weights() -> network.Weights:
+def pretrained_weights() -> policy_network.Weights:
     """Load the packaged weights, trained by `scripts/train_batch_policy.py` and used for every swarm."""
     data = resources.files("hydra_node.batching").joinpath("weights.safetensors").read_bytes()
     return {name: value.astype(np.float64) for name, value in load(data).items()}
@@ -25,7 +25,7 @@ def pretrained_weights() -> network.Weights:
 class Residual(BatchPolicy):
     """The learned policy, with a fallback to water-filling. `weights` defaults to the pretrained ones."""
 
-    def __init__(self, shape: tuple[int, ...], weights: network.Weights | None = None) -> None:
+    def __init__(self, shape: tuple[int, ...], weights: policy_network.Weights | None = None) -> None:
         super().__init__(shape)
         self.fallback = Fallback(shape[:-1])
         self._weights = pretrained_weights() if weights is None else weights
@@ -48,7 +48,7 @@ class Residual(BatchPolicy):
     def plan(self, total: int, present: BoolArray) -> IntArray:
         observation = self.observation(total, present)
         learned = apply_corrections(
-            observation, *network.corrections(self._weights, observation.features, present.astype(np.float64))
+            observation, *policy_network.corrections(self._weights, observation.features, present.astype(np.float64))
         )
         return self.fallback.choose(round_sizes(total, learned), round_sizes(total, observation.baseline))
 
@@ -56,7 +56,7 @@ class Residual(BatchPolicy):
 def apply_corrections(observation: Observation, change: FloatArray, exclude: FloatArray) -> FloatArray:
     """Apply the network's output to the baseline and return fractional batch sizes (..., workers)."""
     targets = np.maximum((observation.baseline + MIN_SIZE) * np.exp(change) - MIN_SIZE, 0.0)
-    kept = np.where(observation.present & (exclude <= network.EXCLUDE_THRESHOLD), targets, 0.0)
+    kept = np.where(observation.present & (exclude <= policy_network.EXCLUDE_THRESHOLD), targets, 0.0)
     # Use the baseline if the network excluded every worker.
     any_active = kept.sum(axis=-1, keepdims=True) >= 1.0
     return scale_sizes(observation.total, np.where(any_active, kept, observation.baseline), observation.limit)

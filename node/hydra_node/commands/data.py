@@ -125,7 +125,7 @@ def forget(
 
     Example: hydra-node data forget 3
     """
-    from hydra_node.campaigns.erasure import forget_submission
+    from hydra_node.campaigns.revocation import forget_submission
 
     options = NodeOptions(wallet, rpc, deployment, keystore, password_file, data_dir)
     client = options.client()

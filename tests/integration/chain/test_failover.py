@@ -217,12 +217,12 @@ def test_possibly_delivered_send_does_not_fail_over() -> None:
 
 
 def test_undelivered_send_fails_over() -> None:
-    first, second = Node(name="first"), Node(name="second")
+    first, second = Node(name="0x" + "11" * 32), Node(name="0x" + "22" * 32)
     with serving(first, second) as urls:
         rpc = Rpc(urls)
         assert rpc.chain_id == 1337
         first.status = 429
-        assert rpc.request(SEND, "0x00") == "second"
+        assert rpc.request(SEND, "0x00") == second.name
 
 
 def test_error_response_is_propagated(chain: LocalChain, unused_port: int) -> None:

@@ -178,7 +178,7 @@ class Member:
         self.store = BlockStore(folder)
         self.store.set_quota(quota)
         options = ExchangeOptions(upload=cap)
-        self.exchange = BlockExchange(node, self.store, options, BanList(folder / "liars.json"))
+        self.exchange = BlockExchange(node, self.store, options, BanList(folder / "banlist.json"))
         self.downloads = Downloads(node, self.store, self.exchange, stall_timeout=stall_timeout)
 
     async def fetch(self, root: Cid) -> None:
@@ -226,7 +226,7 @@ async def test_no_corrupt_block_is_stored_with_a_fifth_of_peers_malicious(tmp_pa
         caught = set().union(*(member.exchange.banlist.peers for member in honest))
         assert caught == {attacker.node.peer_id for attacker in attackers}
         assert all(
-            BanList(tmp_path / str(n) / "liars.json").peers == members[n].exchange.banlist.peers for n in range(3, 10)
+            BanList(tmp_path / str(n) / "banlist.json").peers == members[n].exchange.banlist.peers for n in range(3, 10)
         )
 
 

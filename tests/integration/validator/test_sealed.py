@@ -14,10 +14,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from hydra_node.campaigns.erasure import forget_submission
 from hydra_node.campaigns.keyring import KeyRing
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.campaigns.revocation import forget_submission
 from hydra_node.campaigns.sponsor import Sponsor, read_reference
 from hydra_node.campaigns.submit import Submitter, prepare
 from hydra_node.chain.wallet.secrets import SecretStore

@@ -81,7 +81,7 @@ class BulkTransport:
         self._receivers: dict[BulkReceiver, PeerId | None] = {}
         self._pending = PendingConnections(MAX_PENDING)
         self._closed = threading.Event()
-        self._fallback = BulkFallback(node, f"{protocol}/detour", self._accept_fallback)
+        self._fallback = BulkFallback(node, f"{protocol}/fallback", self._accept_fallback)
         family = socket.AF_INET6 if ":" in node.host else socket.AF_INET
         self._listener = socket.create_server((node.host, 0), family=family, dualstack_ipv6=is_dualstack(node.host))
 

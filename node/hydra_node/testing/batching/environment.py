@@ -12,7 +12,7 @@ from typing import Any
 import gymnasium
 import numpy as np
 
-from hydra_node.batching import network
+from hydra_node.batching import policy_network
 from hydra_node.batching.features import FEATURES, Observation
 from hydra_node.batching.residual import Residual, apply_corrections
 from hydra_node.batching.water_filling import FloatArray, round_sizes
@@ -30,7 +30,7 @@ class HeteroCluster(gymnasium.Env[FloatArray, FloatArray]):
     """An environment in which each transition is one training step of a simulated cluster.
 
     Observations have shape (workers, FEATURES), with zeros for absent workers. Actions have shape (workers, 2): a log
-    batch size correction and an exclusion score (see `network.EXCLUDE_THRESHOLD`). The zero action is water-filling.
+    batch size correction and an exclusion score (see `policy_network.EXCLUDE_THRESHOLD`). The zero action is water-filling.
     """
 
     def __init__(self, scenario: str = "mix", workers: int = 8, batch: int = 512, steps: int = STEPS) -> None:
@@ -38,7 +38,7 @@ class HeteroCluster(gymnasium.Env[FloatArray, FloatArray]):
             raise UnknownScenarioError(f"unknown scenario {scenario!r}", expected=f"one of {', '.join(SCENARIOS)}")
         self.observation_space = gymnasium.spaces.Box(-4.0, 4.0, (workers, FEATURES), np.float64)
         self.action_space = gymnasium.spaces.Box(
-            -network.MAX_CORRECTION, network.MAX_CORRECTION, (workers, 2), np.float64
+            -policy_network.MAX_CORRECTION, policy_network.MAX_CORRECTION, (workers, 2), np.float64
         )
         self._scenario, self._workers, self._batch, self._steps = SCENARIOS[scenario], workers, batch, steps
 
@@ -49,7 +49,7 @@ class HeteroCluster(gymnasium.Env[FloatArray, FloatArray]):
         super().reset(seed=seed)
         seed = int(self.np_random.integers(2**62)) if seed is None else seed
         self._cluster = Cluster([self._scenario], [seed], self._workers, self._batch)
-        self._policy = Residual((1, self._workers), network.zeros())
+        self._policy = Residual((1, self._workers), policy_network.zeros())
         self._done = 0
         self._simulate(np.ones((1, self._workers)))
         return self._observation.features[0], {}

@@ -50,22 +50,22 @@ def test_leaf_indices_match_across_peers(tmp_path: Path, monkeypatch: pytest.Mon
 
 def test_ban_survives_restart(tmp_path: Path) -> None:
     peers = [Identity.generate().peer_id for _ in range(3)]
-    banlist = BanList(tmp_path / "liars.json")
+    banlist = BanList(tmp_path / "banlist.json")
     for peer in peers[:2]:
         banlist.add(peer)
-    again = BanList(tmp_path / "liars.json")
+    again = BanList(tmp_path / "banlist.json")
     assert again.peers == set(peers[:2])
     assert peers[2] not in again
 
 
 def test_ban_expires_after_a_month(tmp_path: Path) -> None:
     now = 1e9
-    banlist, peer = BanList(tmp_path / "liars.json", lambda: now), Identity.generate().peer_id
+    banlist, peer = BanList(tmp_path / "banlist.json", lambda: now), Identity.generate().peer_id
     banlist.add(peer)
     now += BAN_SECONDS - 1
-    assert peer in banlist and peer in BanList(tmp_path / "liars.json", lambda: now)
+    assert peer in banlist and peer in BanList(tmp_path / "banlist.json", lambda: now)
     now += 1
-    assert peer not in banlist and not BanList(tmp_path / "liars.json", lambda: now).peers
+    assert peer not in banlist and not BanList(tmp_path / "banlist.json", lambda: now).peers
     banlist.add(peer)
     assert peer in banlist
 
@@ -73,10 +73,10 @@ def test_ban_expires_after_a_month(tmp_path: Path) -> None:
 def test_corrupt_banlist_is_ignored(tmp_path: Path) -> None:
     good = Identity.generate().peer_id
     for text in ("", "{", "7", "null", '["nobody", 3]', f'{{"nobody": 9e9, "{good}": "soon"}}'):
-        (tmp_path / "liars.json").write_text(text)
-        assert BanList(tmp_path / "liars.json").peers == frozenset()
-    (tmp_path / "liars.json").write_text(f'{{"nobody": 9e9, "{good}": 9e9}}')
-    assert BanList(tmp_path / "liars.json").peers == {good}
+        (tmp_path / "banlist.json").write_text(text)
+        assert BanList(tmp_path / "banlist.json").peers == frozenset()
+    (tmp_path / "banlist.json").write_text(f'{{"nobody": 9e9, "{good}": 9e9}}')
+    assert BanList(tmp_path / "banlist.json").peers == {good}
 
 
 def test_oldest_bans_are_evicted_first() -> None:

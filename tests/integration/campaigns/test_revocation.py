@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.campaigns.erasure import forget_submission
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.campaigns.revocation import forget_submission
 from hydra_node.campaigns.sponsor import Sponsor, read_reference
 from hydra_node.campaigns.submit import Submitter, prepare
 from hydra_node.chain.wallet.secrets import SecretStore
