@@ -175,6 +175,8 @@ test-long: install-dev $(CLUSTER)
 	$(if $(UNKNOWN_SUITES),$(error unknown suite $(UNKNOWN_SUITES); expected some of: $(ALL_SUITES)))
 	$(MAKE) --jobs=2 long-python $(if $(filter contracts,$(SUITES)),long-contracts) $(filter schedules,$(SUITES))
 
+# These tests wait for blocks and timeouts about half of the time, so three workers fit on two cores.
+long-python: WORKERS = 3
 long-python: install-dev
 	$(if $(SUITE_PATHS),HYDRA_TRIALS=$(TRIALS) $(PYTEST) $(PARALLEL) -m "slow and not stress" $(SUITE_PATHS))
 

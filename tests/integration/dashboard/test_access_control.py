@@ -78,15 +78,15 @@ async def test_bearer_token_authentication(fetch: Fetch) -> None:
 async def test_disconnecting_does_not_bypass_the_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 3600)
     async with server.Dashboard(NoChain(), None, SECRET).running("127.0.0.1", 0) as port, asyncio.timeout(30):
-        correct = partial(asyncio.to_thread, raw, port, "GET", "/metrics", {"Authorization": f"Bearer {SECRET}"})
+        correct = partial(raw, port, "GET", "/metrics", {"Authorization": f"Bearer {SECRET}"})
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer guess\r\n\r\n")
-        while (await correct())[0] != 429:
+        while (await asyncio.to_thread(correct))[0] != 429:
             pass
         writer.write_eof()
         await reader.read()
         writer.close()
-        assert (await correct())[0] == 429
+        assert (await asyncio.to_thread(correct))[0] == 429
         assert (await asyncio.to_thread(raw, port, "GET", "/login?secret=guess", {}))[0] == 429
 
 

@@ -30,7 +30,7 @@ class HeteroCluster(gymnasium.Env[FloatArray, FloatArray]):
     """An environment in which each transition is one training step of a simulated cluster.
 
     Observations have shape (workers, FEATURES), with zeros for absent workers. Actions have shape (workers, 2): a log
-    batch size correction and an exclusion score (see `policy_network.EXCLUDE_THRESHOLD`). The zero action is water-filling.
+    batch size correction and an exclusion score (see `policy_network`). The zero action is water-filling.
     """
 
     def __init__(self, scenario: str = "mix", workers: int = 8, batch: int = 512, steps: int = STEPS) -> None:
