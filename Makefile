@@ -37,9 +37,9 @@ OTHERS := $(OTHERS_VENV)/.installed
 
 help:
 	@echo "make demo            run the end-to-end demo (CHAIN=embedded|ganache|anvil SEED=n)"
-	@echo "make test            the gate: lint, types, unit and core integration tests, contracts on Ganache"
+	@echo "make test            lint, types, unit and core integration tests, contracts on Ganache"
 	@echo "make test-long       the long suites (SUITES='p2p chain' selects some, SEED=n)"
-	@echo "make verify          both demos, the gate and all long suites with a fresh seed (SEED=n replays one)"
+	@echo "make verify          both demos, make test and all long suites with a fresh seed (SEED=n replays one)"
 	@echo "make install         create $(VENV) (PIP_ARGS=... selects another index or torch build)"
 	@echo "make install-dev     also install the test tools, Ganache and brownie"
 	@echo "make docs            build the documentation into build/site"
@@ -49,7 +49,7 @@ help:
 	@echo "make release         build dist/ with an SBOM and test the wheel in a clean environment"
 	@echo "make clean           remove environments, caches and build output"
 	@echo "Stress tests, not part of make verify:"
-	@echo "make chaos           the demo's economy under fault injection (SEED=n MINUTES=60)"
+	@echo "make chaos           the full demo under fault injection (SEED=n MINUTES=60)"
 	@echo "make test-chaos      MNIST training under 100 injected faults (SEED=n)"
 	@echo "make test-cheats     every trainer attack against the audit, on MNIST"
 	@echo "make test-outbox     500 crash schedules for the transaction outbox"

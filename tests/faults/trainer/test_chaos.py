@@ -100,6 +100,8 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
         newest = max(event["step"] for trainer in trainers for event in trainer.steps())
         for trainer in trainers:
             await trainer.processes[-1].wait_for(lambda event: event["event"] == "step" and event["step"] > newest, 300)
+        # With few faults, the first checkpoint is not due yet.
+        await trainers[0].processes[-1].wait_for(is_("checkpoint"), 300)
 
         for trainer in trainers:
             taken = [event["step"] for event in trainer.steps()]
