@@ -70,10 +70,12 @@ def create(
         float | None,
         typer.Option("--scale", help="Divide features by this value. Default: 255 for an image folder, otherwise 1."),
     ] = None,
-    licence: Annotated[list[str], typer.Option("--licence", help="Accepted data license. Repeatable.")] = ["CC0-1.0"],
+    licence: Annotated[list[str], typer.Option("--license", "--licence", help="Accepted data license. Repeatable.")] = [
+        "CC0-1.0"
+    ],
     consent: Annotated[
         str, typer.Option("--consent", help="Consent statement that contributors must accept.")
-    ] = "I made this data or may give it away, and it shows nobody against their will.",
+    ] = "I have the right to share this data, and everyone who appears in it has consented.",
     max_items: Annotated[int, typer.Option("--max-items", min=12, help="Maximum items per submission.")] = 10_000,
     max_items_each: Annotated[
         int | None, typer.Option("--max-items-each", min=1, help="Maximum paid items per contributor.")

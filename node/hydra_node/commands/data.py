@@ -43,7 +43,7 @@ def submit(
     file: Annotated[
         Path, typer.Option("--file", help="Data to submit: .npz (arrays X and y), .csv, .jsonl (text) or image folder.")
     ],
-    licence: Annotated[str, typer.Option("--licence", help="License of the submitted data.")] = "CC0-1.0",
+    licence: Annotated[str, typer.Option("--license", "--licence", help="License of the submitted data.")] = "CC0-1.0",
     wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Serve the data until it is scored.")] = True,
     claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim the reward once it is final.")] = True,
     wallet: WalletOption = "me",

@@ -53,7 +53,9 @@ def create(
     classes: Annotated[
         int | None, typer.Option("--classes", min=1, help="Number of classes. Default: inferred from the labels.")
     ] = None,
-    licence: Annotated[str, typer.Option("--licence", help="License of the data, such as CC0-1.0.")] = "none",
+    licence: Annotated[
+        str, typer.Option("--license", "--licence", help="License of the data, such as CC0-1.0.")
+    ] = "none",
     wallet: WalletOption = "me",
     keystore: KeystoreOption = None,
     data_dir: DataDirOption = None,

@@ -79,7 +79,7 @@ def doctor(
         *asyncio.run(check_network(listen, session.bootstrap(list(bootstrap)) or announced(rpc, deployment))),
     ]
     rows = [[each.check, not each.problem, each.found, each.problem] for each in findings]
-    Output(as_json).table("doctor", ["check", "well", "found", "problem"], rows, "")
+    Output(as_json).table("doctor", ["check", "ok", "found", "problem"], rows, "")
     if any(each.problem for each in findings):
         raise typer.Exit(1)
 
@@ -133,7 +133,7 @@ def check_chain(rpc: str, deployment: Path | None, keystore: Path | None, wallet
     return [
         Finding("chain", found),
         run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
-        run_check("money", lambda: check_balance(client, wallet, wallet_address(keystore, wallet))),
+        run_check("balance", lambda: check_balance(client, wallet, wallet_address(keystore, wallet))),
     ]
 
 

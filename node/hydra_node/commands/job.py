@@ -66,7 +66,7 @@ def create(
     steps: Annotated[int, typer.Option("--steps", min=1, help="Number of training steps (preset only).")] = 300,
     batch: Annotated[int, typer.Option("--batch", min=1, help="Global batch size (preset only).")] = 128,
     round_steps: Annotated[
-        int, typer.Option("--round-steps", min=1, help="Steps per settlement round (preset only).")
+        int, typer.Option("--round-steps", min=1, help="Steps per on-chain post (preset only).")
     ] = 50,
     seed: Annotated[int, typer.Option("--seed", min=0, help="Random seed (preset only).")] = 1,
     audit_rate: Annotated[

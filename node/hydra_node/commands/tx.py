@@ -51,7 +51,7 @@ def list_(
         (each.number, each.state, each.call.title, each.nonce, each.block, int(each.created), each.reason or "")
         for each in _outbox(rpc, deployment, keystore, wallet).entries()[-last:]
     ]
-    columns = ("number", "state", "what", "nonce", "block", "asked_at", "reason")
+    columns = ("number", "state", "call", "nonce", "block", "created_at", "reason")
     Output(as_json).table("transactions", columns, rows, empty="no transactions sent from this machine")
 
 
@@ -159,14 +159,14 @@ def _fields(entry: Entry) -> dict[str, Any]:
     return {
         "number": entry.number,
         "state": str(entry.state),
-        "what": entry.call.title,
+        "call": entry.call.title,
         "key": entry.key,
         "to": entry.call.address,
         "nonce": entry.nonce,
         "block": entry.block,
         "hashes": [f"0x{attempt.tx_hash.hex()}" for attempt in entry.attempts],
         "fees": [_price(attempt.fees) + (" to cancel" if attempt.cancels else "") for attempt in entry.attempts],
-        "asked_at": int(entry.created),
+        "created_at": int(entry.created),
         "changed_at": int(entry.updated),
         "reason": entry.reason,
     }

@@ -117,7 +117,7 @@ UploadLimitOption = Annotated[
         envvar="HYDRA_UPLOAD_LIMIT",
         min=0.001,
         callback=_to_bytes_per_second,
-        help="Maximum rate for uploading stored blocks to peers, in MB/s. Default: unlimited.",
+        help="Maximum upload rate in MB/s, for blocks and gradients. Default: unlimited.",
     ),
 ]
 

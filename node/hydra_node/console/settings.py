@@ -80,7 +80,7 @@ SETTINGS: Mapping[str, Setting] = {
     "bootstrap": Setting("HYDRA_BOOTSTRAP", "space-separated multiaddrs of bootstrap peers", _addresses),
     "listen": Setting("HYDRA_LISTEN", "HOST:PORT to listen on for peers; port 0 picks a free port", _host_port),
     "data_dir": Setting("HYDRA_DATA_DIR", "directory for the node's blocks and state", _path),
-    "upload_limit": Setting("HYDRA_UPLOAD_LIMIT", "maximum block upload rate in MB/s", _megabytes),
+    "upload_limit": Setting("HYDRA_UPLOAD_LIMIT", "maximum upload rate in MB/s", _megabytes),
     "max_fee": Setting("HYDRA_MAX_FEE", 'maximum fee per gas, such as "30 gwei"', _gas_price),
     "web": Setting("HYDRA_WEB", "HOST:PORT of the dashboard", _host_port),
     "log": Setting("HYDRA_LOG", "log level: debug, info, warning or error", _log_level),

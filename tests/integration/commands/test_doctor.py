@@ -58,7 +58,7 @@ def test_a_devnet_is_healthy(hydra: Command) -> None:
         "keys",
         "chain",
         "clock",
-        "money",
+        "balance",
         "port",
         "peers",
         "reachable",
@@ -70,9 +70,9 @@ def test_doctor_suggests_funding_an_empty_wallet(hydra: Command) -> None:
     done = hydra("doctor", "--wallet", "poor", "--json")
     assert done.returncode == 1
     problems = {item["check"]: item["problem"] for item in items(done.stdout) if item["problem"]}
-    assert list(problems) == ["money"]
-    assert "poor has 0 HYDRA, and 0 ETH for gas" in problems["money"]
-    assert "hydra-node devnet fund 0x" in problems["money"]
+    assert list(problems) == ["balance"]
+    assert "poor has 0 HYDRA, and 0 ETH for gas" in problems["balance"]
+    assert "hydra-node devnet fund 0x" in problems["balance"]
 
 
 async def test_peers_reports_reachability(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ def test_list_and_show(hydra: Command) -> None:
     items = json.loads(hydra("tx", "list", "--json").stdout)["items"]
     newest = items[-1]
     assert len(items) > len(before)
-    assert (newest["what"], newest["state"], newest["reason"]) == ("StakeManager.stake", "final", "")
+    assert (newest["call"], newest["state"], newest["reason"]) == ("StakeManager.stake", "final", "")
     shown = json.loads(hydra("tx", "show", str(newest["number"]), "--json").stdout)
     assert shown["nonce"] == newest["nonce"]
     assert shown["hashes"][0].startswith("0x")
