@@ -18,6 +18,7 @@ from typing import Any
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import PLAN, Funds, Parameters, deploy, fund
 from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.files import write_private
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
@@ -32,8 +33,7 @@ from hydra_node.errors import HydraError
 NODE, VALIDATOR = "hydra_node", "hydra_validator"
 ETHER = 10**18
 LICENSE = "CC0-1.0"
-THAW_SECONDS = 30
-ACTIVATION_SECONDS = 2
+PARAMETERS = Parameters(thaw_seconds=30, activation_seconds=2)
 PORT_ATTEMPTS = 3
 TRAINING_SECONDS = 240
 
@@ -47,6 +47,31 @@ class UnknownComponentError(HydraError):
 def program_name() -> str:
     """Return the command that started this program, which is not on PATH unless its virtualenv is activated."""
     return f"{sys.executable} -m {NODE}" if Path(sys.argv[0]).name == "__main__.py" else sys.argv[0]
+
+
+def create_wallet(home: Path) -> str:
+    """Create the directory `home` with a wallet named after it and its password file. Return the address."""
+    home.mkdir()
+    password = f"password of {home.name}"
+    write_private(home / "password", password.encode())
+    return WalletStore(home / "keystore", kdf=Kdf.LIGHT).new(home.name, password).address
+
+
+async def start_chain(supervisor: Supervisor, kind: str, data: Path) -> chains.LocalChain:
+    """Start a chain, retrying if it exits at startup, e.g. after losing a race for its port."""
+    await asyncio.to_thread(data.mkdir, exist_ok=True)
+    for _ in range(PORT_ATTEMPTS):
+        command = chains.command(chains.ChainSpec(kind, block_time=1, data=data))
+        participant = await supervisor.start("chain", command.arguments)
+        ready = asyncio.create_task(asyncio.to_thread(chains.wait_ready, command.rpc_url, timeout=chains.START_SECONDS))
+        assert participant.process is not None
+        ended = asyncio.create_task(participant.process.wait())
+        await asyncio.wait({ready, ended}, return_when=asyncio.FIRST_COMPLETED)
+        if not ended.done():
+            ended.cancel()
+            return chains.LocalChain(command.rpc_url, await ready)
+        ready.cancel()
+    raise participant.failure("failed to start")
 
 
 def components() -> frozenset[str]:
@@ -130,13 +155,7 @@ class Demo:
         self.options.out.unlink(missing_ok=True)
         scenario = digits_scenario(self.options.seed)
         for role in self._participants.everyone:
-            folder = self._folder(role.name)
-            folder.mkdir()
-            keystore = WalletStore(folder / "keystore", kdf=Kdf.LIGHT)
-            secret = folder / "password"
-            secret.touch(mode=0o600)
-            secret.write_text(f"password of {role.name}\n", encoding="utf-8")
-            self.addresses[role.name] = keystore.new(role.name, f"password of {role.name}").address
+            self.addresses[role.name] = create_wallet(self._folder(role.name))
         scenario.reference.save(self._folder(SPONSOR.name) / "reference.npz")
         scenario.test.save(self._test)
         for role in self._participants.contributors:
@@ -169,13 +188,12 @@ class Demo:
         rpc = Rpc(chain.rpc_url, chain_id=chain.chain_id)
         wallet = Wallet.from_key(chain.deployer_key())
         sender = Sender(rpc, wallet, self.options.workspace / "deployer")
-        parameters = Parameters(thaw_seconds=THAW_SECONDS, activation_seconds=ACTIVATION_SECONDS)
         if self.options.chain == "ganache":
-            await asyncio.to_thread(brownie.deploy, chain.rpc_url, path, parameters, self.options.workspace)
+            await asyncio.to_thread(brownie.deploy, chain.rpc_url, path, PARAMETERS, self.options.workspace)
             deployment = Deployment.load(path)
             await asyncio.to_thread(deployment.check, rpc)
         else:
-            deployment = await asyncio.to_thread(deploy, rpc, sender, path, parameters)
+            deployment = await asyncio.to_thread(deploy, rpc, sender, path, PARAMETERS)
         everyone = self._participants.everyone
         grants = {self.addresses[role.name]: Funds(ether=10 * ETHER, tokens=role.tokens) for role in everyone}
         await asyncio.to_thread(fund, sender, deployment, grants)
@@ -190,28 +208,7 @@ class Demo:
         kind = chains.parse_kind(self.options.chain)
         if kind is None:
             return await asyncio.to_thread(chains.attach, self.options.chain)
-        for _ in range(PORT_ATTEMPTS):
-            started = await self._start_chain(kind)
-            if started is not None:
-                return started
-        raise ParticipantFailedError("the chain failed to start", remedy=f"see {self.supervisor.log_dir / 'chain.log'}")
-
-    async def _start_chain(self, kind: str) -> chains.LocalChain | None:
-        """Start the chain. Return None if it exits at startup, e.g. after losing a race for its port."""
-        data = self.options.workspace / "chain"
-        data.mkdir(exist_ok=True)
-        spec = chains.ChainSpec(kind, block_time=1, data=data)
-        command = chains.command(spec)
-        participant = await self.supervisor.start("chain", command.arguments)
-        ready = asyncio.create_task(asyncio.to_thread(chains.wait_ready, command.rpc_url, timeout=chains.START_SECONDS))
-        assert participant.process is not None
-        ended = asyncio.create_task(participant.process.wait())
-        await asyncio.wait({ready, ended}, return_when=asyncio.FIRST_COMPLETED)
-        if ended.done():
-            ready.cancel()
-            return None
-        ended.cancel()
-        return chains.LocalChain(command.rpc_url, await ready)
+        return await start_chain(self.supervisor, kind, self.options.workspace / "chain")
 
     def _remove_contracts(self, deployment: Deployment, path: Path) -> None:
         removed = [name.removeprefix("contract:") for name in self.options.without if name.startswith("contract:")]

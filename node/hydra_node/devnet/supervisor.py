@@ -29,6 +29,7 @@ Event = Mapping[str, Any]
 MAX_LINE_BYTES = 1 << 20
 STOP_SECONDS = 8.0
 _REAP_SECONDS = 1.0
+_TAIL_LINES = 5
 
 
 class ParticipantFailedError(HydraError):
@@ -76,10 +77,10 @@ class Participant:
                                 return event
                         seen = len(self.events)
                         if (self._reader is None or self._reader.done()) and not self.auto_restart:
-                            raise self._failed(f"exited with status {self.exit_status} before {what}")
+                            raise self.failure(f"exited with status {self.exit_status} before {what}")
                         await self._changed.wait()
         except TimeoutError as error:
-            raise self._failed(f"timed out waiting for {what} after {timeout * self.timeout_scale:.0f} s") from error
+            raise self.failure(f"timed out waiting for {what} after {timeout * self.timeout_scale:.0f} s") from error
 
     async def wait_exit(self, timeout: float) -> int:
         """Wait for the process to exit and return its status. Raises ParticipantFailedError on timeout."""
@@ -92,13 +93,14 @@ class Participant:
                         return await self.process.wait()
                     await self._changed.wait()
         except TimeoutError as error:
-            raise self._failed(f"is still running after {timeout * self.timeout_scale:.0f} s") from error
+            raise self.failure(f"is still running after {timeout * self.timeout_scale:.0f} s") from error
 
     def _append_event(self, event: Event) -> None:
         with self.log.with_suffix(".jsonl").open("a", encoding="utf-8") as events:
             events.write(json.dumps({"at": round(time.time(), 3), **event}) + "\n")
 
-    def _failed(self, what: str) -> ParticipantFailedError:
+    def failure(self, what: str) -> ParticipantFailedError:
+        """Return an error that names this participant and quotes the end of its log."""
         tail = _tail(self.log)
         return ParticipantFailedError(f"{self.name} {what}", remedy=f"see {self.log}" + (f": {tail}" if tail else ""))
 
@@ -124,7 +126,7 @@ class Participant:
 def _tail(log: Path) -> str:
     with contextlib.suppress(OSError):
         lines = [line.strip() for line in log.read_text(encoding="utf-8", errors="replace").splitlines()]
-        return next((line for line in reversed(lines) if line), "")[:300]
+        return " | ".join([line[:500] for line in lines if line][-_TAIL_LINES:])
     return ""
 
 
