@@ -14,6 +14,7 @@ from hydra_node.training.config.model_config import Fraction, FrozenConfig, Mode
 MAX_SPEC_BYTES = 64 * 1024
 MAX_PARAMETERS = 100_000_000
 MAX_EPOCHS = 100_000
+MAX_TOLERANCE = 0.5  # skipping half of a batch causes a relative error of about 1
 MAX_ROUND_STEPS = 1000  # keeps a journal segment within its size limit at the maximum of 64 members
 MAX_ROUND_BYTES = 1 << 30  # bounds a round's aggregated gradients, the largest file that auditors fetch
 
@@ -65,6 +66,28 @@ class LocalSteps(FrozenConfig):
     momentum: Fraction = 0.9
 
 
+class Tolerance(FrozenConfig):
+    """Audit thresholds on a gradient's relative L2 error, in addition to what rounding explains for its batch.
+
+    Attributes:
+        accept: Contributions up to this error are paid.
+        reject: Contributions above this error are slashed. Those in between are inconclusive.
+    """
+
+    accept: float = Field(gt=0.0, allow_inf_nan=False)
+    reject: float = Field(le=MAX_TOLERANCE, allow_inf_nan=False)
+
+    @model_validator(mode="after")
+    def _check_gap(self) -> Self:
+        if self.reject < 4 * self.accept:
+            raise ValueError("reject must be at least 4 times accept")
+        return self
+
+
+# The default by precision, and also the minimum, so that a sponsor cannot have honest trainers slashed.
+MIN_TOLERANCE = {"fp32": Tolerance(accept=1e-4, reject=1e-3), "bf16": Tolerance(accept=0.04, reject=0.16)}
+
+
 class TrainingSpec(FrozenConfig):
     """Immutable description of a training job.
 
@@ -84,6 +107,7 @@ class TrainingSpec(FrozenConfig):
         audit_rate: Fraction of contributions that auditors recompute.
         shares: Policy that sizes the local batches.
         precision: "bf16" enables autocast; parameters, reductions and optimizer state stay float32.
+        tolerance: Audit thresholds; defaults to the minimum for the precision.
         validation_split: Fraction of the dataset that is used for evaluation and never trained on.
         codec: Quantization of vectors on the wire; "bf16" and "int8" send a half and a quarter of the bytes.
         clip: Maximum contribution norm as a multiple of the median, adjusted for local batch size; 0 disables clipping.
@@ -105,6 +129,7 @@ class TrainingSpec(FrozenConfig):
     audit_rate: float = Field(ge=0.0, le=1.0, allow_inf_nan=False)
     shares: Literal["equal", "throughput", "waterfill", "rl"] = "rl"
     precision: Literal["fp32", "bf16"] = "fp32"
+    tolerance: Tolerance = MIN_TOLERANCE["fp32"]
     validation_split: Fraction = 0.0
     codec: Literal["fp32", "bf16", "int8"] = "fp32"
     clip: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 4.0
@@ -122,6 +147,20 @@ class TrainingSpec(FrozenConfig):
             raise ValueError(f"the model has {parameter_count(self):,} parameters, more than {MAX_PARAMETERS:,}")
         if self.round_steps > (limit := MAX_ROUND_BYTES // (4 * parameter_count(self))):
             raise ValueError(f"a round's gradients exceed the auditors' size limit: set round_steps to {limit} at most")
+        return self
+
+    @model_validator(mode="before")
+    @classmethod
+    def _default_tolerance(cls, fields: object) -> object:
+        if isinstance(fields, dict) and fields.get("precision") == "bf16":
+            return {"tolerance": MIN_TOLERANCE["bf16"], **fields}
+        return fields
+
+    @model_validator(mode="after")
+    def _check_tolerance(self) -> Self:
+        floor = MIN_TOLERANCE[self.precision]
+        if self.tolerance.accept < floor.accept or self.tolerance.reject < floor.reject:
+            raise ValueError(f"the tolerance for {self.precision} must be at least {floor}")
         return self
 
     def canonical_bytes(self) -> bytes:
