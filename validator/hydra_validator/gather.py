@@ -142,7 +142,9 @@ async def _fetch(
     count = int(event.args["itemCount"])
     try:
         cid = Cid.parse(str(event.args["cid"]))
-        packed = await asyncio.to_thread(ipfs.cat, cid, _limit(policy, count), timeout=timeout)
+        packed = await asyncio.to_thread(
+            ipfs.cat, cid, _limit(policy, count), timeout=timeout, expired=lambda: time.monotonic() > deadline
+        )
     except TooLargeError:
         return (), TOO_LARGE
     except StorageError:

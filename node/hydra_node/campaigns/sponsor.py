@@ -14,7 +14,7 @@ from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.campaigns.refund import finish, format_refund, refund
 from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
-from hydra_node.campaigns.terms import EXIT_SECONDS, campaign_seconds, check_campaign, check_training
+from hydra_node.campaigns.terms import EXIT_SECONDS, campaign_seconds, check_campaign, check_training, training_seconds
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.structs import CampaignTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
@@ -92,7 +92,14 @@ class Sponsor:
         return job
 
     async def open_job(
-        self, spec: bytes, spec_hash: bytes, reward: int, terms: TrainingTerms, samples_per_step: int
+        self,
+        spec: bytes,
+        spec_hash: bytes,
+        reward: int,
+        terms: TrainingTerms,
+        samples_per_step: int,
+        *,
+        expected_seconds: float = 0.0,
     ) -> int:
         """Escrow a reward, open a training job and return its ID. Raises the same errors as `open_campaign`.
 
@@ -102,10 +109,12 @@ class Sponsor:
             reward: Amount to escrow, in wei.
             terms: On-chain step count, rate, stake and fees.
             samples_per_step: Global batch size, used to check that the reward covers the job.
+            expected_seconds: Estimated duration on the slowest supported machines and links. The escrow and the
+                trainers' stakes stay locked for at most `DURATION_MARGIN` times as long, plus a week.
         """
         client = self._client
         await asyncio.to_thread(check_training, client, terms, reward, terms.steps * samples_per_step)
-        job = await self._escrow(Kind.TRAINING, spec_hash, spec, reward, 0)
+        job = await self._escrow(Kind.TRAINING, spec_hash, spec, reward, training_seconds(expected_seconds))
         with self._escrowed(job, "job"):
             await asyncio.to_thread(client.training.open_training, job, terms)
         self._report("job_created", f"training job {job} is open", {"job": job, "reward_wei": reward})

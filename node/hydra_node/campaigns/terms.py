@@ -13,6 +13,7 @@ from hydra_node.errors import HydraError
 EXIT_SECONDS = 7 * 24 * 3600
 """Maximum time that funds stay locked after the last window closes."""
 MAX_WINDOWS_SECONDS = 365 * 24 * 3600
+DURATION_MARGIN = 4
 
 
 class InvalidTermsError(HydraError):
@@ -67,3 +68,9 @@ def check_training(client: ChainClient, terms: TrainingTerms, reward: int, sampl
 def campaign_seconds(terms: CampaignTerms) -> int:
     """Return the time from the opening of a campaign to the end of scoring, in seconds."""
     return terms.commit_seconds + terms.reveal_seconds + terms.score_commit_seconds + terms.score_reveal_seconds
+
+
+def training_seconds(expected_seconds: float) -> int:
+    """Return the time to reserve for a job of this estimated duration. Raises InvalidTermsError beyond a year."""
+    _check_window("expected job duration", math.ceil(expected_seconds) or 1)
+    return min(math.ceil(DURATION_MARGIN * expected_seconds), MAX_WINDOWS_SECONDS)

@@ -358,7 +358,8 @@ def export(
         with atomic_create(out) as temp_path:
             async with ephemeral_host(bootstrap, client) as host:
                 with waiting_for("a peer to provide the model"):
-                    cid, data = await final_checkpoint(client, host.ipfs, number)
+                    cid = await final_checkpoint(client, host.ipfs, number)
+                    data = await asyncio.to_thread(host.ipfs.cat, cid, 1 << 40)
             write_private(temp_path, data)
         text = f"{out}: {len(data)} bytes, {cid}"
         Output(as_json).event("model", text, job=number, cid=str(cid), bytes=len(data), file=str(out))

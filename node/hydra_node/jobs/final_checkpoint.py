@@ -11,15 +11,13 @@ from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.journal.journal import MAX_SEGMENT, InvalidJournalError, read_segment
 
-MAX_CHECKPOINT = 1 << 30
-
 
 class NoModelError(HydraError):
     """No final checkpoint was posted, or none has a majority."""
 
 
-async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[Cid, bytes]:
-    """Return the CID and safetensors bytes of the checkpoint that a majority of the posting trainers agree on.
+async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Cid:
+    """Return the CID of the checkpoint that a majority of the posting trainers agree on.
 
     Honest trainers end with identical bytes. Banned trainers are ignored. Raises NoModelError, StorageError.
     """
@@ -40,7 +38,7 @@ async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -
     cid, votes = Counter(cids).most_common(1)[0]
     if 2 * votes <= len(cids):
         raise NoModelError(f"no majority among the {len(set(cids))} different models posted for job {job_id}")
-    return Cid.parse(cid), await asyncio.to_thread(ipfs.cat, Cid.parse(cid), MAX_CHECKPOINT)
+    return Cid.parse(cid)
 
 
 def _posted_cid(client: ChainClient, ipfs: IpfsClient, job_id: int, posted: Event) -> str:

@@ -272,11 +272,37 @@ def test_stalled_fetch_times_out(store):
         assert client.add(b"alive")
 
 
-def test_deadline_covers_all_blocks_of_a_file(client):
-    """Each block arrives within the timeout, but the file as a whole does not."""
-    file = client.add(os.urandom(2 * CHUNK_BYTES))
-    with pytest.raises(StorageUnavailableError, match="timed out before"):
-        client.pin_range(file, range(10), timeout=0)
+@pytest.mark.parametrize("method", ["cat", "pin"])
+def test_slow_transfer_outlasts_the_timeout_while_it_progresses(tmp_path, store, method, monkeypatch):
+    monkeypatch.setattr("hydra_node.storage.kubo.server.PROGRESS_SECONDS", 0.05)
+    far, cid = _peer(tmp_path, os.urandom(CHUNK_BYTES * 12))
+
+    async def fetch(*wanted: Cid) -> None:
+        for each in wanted:
+            await asyncio.sleep(0.1)
+            store.put(each, far.get(each))
+
+    with serving(store, fetch) as server, IpfsClient(server.api, timeout=1) as client:
+        getattr(client, method)(cid)
+    assert store.count_present([cid]) == 13
+
+
+def test_expired_transfer_is_abandoned(client):
+    with pytest.raises(ContentNotFoundError, match="deadline"):
+        client.cat(client.add(os.urandom(2 * CHUNK_BYTES)), expired=lambda: True)
+
+
+def test_get_writes_a_directory_atomically_within_the_limit(client, tmp_path):
+    files = {"weights": os.urandom(2 * CHUNK_BYTES), "sub/config": b"{}"}
+    (tmp_path / "in/sub").mkdir(parents=True)
+    for name, data in files.items():
+        (tmp_path / "in" / name).write_bytes(data)
+    cid = client.add(tmp_path / "in")
+    with pytest.raises(StorageError, match="at most"):
+        client.get(cid, tmp_path / "out", 2 * CHUNK_BYTES + 1)
+    assert not list(tmp_path.glob("*out*"))
+    client.get(cid, tmp_path / "out", 2 * CHUNK_BYTES + 2)
+    assert {name: (tmp_path / "out" / name).read_bytes() for name in files} == files
 
 
 def test_truncated_cat_raises_and_logs_one_line(tmp_path, store, caplog):
@@ -290,7 +316,7 @@ def test_truncated_cat_raises_and_logs_one_line(tmp_path, store, caplog):
         await asyncio.to_thread(lambda: store.put_all({each: far.get(each) for each in wanted}))
 
     with serving(store, fetch) as server, IpfsClient(server.api) as client:
-        with pytest.raises(StorageUnavailableError):
+        with pytest.raises(ContentNotFoundError):
             client.cat(cid)
         assert client.add(b"alive")
     logged = [record for record in caplog.records if record.levelname != "DEBUG"]

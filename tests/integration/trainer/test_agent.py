@@ -188,4 +188,4 @@ async def test_final_model_survives_a_crash_before_posting(tmp_path: Path) -> No
         trainer.process.kill()
         await trainer.end()
         await (await world.train(A, job=job)).wait_for(is_("awaiting_settlement"))
-        assert str((await final_checkpoint(world.client(0), world.host.ipfs, job))[0]) == model
+        assert str(await final_checkpoint(world.client(0), world.host.ipfs, job)) == model

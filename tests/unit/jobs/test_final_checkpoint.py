@@ -56,9 +56,9 @@ async def test_only_the_last_record_of_each_trainer_is_fetched() -> None:
     model = str(cid_of(MODEL))
     events = [posted(store, "ada", number) for number in range(3)] + [posted(store, "ada", 3, model=model)]
     events += [posted(store, "bob", number, served=False) for number in range(4)]
-    cid, data = await final_checkpoint(chain(events), store, 2)
-    assert (str(cid), data) == (model, MODEL)
-    assert sorted(store.asked) == sorted([events[3].args["cid"], events[7].args["cid"], model])
+    cid = await final_checkpoint(chain(events), store, 2)
+    assert str(cid) == model
+    assert sorted(store.asked) == sorted([events[3].args["cid"], events[7].args["cid"]])
 
 
 async def test_banned_trainers_are_ignored() -> None:

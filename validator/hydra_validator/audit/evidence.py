@@ -15,7 +15,7 @@ from hydra_node.jobs.job import Job
 from hydra_node.storage.errors import StorageError, TooLargeError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import MAX_ROUND_BYTES, parameter_count
+from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.journal.journal import MAX_SEGMENT, InvalidJournalError, SegmentDocument, read_segment
 from hydra_validator.audit.certified_log import CertifiedLog, Part, Promise
 from hydra_validator.audit.findings import Findings, find
@@ -24,7 +24,7 @@ from hydra_validator.audit.spool import Spool
 from hydra_validator.audit.windows import Window
 from hydra_validator.watch import Report
 
-FETCH_SECONDS = 8.0  # for one document, file or contribution
+FETCH_SECONDS = 8.0  # without progress
 FAULTS_SHOWN = 5
 _ENTRY_BYTES = 64 * 1024  # of one step's record and certificate in a segment's document
 _VIEWS_BYTES = 1024 * 1024  # of everything else in it
@@ -240,7 +240,7 @@ class Evidence:
     async def _vectors(self, cid: str, steps: int) -> tuple[bytes, ...]:
         """Take in a file of results of so many steps, once; the digests of its vectors. Raises StorageError."""
         if cid not in self._files:
-            data = await self._fetch(cid, min(MAX_ROUND_BYTES, steps * self._spool.width))
+            data = await self._fetch(cid, steps * self._spool.width)
             self._files[cid] = await asyncio.to_thread(self._spool.add, data)
         return self._files[cid]
 

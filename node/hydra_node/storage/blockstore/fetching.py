@@ -59,9 +59,19 @@ class FetchingReader:
     async def prefetch(self, cids: Sequence[Cid]) -> None:
         if self._fetch is None:
             return
-        missing = await asyncio.to_thread(lambda: [cid for cid in dict.fromkeys(cids) if not self._store.has(cid)])
-        if missing:
-            await self._fetch(*missing)
+        missing = await asyncio.to_thread(self._missing, cids)
+        while missing:
+            try:
+                await self._fetch(*missing)
+                return
+            except ContentNotFoundError:
+                # A slow link may deliver only some of the blocks before the others time out.
+                before, missing = missing, await asyncio.to_thread(self._missing, missing)
+                if missing == before:
+                    raise
+
+    def _missing(self, cids: Sequence[Cid]) -> list[Cid]:
+        return [cid for cid in dict.fromkeys(cids) if not self._store.has(cid)]
 
     async def file(self, cid: Cid) -> AsyncIterator[bytes]:
         """Yield the chunks of a UnixFS file."""

@@ -249,19 +249,20 @@ class BlockStore:
         with self._locked():
             self._pins.remove(cid)
 
-    def discard(self, cid: Cid) -> int:
-        """Unpin a DAG, delete its blocks unless other pins protect them, and return the bytes freed.
+    def discard(self, *cids: Cid) -> int:
+        """Unpin DAGs, delete their blocks unless other pins protect them, and return the bytes freed.
 
         Safe to retry after a crash. Tolerates missing or corrupt blocks in the DAG. Raises the same errors as `gc`.
         """
         removed = 0
         with self._locked():
             # Unpin first. Otherwise two incomplete pins would block each other's removal.
-            with contextlib.suppress(NotPinnedError):
-                self._pins.remove(cid)
+            for cid in cids:
+                with contextlib.suppress(NotPinnedError):
+                    self._pins.remove(cid)
             live = self._pinned_digests()
             # Delete children before parents, so that the remaining blocks are reachable after a crash.
-            for each in reversed(list(walk_dag(cid, self._available_links))):
+            for each in reversed([each for cid in cids for each in walk_dag(cid, self._available_links)]):
                 if each.digest.hex() not in live and self.has(each):
                     removed += self.size(each)
                     self._path(each.digest).unlink()
@@ -288,6 +289,10 @@ class BlockStore:
     def walk(self, root: Cid) -> Iterator[Cid]:
         """Yield `root` and each descendant once. Raises BlockNotFoundError if an inner node is missing."""
         return walk_dag(root, self._links)
+
+    def count_present(self, roots: Iterable[Cid]) -> int:
+        """Return how many blocks of possibly incomplete DAGs are stored."""
+        return sum(self.has(cid) for root in roots for cid in walk_dag(root, self._available_links))
 
     def _links(self, cid: Cid) -> list[Cid]:
         return decode_links(cid, self._read(cid))

@@ -2,9 +2,10 @@
 
 import stat
 from collections import defaultdict
+from collections.abc import Iterator
 from pathlib import Path
 
-from hydra_node.storage.errors import MalformedNodeError, UnreadableFileError
+from hydra_node.storage.errors import MalformedNodeError, TooLargeError, UnreadableFileError
 from hydra_node.storage.ipld.cid import Cid, Codec
 from hydra_node.storage.ipld.unixfs import (
     Entry,
@@ -17,6 +18,8 @@ from hydra_node.storage.ipld.unixfs import (
     put_directory,
     read_node,
 )
+
+MAX_ENTRIES = 1_000_000  # a few blocks that link to each other repeatedly can describe an enormous tree
 
 
 def scan(path: Path) -> list[Path]:
@@ -62,16 +65,23 @@ def export_tree(cid: Cid, get: Get, target: Path) -> int:
     Raises MalformedNodeError on path traversal or invalid nodes. Partial output is not removed.
     """
     size = 0
-    pending = [(cid, target)]
-    while pending:
-        cid, path = pending.pop()
+    for file_cid, path in walk_tree(cid, get, target):
+        with path.open("xb") as file:
+            size += sum(file.write(piece) for piece in export_file(file_cid, get))
+    return size
+
+
+def walk_tree(root: Cid, get: Get, target: Path) -> Iterator[tuple[Cid, Path]]:
+    """Create a tree's directories at `target` and yield each file's CID and destination."""
+    pending = [(root, target)]
+    for cid, path in pending:
+        if len(pending) > MAX_ENTRIES:
+            raise TooLargeError(f"{root} has too many entries", expected=f"at most {MAX_ENTRIES:,}")
         if cid.codec is Codec.RAW or read_node(cid, block := get(cid)).kind in (Kind.FILE, Kind.RAW):
-            with path.open("xb") as file:
-                size += sum(file.write(piece) for piece in export_file(cid, get))
+            yield cid, path
             continue
         path.mkdir()
         for link in list_directory(cid, block):
             if link.name in ("", ".", "..") or Path(link.name).name != link.name or "\0" in link.name:
                 raise MalformedNodeError(f"{cid} has an entry named {link.name[:60]!r}", expected="a plain name")
             pending.append((link.cid, path / link.name))
-    return size

@@ -3,6 +3,7 @@
 import io
 import ipaddress
 import logging
+import os
 import threading
 import time
 import warnings
@@ -11,7 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, NamedTuple, Self
+from typing import Any, BinaryIO, NamedTuple, Self
 from urllib.parse import urlsplit
 
 import ipfshttpclient
@@ -19,6 +20,7 @@ import requests
 from ipfshttpclient import client as ipfs_versions
 from ipfshttpclient import exceptions as ipfs_errors
 
+from hydra_node.storage.disk import atomic_create
 from hydra_node.storage.errors import (
     ContentNotFoundError,
     StorageError,
@@ -28,7 +30,7 @@ from hydra_node.storage.errors import (
 )
 from hydra_node.storage.ipld import dag, unixfs
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
-from hydra_node.storage.ipld.filesystem import import_tree
+from hydra_node.storage.ipld.filesystem import import_tree, walk_tree
 from hydra_node.storage.ipld.unixfs import Kind
 
 DEFAULT_TIMEOUT = 60.0
@@ -36,6 +38,7 @@ DEFAULT_MAX_BYTES = 256 * 1024 * 1024
 _TIMEOUT_MARGIN = 5.0
 """Seconds added to the socket timeout, so that the daemon can report its own timeout first."""
 _SEND_BYTES = 256 * 1024
+_PINS_PER_REQUEST = 64  # CIDs are sent in the URL, which servers limit to about 8 KiB
 _NOT_FOUND = ("not found", "could not find", "no link named")
 _log = logging.getLogger(__name__)
 
@@ -53,6 +56,26 @@ class DirectoryEntry(NamedTuple):
     kind: Kind
 
 
+class _StallTimer:
+    """Fails a transfer that gains less than one full block in `seconds`, so that tiny blocks cannot prolong it."""
+
+    def __init__(self, cid: Cid, seconds: float, expired: Callable[[], bool] = lambda: False) -> None:
+        self._cid, self.seconds, self._expired = cid, seconds, expired
+        self.reset()
+
+    def reset(self) -> None:
+        self._received, self._deadline = 0, time.monotonic() + self.seconds
+
+    def advance(self, size: int) -> None:
+        self._received += size
+        if self._received >= unixfs.CHUNK_BYTES:
+            self.reset()
+        if time.monotonic() > self._deadline or self._expired():
+            raise ContentNotFoundError(
+                f"no peer provided {self._cid} before the deadline", remedy="check that a provider is online"
+            )
+
+
 class IpfsClient:
     """A synchronous, thread-safe client for the embedded node or a Kubo daemon.
 
@@ -60,11 +83,12 @@ class IpfsClient:
 
     Args:
         api: A multiaddr ("/ip4/127.0.0.1/tcp/5001/http") or URL ("http://127.0.0.1:5001").
-        timeout: Default timeout per call, in seconds. Each method's `timeout` overrides it.
+        timeout: Seconds allowed without progress, so a transfer of any size completes while data keeps arriving.
+            Fetched blocks stay in the store, so repeating a call resumes it. Each method's `timeout` overrides it.
 
     Raises:
-        StorageUnavailableError: From any request, if the node is unreachable or too slow.
-        ContentNotFoundError: From any request, if the node cannot find the content.
+        StorageUnavailableError: From any request, if the local node is unreachable or too slow.
+        ContentNotFoundError: From any request, if the local node works but no peer provided the content.
     """
 
     def __init__(self, api: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
@@ -115,7 +139,7 @@ class IpfsClient:
             send = partial(_add_path, content)
         else:
             return self._add_chunks(content, timeout, options)
-        _check_cid(expected, self._call(f"add {expected}", timeout, send, options))
+        _check_cid(expected, self._call(f"add {expected}", timeout, send, options, streamed=True))
         return expected
 
     def _add_chunks(self, chunks: Iterable[memoryview], timeout: float | None, options: dict[str, str]) -> Cid:
@@ -126,53 +150,94 @@ class IpfsClient:
                 writer.write(data := bytes(chunk))
                 yield data
 
-        response = self._call("add a file", timeout, partial(_add_bytes, hash_chunks()), options)
+        response = self._call("add a file", timeout, partial(_add_bytes, hash_chunks()), options, streamed=True)
         expected = writer.finish().cid
         _check_cid(expected, response)
         return expected
 
-    def cat(self, cid: Cid, max_bytes: int = DEFAULT_MAX_BYTES, *, timeout: float | None = None) -> bytes:
+    def cat(
+        self,
+        cid: Cid,
+        max_bytes: int = DEFAULT_MAX_BYTES,
+        *,
+        timeout: float | None = None,
+        expired: Callable[[], bool] = lambda: False,
+    ) -> bytes:
         """Return the verified contents of the UnixFS file `cid`.
+
+        Args:
+            expired: Polled as data arrives. Returning True abandons the transfer with ContentNotFoundError.
 
         Raises:
             TooLargeError: The file exceeds `max_bytes`.
+            MalformedNodeError: `cid` is not a valid UnixFS file.
             CorruptBlockError: The node returned data that does not match the CID.
         """
-        deadline = time.monotonic() + self._seconds(timeout)
+        buffer = io.BytesIO()
+        self._read(cid, buffer, max_bytes, _StallTimer(cid, self._seconds(timeout), expired))
+        return buffer.getvalue()
 
-        def read(client: Any, **kwargs: Any) -> bytes:
-            return _collect(cid, client.cat(str(cid), stream=True, **kwargs), max_bytes, deadline)
+    def get(self, cid: Cid, path: Path, max_bytes: int, *, timeout: float | None = None) -> None:
+        """Stream a verified file or directory of at most `max_bytes` in total to the new `path`, atomically.
 
-        # Request one extra byte to detect an oversized file without downloading all of it.
-        data: bytes = self._call(f"cat {cid}", timeout, read, {"length": str(max_bytes + 1)})
-        if unixfs.cid_of(data) == cid:
-            return data
-        # The file was chunked differently or the response is corrupt. Verify block by block to find out.
-        return b"".join(self._verified_blocks(cid, max_bytes, deadline))
+        Raises the same errors as `cat`, and UnreadableFileError if `path` exists.
+        """
+        with atomic_create(path) as temporary:
+            for file_cid, target in walk_tree(cid, partial(self.block, timeout=timeout), temporary):
+                with target.open("xb") as file:
+                    self._read(file_cid, file, max_bytes, _StallTimer(cid, self._seconds(timeout)))
+                    max_bytes -= file.tell()
+                    file.flush()
+                    os.fsync(file.fileno())
+
+    def _read(self, cid: Cid, file: BinaryIO, max_bytes: int, timer: _StallTimer) -> None:
+        walk = unixfs.FileWalk(cid, max_bytes)
+        head = walk.feed(self.block(cid, timeout=timer.seconds))
+        if walk.wanted is not None and self._stream(cid, file, max_bytes, timer):
+            return
+        # A failed stream does not say whether the node or a peer is at fault. Single blocks do.
+        file.seek(0)
+        file.truncate()
+        file.write(head)
+        timer.reset()
+        while walk.wanted is not None:
+            timer.advance(file.write(walk.feed(self.block(walk.wanted, timeout=timer.seconds))))
+
+    def _stream(self, cid: Cid, file: BinaryIO, max_bytes: int, timer: _StallTimer) -> bool:
+        """Copy a file in one request. Return False if it was interrupted, corrupt or chunked differently."""
+        writer = unixfs.FileWriter(lambda _cid, _block: None)
+
+        def copy(client: Any, **kwargs: Any) -> None:
+            with client.cat(str(cid), stream=True, **kwargs) as chunks:
+                for chunk in chunks:
+                    if file.tell() + len(chunk) > max_bytes:
+                        return
+                    writer.write(chunk)
+                    timer.advance(file.write(chunk))
+
+        try:
+            self._call(f"cat {cid}", timer.seconds, copy, streamed=True)
+        except (StorageUnavailableError, ContentNotFoundError) as error:
+            _log.debug("continuing block by block: %s", error)
+            return False
+        return writer.finish().cid == cid
 
     def pin_range(self, cid: Cid, part: range, *, timeout: float | None = None) -> bytes:
         """Fetch and pin only the blocks covering the byte range `part` of a file, and return the verified bytes."""
-        deadline = time.monotonic() + self._seconds(timeout)
-        read: list[Cid] = []
+        read: list[str] = []
 
         def get(block: Cid) -> bytes:
-            read.append(block)
-            return self._block_before(deadline, block)
+            read.append(str(block))
+            return self.block(block, timeout=timeout)
 
         data = b"".join(unixfs.export_file(cid, get, part=part))
         leaf = cid.codec is Codec.RAW  # a single-block file is complete, so peers should find it
-        self._call(f"pin {cid}", timeout, lambda c, **kwargs: c.pin.add(*map(str, read), recursive=leaf, **kwargs))
+        while read:
+            self._call(
+                f"pin {cid}", timeout, lambda c, **kw: c.pin.add(*read[:_PINS_PER_REQUEST], recursive=leaf, **kw)
+            )
+            del read[:_PINS_PER_REQUEST]
         return data
-
-    def _verified_blocks(self, cid: Cid, max_bytes: int, deadline: float) -> Iterator[bytes]:
-        yield from unixfs.export_file(cid, partial(self._block_before, deadline), max_bytes)
-
-    def _block_before(self, deadline: float, cid: Cid) -> bytes:
-        """Fetch a block under a shared deadline, which bounds the time spent on a DAG of many tiny blocks."""
-        left = deadline - time.monotonic()
-        if left <= 0:
-            raise StorageUnavailableError(f"timed out before fetching block {cid}", remedy="increase the timeout")
-        return self.block(cid, timeout=left)
 
     def ls(self, cid: Cid, *, timeout: float | None = None) -> list[DirectoryEntry]:
         """Return a directory's entries in name order, or an empty list for a file."""
@@ -224,7 +289,19 @@ class IpfsClient:
 
     def pin(self, cid: Cid, *, timeout: float | None = None) -> None:
         """Pin content recursively, fetching any missing blocks."""
-        self._call(f"pin {cid}", timeout, lambda client, **kwargs: client.pin.add(str(cid), **kwargs))
+        timer = _StallTimer(cid, self._seconds(timeout))
+
+        def follow(client: Any, **kwargs: Any) -> None:
+            blocks, pinned = 0, False
+            with client._client.request("/pin/add", (str(cid),), decoder="json", stream=True, **kwargs) as updates:
+                for update in updates:
+                    if not (pinned := bool(update.get("Pins"))):
+                        before, blocks = blocks, update.get("Progress", 0)
+                        timer.advance((blocks - before) * unixfs.CHUNK_BYTES)
+            if not pinned:
+                raise StorageUnavailableError(f"pin {cid}: the storage node did not confirm the pin")
+
+        self._call(f"pin {cid}", timeout, follow, {"progress": "true"}, streamed=True)
 
     def unpin(self, cid: Cid, *, timeout: float | None = None) -> None:
         """Remove a pin, allowing garbage collection.
@@ -252,12 +329,22 @@ class IpfsClient:
         return self.timeout if timeout is None else timeout
 
     def _call(
-        self, operation: str, timeout: float | None, call: Callable[..., Any], options: dict[str, str] | None = None
+        self,
+        operation: str,
+        timeout: float | None,
+        call: Callable[..., Any],
+        options: dict[str, str] | None = None,
+        *,
+        streamed: bool = False,
     ) -> Any:
-        """Run `call(client, opts=..., timeout=...)` on this thread's connection and translate its errors."""
+        """Run `call(client, opts=..., timeout=...)` on this thread's connection and translate its errors.
+
+        A `streamed` call has no overall deadline, only the socket's timeout for each read and write.
+        """
         seconds = self._seconds(timeout)
         # The daemon times out before the socket does, so that it can still send an error response.
-        kwargs = {"timeout": seconds + _TIMEOUT_MARGIN, "opts": {**(options or {}), "timeout": f"{seconds:.3f}s"}}
+        deadline = {} if streamed else {"timeout": f"{seconds:.3f}s"}
+        kwargs = {"timeout": seconds + _TIMEOUT_MARGIN, "opts": {**(options or {}), **deadline}}
         with _translate_errors(operation, self.api):
             return call(self._client(), **kwargs)
 

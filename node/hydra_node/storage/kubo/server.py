@@ -41,11 +41,11 @@ from hydra_node.storage.kubo.arguments import (
 
 VERSION = "0.8.0-hydra"
 """Identifies the server to clients as implementing the Kubo 0.8 API."""
-MAX_UPLOAD_BYTES = 16 * 1024 * 1024 * 1024
+MAX_UPLOAD_BYTES = 1 << 40  # only local clients upload; the store's quota limits disk usage
 DEFAULT_TIMEOUT = 120.0
-UPLOAD_TIMEOUT = 3600.0
+PROGRESS_SECONDS = 1.0
 
-_UPLOADS = ("/add", "/dag/import")
+_TRANSFERS = ("/add", "/cat")  # includes pin/add; fetches from peers fail by themselves when they stall
 _log = logging.getLogger(__name__)
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -190,8 +190,10 @@ class KuboRpcServer:
             _log.warning("%s failed: %s", request.path, error)
             return error_response(str(error))
 
-    def _deadline(self, request: web.Request) -> float:
-        return parse_duration(request, "timeout", UPLOAD_TIMEOUT if request.path.endswith(_UPLOADS) else self._timeout)
+    def _deadline(self, request: web.Request) -> float | None:
+        if request.path.endswith(_TRANSFERS) and "timeout" not in request.query:
+            return None
+        return parse_duration(request, "timeout", self._timeout)
 
     # Node status
 
@@ -352,9 +354,30 @@ class KuboRpcServer:
 
     async def _pin_add(self, request: web.Request) -> web.StreamResponse:
         cids = [await self._reader.resolve(path) for path in arguments(request)]
-        for cid in cids:
-            await self._pin(cid, recursive=parse_bool(request, "recursive", True))
-        return web.json_response({"Pins": [str(cid) for cid in cids]})
+        recursive = parse_bool(request, "recursive", True)
+
+        async def pin_all() -> dict[str, Any]:
+            for cid in cids:
+                await self._pin(cid, recursive=recursive)
+            return {"Pins": [str(cid) for cid in cids]}
+
+        if not parse_bool(request, "progress", False):
+            return web.json_response(await pin_all())
+        response = web.StreamResponse(headers={"Content-Type": "application/json", "X-Chunked-Output": "1"})
+        await response.prepare(request)
+        pinning = asyncio.create_task(pin_all())
+        try:
+            while (await asyncio.wait([pinning], timeout=PROGRESS_SECONDS))[1]:
+                await response.write(b'{"Progress": %d}\n' % await asyncio.to_thread(self._store.count_present, cids))
+            error = pinning.exception()
+            result = {"Message": str(error), "Code": 0, "Type": "error"} if error else pinning.result()
+            await response.write_eof(json.dumps(result).encode() + b"\n")
+        except ConnectionResetError:
+            _log.debug("pin %s: client disconnected", cids[0])
+        finally:
+            pinning.cancel()
+            await asyncio.gather(pinning, return_exceptions=True)
+        return response
 
     async def _pin(self, cid: Cid, *, recursive: bool) -> None:
         await (self._reader.fetch_dag(cid) if recursive else self._reader.get(cid))

@@ -12,11 +12,9 @@ from hydra_node.errors import HydraError, first_validation_error
 from hydra_node.training.config.model_config import Fraction, FrozenConfig, ModelSpec, Size
 
 MAX_SPEC_BYTES = 64 * 1024
-MAX_PARAMETERS = 100_000_000
 MAX_EPOCHS = 100_000
 MAX_TOLERANCE = 0.5  # skipping half of a batch causes a relative error of about 1
 MAX_ROUND_STEPS = 1000  # keeps a journal segment within its size limit at the maximum of 64 members
-MAX_ROUND_BYTES = 1 << 30  # bounds a round's aggregated gradients, the largest file that auditors fetch
 
 Rate = Annotated[float, Field(ge=0.0, le=10.0, allow_inf_nan=False)]
 
@@ -105,6 +103,8 @@ class TrainingSpec(FrozenConfig):
         round_steps: Steps per settlement round. Each trainer posts one journal segment per round.
         min_trainers: Trainers required to start; more can join later.
         audit_rate: Fraction of contributions that auditors recompute.
+        min_link_speed: Slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
+            Deadlines for evidence follow from it.
         shares: Policy that sizes the local batches.
         precision: "bf16" enables autocast; parameters, reductions and optimizer state stay float32.
         tolerance: Audit thresholds; defaults to the minimum for the precision.
@@ -127,6 +127,7 @@ class TrainingSpec(FrozenConfig):
     round_steps: int = Field(ge=1, le=MAX_ROUND_STEPS)
     min_trainers: int = Field(default=2, ge=1, le=64)
     audit_rate: float = Field(ge=0.0, le=1.0, allow_inf_nan=False)
+    min_link_speed: int = Field(default=625_000, ge=10_000, le=10**11)
     shares: Literal["equal", "throughput", "waterfill", "rl"] = "rl"
     precision: Literal["fp32", "bf16"] = "fp32"
     tolerance: Tolerance = MIN_TOLERANCE["fp32"]
@@ -143,10 +144,6 @@ class TrainingSpec(FrozenConfig):
             raise ValueError("muon is not bitwise reproducible across processors: use it with local steps")
         if self.codec != "fp32" and self.audit_rate > 0:
             raise ValueError("auditors compare exact gradients: set codec to fp32, or audit_rate to 0")
-        if parameter_count(self) > MAX_PARAMETERS:
-            raise ValueError(f"the model has {parameter_count(self):,} parameters, more than {MAX_PARAMETERS:,}")
-        if self.round_steps > (limit := MAX_ROUND_BYTES // (4 * parameter_count(self))):
-            raise ValueError(f"a round's gradients exceed the auditors' size limit: set round_steps to {limit} at most")
         return self
 
     @model_validator(mode="before")

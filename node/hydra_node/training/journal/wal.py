@@ -1,6 +1,6 @@
 """An append-only write-ahead log of `marker, length, crc32, payload` frames that tolerates crashes and corruption.
 
-Each frame is written in one call, so a crash leaves at most a torn last frame. Recovery finds the frames after a
+Frames are written in sequence, so a crash leaves at most a torn last frame. Recovery finds the frames after a
 corrupt one by their sync marker, which is random per file so that a payload cannot contain a forged frame.
 """
 
@@ -14,9 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-MAX_FRAME = 1 << 30
 _MARKER_BYTES = 16
-_HEADER = struct.Struct(f">{_MARKER_BYTES}sII")
+_HEADER = struct.Struct(f">{_MARKER_BYTES}sQI")
 
 _log = logging.getLogger(__name__)
 
@@ -33,10 +32,12 @@ class WriteAheadLog:
     def append(self, payload: bytes) -> int:
         """Append a frame and return its offset."""
         offset = self._file.seek(0, os.SEEK_END)
-        frame = memoryview(_HEADER.pack(self._marker, len(payload), _checksum(self._marker, payload)) + payload)
+        header = _HEADER.pack(self._marker, len(payload), _checksum(self._marker, payload))
         try:
-            while frame:
-                frame = frame[self._file.write(frame) :]
+            for part in (header, payload):  # joining them would copy a model-sized payload
+                written = 0
+                while written < len(part):
+                    written += self._file.write(memoryview(part)[written:])
         except OSError:
             self._file.truncate(offset)  # a partial frame would look like corruption
             raise
@@ -96,7 +97,8 @@ def _read(file: BinaryIO, offset: int, marker: bytes) -> bytes | None:
     if len(header) < _HEADER.size:
         return None
     found_marker, length, checksum = _HEADER.unpack(header)
-    payload = file.read(length) if found_marker == marker and length <= MAX_FRAME else b""
+    fits = length <= os.fstat(file.fileno()).st_size - file.tell()
+    payload = file.read(length) if found_marker == marker and fits else b""
     return payload if len(payload) == length and _checksum(marker, payload) == checksum else None
 
 

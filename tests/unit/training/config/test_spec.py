@@ -67,16 +67,11 @@ def test_rejects_non_canonical_encoding_with_matching_hash() -> None:
         ({"shape": []}, "shape"),
         ({"shape": [64]}, "a cnn needs a shape"),
         ({"shape": [2, 2], "model": {"family": "cnn", "channels": [4, 4, 4]}}, "below one pixel"),
-        ({"shape": [60000], "model": {"family": "mlp", "hidden": [60000]}}, "parameters, more than"),
         ({"model": {"family": "transformer"}}, "model"),
         ({"optimizer": {"name": "sgd", "lr": "fast"}}, "optimizer.sgd.lr"),
         ({"optimizer": {"name": "sgd", "lr": 0}}, "optimizer.sgd.lr"),
         ({"surprise": 1}, "surprise"),
         ({"round_steps": 1001}, "round_steps"),
-        (
-            {"shape": [1000], "model": {"family": "mlp", "hidden": [10000]}, "round_steps": 50},
-            "round_steps to 26 at most",
-        ),
     ],
 )
 def test_invalid_field_is_reported_in_one_line(fields: dict, change: dict, named: str) -> None:
