@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets import items, sealing
+from hydra_node.datasets.columns import Column, to_node
 from hydra_node.datasets.errors import KeyMissingError, MalformedManifestError, MalformedSubmissionError
 from hydra_node.datasets.items import Schema
 from hydra_node.datasets.sealing import Keys
@@ -42,6 +43,7 @@ class ContentSource(Protocol):
     """A source of hash-verified content, such as an `IpfsClient` or a `Gateway`."""
 
     def cat(self, cid: Cid, max_bytes: int = ...) -> bytes: ...
+    def block(self, cid: Cid) -> bytes: ...
     def get_node(self, cid: Cid) -> dag.Node: ...
 
 
@@ -67,6 +69,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """One version of a dataset. `rule` names the scoring rule that accepted the items."""
 
     schema: Schema
+    columns: tuple[Column, ...] = ()
     version: int = 1
     previous: Cid | None = None
     licence: str
@@ -101,6 +104,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return {
             "format": _FORMAT,
             "schema": self.schema.to_node(),
+            "columns": to_node(self.columns),
             "version": self.version,
             "previous": self.previous,
             "licence": self.licence,
@@ -177,12 +181,17 @@ def save(client: NodeStore, manifest: Manifest) -> Cid:
 
 def load_manifest(client: ContentSource, cid: Cid) -> Manifest:
     """Fetch a manifest without its payloads. Raises MalformedManifestError."""
+    return Manifest.from_node(fetch_node(client, cid))
+
+
+def fetch_node(client: ContentSource, cid: Cid) -> dag.Node:
+    """Fetch the root node of a dataset. Raises MalformedManifestError."""
     if cid.codec is not Codec.DAG_CBOR:
         raise MalformedManifestError(
             f"{cid} is a file or directory, not a dataset", remedy="get it with: hydra-node data get"
         )
     try:
-        return Manifest.from_node(client.get_node(cid))
+        return client.get_node(cid)
     except MalformedNodeError as error:
         raise MalformedManifestError(f"{cid}: {error.what}") from error
 

@@ -21,3 +21,7 @@ class WrongKeyError(StorageError):
 
 class MalformedManifestError(StorageError):
     """A dataset manifest is invalid or inconsistent with its payloads."""
+
+
+class InvalidDataError(StorageError):
+    """A value, column or input file cannot be used as requested."""

@@ -1,82 +1,62 @@
-"""A folder of images as arrays: one subfolder a class, named by the class number, such as `3` or `3-cat`."""
+"""Decoding and resizing of untrusted images."""
 
-import re
+import io
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Any
 
 import numpy as np
+import pi_heif
 from numpy.typing import NDArray
-from PIL import Image, UnidentifiedImageError
+from PIL import Image, ImageOps
 
-from hydra_node.storage.errors import UnreadableFileError
+from hydra_node.datasets.errors import InvalidDataError
 
-SUFFIXES = (".png", ".jpg", ".jpeg", ".bmp", ".gif", ".webp", ".tif", ".tiff")
-_CLASS = re.compile(r"(\d{1,6})(?:[-_ ].*)?")
-_GREY = ("1", "L", "LA", "I", "I;16")
+MAX_PIXELS = 120_000_000
+# An allowlist, because some Pillow plugins (EPS) run external programs.
+_FORMATS = ("JPEG", "PNG", "BMP", "GIF", "WEBP", "TIFF", "PPM", "AVIF", "HEIF")
+
+pi_heif.register_heif_opener()
 
 
-def read_images(
-    folder: Path, shape: Sequence[int] | None, max_bytes: int
-) -> tuple[NDArray[np.uint8], NDArray[np.int64]]:
-    """Pixels (n, height, width) for grey images or (n, height, width, 3) for coloured ones, and class numbers (n,).
+def decode(data: bytes) -> Image.Image:
+    """Decode an image file to upright 8-bit RGB, with transparency composited on white.
 
-    All images must have one size, that of `shape` if given, else of the first one; colours are converted to it. The
-    order is that of the names. Raises UnreadableFileError, which names the image or folder at fault.
+    Raises:
+        InvalidDataError: The file is corrupt, has an unsupported format, or has more than `MAX_PIXELS` pixels.
     """
-    labelled = [(path, label) for part, label in _classes(folder) for path in _images_in(part)]
-    pixels: NDArray[np.uint8] | None = None
-    for number, (path, _label) in enumerate(labelled):
-        image = _read(path, shape)
-        if pixels is None:
-            shape = image.shape
-            if image.nbytes * len(labelled) > max_bytes:
-                raise UnreadableFileError(
-                    f"{folder} has {len(labelled)} images", expected=f"{max_bytes} bytes of pixels"
-                )
-            pixels = np.empty((len(labelled), *shape), np.uint8)
-        pixels[number] = image
-    if pixels is None:
-        raise UnreadableFileError(
-            f"{folder} holds no images", expected=f"{', '.join(SUFFIXES)} in a folder for each class"
-        )
-    return pixels, np.array([label for _path, label in labelled], dtype=np.int64)
-
-
-def _classes(folder: Path) -> list[tuple[Path, int]]:
-    found = []
-    for part in sorted(path for path in folder.iterdir() if path.is_dir() and not path.name.startswith(".")):
-        match = _CLASS.fullmatch(part.name)
-        if match is None:
-            raise UnreadableFileError(
-                f"{part} is named after no class number", expected="such as 3 or 3-cat", remedy="rename it"
-            )
-        found.append((part, int(match[1])))
-    return found
-
-
-def _images_in(folder: Path) -> list[Path]:
-    return sorted(
-        path for path in folder.iterdir() if path.suffix.lower() in SUFFIXES and not path.name.startswith(".")
-    )
-
-
-def _read(path: Path, shape: Sequence[int] | None) -> NDArray[np.uint8]:
     try:
-        with Image.open(path) as image:
-            wanted = (image.height, image.width) if shape is None else tuple(shape[:2])
-            if (image.height, image.width) != wanted:
-                size = f"{image.width} x {image.height}"
-                raise UnreadableFileError(
-                    f"{path} is {size} pixels",
-                    expected=f"{wanted[1]} x {wanted[0]}" if len(wanted) == 2 else "no image",
-                )
-            grey = image.mode in _GREY if shape is None else len(shape) == 2
-            pixels: NDArray[Any] = np.asarray(image.convert("L" if grey else "RGB"))
-    except (UnidentifiedImageError, Image.DecompressionBombError, OSError, SyntaxError, ValueError) as error:
-        raise UnreadableFileError(
-            f"{path} is no readable image ({type(error).__name__})", remedy="leave it out"
-        ) from error
-    if shape is not None and pixels.shape != tuple(shape):
-        raise UnreadableFileError(f"{path} has pixels of shape {list(pixels.shape)}", expected=f"{list(shape)}")
-    return pixels
+        image: Image.Image = Image.open(io.BytesIO(data), formats=_FORMATS)
+        if image.width * image.height > MAX_PIXELS:
+            raise ValueError(f"{image.width} x {image.height} exceeds {MAX_PIXELS:,} pixels")
+        ImageOps.exif_transpose(image, in_place=True)
+        if image.mode[0] in "IF":
+            image = _to_8_bit(image)
+        if image.has_transparency_data:
+            image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
+        return image.convert("RGB")
+    except Image.UnidentifiedImageError as error:
+        raise InvalidDataError("not an image", expected=", ".join(_FORMATS)) from error
+    except MemoryError:
+        raise
+    except Exception as error:  # decoders raise many exception types on corrupt input
+        raise InvalidDataError(f"unreadable image ({error})") from error
+
+
+def _to_8_bit(image: Image.Image) -> Image.Image:
+    """Rescale 16-bit or floating-point pixels, which `Image.convert` would clip."""
+    pixels, peak = np.asarray(image, np.float32), 1 if image.mode == "F" else 65535
+    if not 0 <= pixels.min() <= pixels.max() <= peak:
+        raise ValueError(f"pixel values are outside 0..{peak}")
+    return Image.fromarray(np.rint(pixels * 255 / peak).astype(np.uint8))
+
+
+def to_pixels(image: Image.Image, shape: Sequence[int]) -> NDArray[np.uint8]:
+    """Resize a decoded image to `(height, width, 3)`, or to `(height, width)` in grayscale."""
+    resized = image.resize((shape[1], shape[0]), Image.Resampling.BILINEAR)
+    return np.asarray(resized.convert("L") if len(shape) == 2 else resized)
+
+
+def encode(pixels: NDArray[np.uint8]) -> bytes:
+    """Encode `(height, width)` or `(height, width, 3)` pixels losslessly as PNG."""
+    file = io.BytesIO()
+    Image.fromarray(pixels).save(file, "PNG", compress_level=1)
+    return file.getvalue()

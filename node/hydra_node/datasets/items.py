@@ -19,7 +19,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets import merkle
-from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.datasets.columns import Column, check_columns
+from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
 from hydra_node.datasets.tables import Table, read_file
 from hydra_node.storage.errors import MalformedNodeError, UnreadableFileError
 from hydra_node.storage.ipld import dag
@@ -93,6 +94,24 @@ class Schema:
         """Return the dag-cbor node. Integral scales are encoded as integers, so equal schemas have equal bytes."""
         scale = int(self.scale) if float(self.scale).is_integer() else self.scale
         return {"dtype": self.dtype, "shape": list(self.shape), "scale": scale, "classes": self.classes}
+
+
+def columns_of(schema: SchemaLike, columns: Sequence[Column]) -> tuple[Column, ...]:
+    """Check that `columns` encode to `schema` and return them, or an array `X` and a label `y` if there are none.
+
+    Raises MalformedManifestError or InvalidDataError.
+    """
+    from hydra_node.datasets.features import feature_shape
+
+    columns = columns or (
+        Column("X", "array", shape=schema.shape, dtype=numpy_dtype(schema).name, scale=schema.scale),
+        Column("y", "category", "label", names=tuple(map(str, range(schema.classes)))),
+    )
+    check_columns(columns)
+    others = [(column.kind, column.role, len(column.names)) for column in columns if column.role != "input"]
+    if others != [("category", "label", schema.classes)] or feature_shape(columns, normalize=False) != schema.shape:
+        raise MalformedManifestError("the columns do not match the item schema")
+    return tuple(columns)
 
 
 def numpy_dtype(schema: SchemaLike) -> np.dtype[Any]:

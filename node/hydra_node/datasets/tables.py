@@ -12,7 +12,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import images, texts
+from hydra_node.datasets import image_arrays as images
+from hydra_node.datasets import texts
 from hydra_node.storage.errors import UnreadableFileError
 
 MAX_TABLE_BYTES = 1024 * 1024 * 1024

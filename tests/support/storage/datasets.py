@@ -1,10 +1,14 @@
 """In-memory content and small submissions for dataset tests."""
 
+import io
+from pathlib import Path
+
 from hydra_node.datasets.dataset import Entry
 from hydra_node.datasets.items import Item, Schema
-from hydra_node.storage.errors import ContentNotFoundError, TooLargeError
+from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld import dag, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.storage.ipld.filesystem import import_tree
 
 SCHEMA = Schema("u1", (2, 2), 16, 10)
 
@@ -15,16 +19,21 @@ class Memory:
     def __init__(self):
         self.blocks: dict[Cid, bytes] = {}
 
-    def add(self, data: bytes) -> Cid:
-        self.blocks[unixfs.cid_of(data)] = data
-        return unixfs.cid_of(data)
+    def add(self, data: bytes | Path) -> Cid:
+        if isinstance(data, Path):
+            return import_tree(data, self.blocks.__setitem__).cid
+        return unixfs.import_file(io.BytesIO(data), self.blocks.__setitem__)
 
-    def cat(self, cid: Cid, max_bytes: int = 2**30) -> bytes:
+    def unpin(self, cid: Cid) -> None:
+        pass
+
+    def block(self, cid: Cid) -> bytes:
         if cid not in self.blocks:
             raise ContentNotFoundError(str(cid))
-        if len(self.blocks[cid]) > max_bytes:
-            raise TooLargeError(str(cid))
         return self.blocks[cid]
+
+    def cat(self, cid: Cid, max_bytes: int = 2**30) -> bytes:
+        return b"".join(unixfs.export_file(cid, self.block, max_bytes))
 
     def put_node(self, node: dag.Node) -> Cid:
         data = dag.encode(node)

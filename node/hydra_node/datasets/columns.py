@@ -1,0 +1,88 @@
+"""Named, typed dataset columns."""
+
+import math
+from collections.abc import Sequence
+from typing import Any, Literal
+
+import msgspec
+
+from hydra_node.datasets.errors import MalformedManifestError
+
+MAX_COLUMNS = 10_000
+MAX_ROW_BYTES = 64 * 1024 * 1024
+
+Kind = Literal["text", "messages", "image", "number", "category", "array", "tokens"]
+Role = Literal["input", "label", "prompt", "completion", "unused"]
+
+Row = dict[str, Any]
+"""Values by column name. A missing value is None. Otherwise the type follows the column's kind:
+
+text: `str`; messages: `[{"role": str, "content": str}, ...]`; image: the encoded file as `bytes`; number: `float`;
+category: an index into `names`; array: a read-only ndarray; tokens: a read-only 1-D int32 ndarray of any length.
+"""
+
+
+class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The description of a column.
+
+    Attributes:
+        name: Unique name.
+        kind: Type of the values. See `Row`.
+        role: How training uses the column.
+        names: Names of a category's values: `i` means `names[i]`.
+        shape: Shape of an array. For images and texts, the shape used where a fixed size is required:
+            `(height, width)` if grayscale, `(height, width, 3)`, or `(UTF-8 bytes,)`.
+        dtype: Element type of an array, "uint8" or "float32".
+        mean: Built-in models receive numbers and arrays as `(value - mean) / scale`.
+        scale: See `mean`.
+        missing: Whether the column has missing values.
+    """
+
+    name: str
+    kind: Kind
+    role: Role = "input"
+    names: tuple[str, ...] = ()
+    shape: tuple[int, ...] = ()
+    dtype: str = ""
+    mean: float = 0.0
+    scale: float = 1.0
+    missing: bool = False
+
+    def describe(self) -> str:
+        """Return a summary of the type, such as "category (2: cat, dog)"."""
+        if self.kind == "category":
+            return f"category ({len(self.names):,}: {abbreviate(self.names)})"
+        return f"array {list(self.shape)} of {self.dtype}" if self.kind == "array" else self.kind
+
+
+def with_role(columns: Sequence[Column], role: Role) -> list[Column]:
+    """Return the columns that have `role`, in order."""
+    return [column for column in columns if column.role == role]
+
+
+def abbreviate(names: Sequence[str], limit: int = 8) -> str:
+    """Join the first `limit` names for a message, escaping control characters."""
+    return ", ".join(repr(name[:80])[1:-1] for name in names[:limit]) + (", ..." if len(names) > limit else "")
+
+
+def to_node(columns: Sequence[Column]) -> Any:
+    """Return the columns as lists and dicts, for dag-cbor or JSON."""
+    return msgspec.json.decode(msgspec.json.encode(columns))
+
+
+def check_columns(columns: Sequence[Column]) -> None:
+    """Validate untrusted column descriptions. Raises MalformedManifestError."""
+    if not 0 < len(columns) == len({column.name for column in columns}) <= MAX_COLUMNS:
+        raise MalformedManifestError("invalid columns", expected=f"1 to {MAX_COLUMNS:,} columns with unique names")
+    for column in columns:
+        shape = column.shape
+        requirements = {
+            "shape": len(shape) <= 4 and min(shape, default=1) > 0 and math.prod(shape) <= MAX_ROW_BYTES,
+            "image shape": column.kind != "image" or (len(shape) != 1 and shape[2:] in ((), (3,))),
+            "dtype": column.kind != "array" or column.dtype in ("uint8", "float32"),
+            "mean or scale": math.isfinite(column.mean) and 0 < column.scale < math.inf,
+            "names": len(set(column.names)) == len(column.names),
+        }
+        for field, valid in requirements.items():
+            if not valid:
+                raise MalformedManifestError(f"column {column.name[:80]!r}: invalid {field}")

@@ -1,0 +1,117 @@
+"""Fixed-shape encoding of rows, for the built-in model families and for campaign items.
+
+Categories are one-hot encoded (all zeros if missing). A number column with missing values becomes the value, or the
+column's mean, followed by a missing-value indicator. Texts are zero-padded UTF-8 bytes, and images are resized.
+Several input columns are flattened and concatenated.
+"""
+
+import math
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from hydra_node.datasets import images
+from hydra_node.datasets.columns import Column, Row, with_role
+from hydra_node.datasets.errors import InvalidDataError
+
+
+def feature_shape(columns: Sequence[Column], *, normalize: bool = True) -> tuple[int, ...]:
+    """Return the shape of one row's features. Raises InvalidDataError if the inputs have no fixed shape."""
+    shapes = [_shape(column, normalize) for column in with_role(columns, "input")]
+    if not shapes or not all(shapes):
+        raise InvalidDataError(
+            "the data has no fixed-size input columns",
+            expected="numbers, categories, arrays, images or texts",
+            remedy="train a pretrained language model on prompts and conversations",
+        )
+    return shapes[0] if len(shapes) == 1 else (sum(map(math.prod, shapes)),)
+
+
+def to_features(
+    columns: Sequence[Column], rows: Sequence[Row], *, normalize: bool = True
+) -> tuple[NDArray[np.float32], NDArray[np.int64]]:
+    """Encode rows, with identical results on every machine.
+
+    Args:
+        columns: The dataset's columns.
+        rows: `n` rows.
+        normalize: Apply each column's mean and scale, and make images channels-first in [0, 1].
+
+    Returns:
+        Features `(n, *feature_shape(columns))` and labels `(n,)`, which are zero if there is no label column.
+
+    Raises:
+        InvalidDataError: A value does not fit its column.
+    """
+    shape = feature_shape(columns, normalize=normalize)
+    parts = [
+        _encode(column, [row[column.name] for row in rows], normalize).reshape(len(rows), math.prod(_shape(column)))
+        for column in with_role(columns, "input")
+    ]
+    label = with_role(columns, "label")
+    labels = [row[label[0].name] if label else 0 for row in rows]
+    if not all(isinstance(each, int | np.integer) for each in labels):
+        raise InvalidDataError(f"column {label[0].name!r}: a label is missing or is not a class")
+    return np.concatenate(parts, axis=1, dtype=np.float32).reshape(len(rows), *shape), np.array(labels, np.int64)
+
+
+def from_features(columns: Sequence[Column], features: NDArray[Any], label: int) -> Row:
+    """Return the row that `to_features(..., normalize=False)` encodes as the flat array `features` and `label`."""
+    row: Row = {}
+    for column in columns:
+        if column.role == "input":
+            width = math.prod(_shape(column))
+            row[column.name], features = _decode(column, features[:width]), features[width:]
+        else:
+            row[column.name] = label
+    return row
+
+
+def _shape(column: Column, channels_first: bool = False) -> tuple[int, ...]:
+    if column.kind == "image" and channels_first:
+        return column.shape[2:] + column.shape[:2]
+    if column.kind == "number":
+        return (1 + column.missing,)
+    if column.kind == "category":
+        return (len(column.names),)
+    return () if column.kind in ("messages", "tokens") else column.shape
+
+
+def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:
+    mean, scale = (column.mean, column.scale) if normalize else (0, 1)
+    if column.kind == "category":
+        return np.equal.outer(np.array(values, np.float64), np.arange(len(column.names)))
+    if column.kind == "text":
+        return _pad(column, [(value or "").encode() for value in values])
+    if column.kind == "number" and column.missing:
+        numbers = np.array(values, np.float64)
+        return np.stack([(np.nan_to_num(numbers, nan=column.mean) - mean) / scale, np.isnan(numbers)], axis=1)
+    if any(value is None for value in values):
+        raise InvalidDataError(f"column {column.name!r}: the value is missing")
+    if column.kind == "image":
+        pixels = [images.to_pixels(images.decode(value), column.shape) for value in values]
+        if normalize:
+            return np.array([np.atleast_3d(each).transpose(2, 0, 1) for each in pixels], np.float32) / 255
+        return np.array(pixels)
+    return (np.array(values, np.float64 if column.kind == "number" else np.float32) - mean) / scale
+
+
+def _pad(column: Column, texts: list[bytes]) -> NDArray[np.uint8]:
+    width = math.prod(column.shape)
+    if (longest := max(map(len, texts), default=0)) > width:
+        raise InvalidDataError(f"column {column.name!r}: the text has {longest} bytes", expected=f"at most {width}")
+    return np.frombuffer(b"".join(text.ljust(width, b"\0") for text in texts), np.uint8)
+
+
+def _decode(column: Column, values: NDArray[Any]) -> Any:
+    if column.kind == "category":
+        return int(values.argmax()) if values.any() else None
+    if column.kind == "number":
+        return None if values[1:].any() else float(values[0])
+    if column.kind == "text":
+        return values.astype(np.uint8).tobytes().rstrip(b"\0").decode(errors="replace")
+    if column.kind == "image":
+        return images.encode(values.astype(np.uint8).reshape(column.shape))
+    return values.astype(column.dtype, copy=False).reshape(column.shape)

@@ -1,0 +1,137 @@
+"""The shard format: a small Parquet file with one row group and one plain-encoded, compressed page per column.
+
+Numbers are float64 (NaN if missing), categories int32 (-1 if missing), messages JSON, and arrays and tokens
+little-endian bytes. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
+"""
+
+import math
+import re
+from collections.abc import Sequence
+from typing import Any, TypedDict
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, Column, Row
+from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
+
+MAX_SHARD_BYTES = 2 * MAX_ROW_BYTES
+MAX_SHARD_ROWS = 4096
+_TYPES = {"number": pa.float64(), "category": pa.int32(), "text": pa.string(), "messages": pa.string()}
+_SCALARS = {"number": "d", "category": "i"}
+_OBJECT_BYTES = 64
+# The Thrift PageHeader of a plain v1 data page: uncompressed size, compressed size and value count. pyarrow allocates
+# what this header claims, whatever the footer says, and has no option to limit it.
+_INT = rb"\x15([\x80-\xff]{0,4}[\x00-\x7f])"
+_PAGE_HEADER = re.compile(rb"\x15\x00%b%b\x2c%b\x15\x00\x15\x06\x15\x06(?:\x1c\x00)?\x00\x00" % (_INT, _INT, _INT))
+
+
+class _Message(TypedDict):
+    role: str
+    content: str
+
+
+def to_cell(column: Column, value: Any) -> Any:
+    """Convert a row's value to its stored form. Raises InvalidDataError."""
+    if value is None:
+        return {"number": math.nan, "category": -1}.get(column.kind)
+    match column.kind:
+        case "text":
+            return value.encode()
+        case "messages":
+            return msgspec.json.encode(value)
+        case "tokens":
+            return np.asarray(value, "<i4").tobytes()
+        case "array" if np.shape(value) == column.shape:
+            return np.asarray(value, column.dtype).tobytes()
+    if column.kind == "array" or (column.kind == "category" and not 0 <= value < len(column.names)):
+        raise InvalidDataError(f"column {column.name!r}: invalid value", expected=column.describe())
+    return value
+
+
+def encode(columns: Sequence[Column], cells: Sequence[Sequence[Any]]) -> bytes:
+    """Encode rows of `to_cell` values as a shard."""
+    sink = pa.BufferOutputStream()
+    pq.write_table(
+        pa.table([list(values) for values in zip(*cells, strict=True)], schema=_schema(columns)),
+        sink,
+        compression="zstd",
+        use_dictionary=False,
+        write_statistics=False,
+        store_schema=False,
+        data_page_version="1.0",
+        data_page_size=MAX_SHARD_BYTES,
+    )
+    return bytes(sink.getvalue())
+
+
+class Shard:
+    """A decoded shard of `count` rows that occupies about `nbytes` of memory. Raises MalformedManifestError."""
+
+    def __init__(self, columns: Sequence[Column], data: bytes, count: int) -> None:
+        try:
+            file = pq.ParquetFile(pa.BufferReader(data), thrift_container_size_limit=MAX_COLUMNS + 1, pre_buffer=False)
+            if not file.schema_arrow.equals(_schema(columns)):
+                raise ValueError("its columns differ from the manifest")
+            _check_pages(file.metadata, data, count)
+            table = file.read(use_threads=False)
+            if len(table) != count:
+                raise ValueError("wrong number of rows")
+            self._columns = [(column, _cells(column, table[i].chunk(0))) for i, column in enumerate(columns)]
+        except (ValueError, OSError, IndexError, NotImplementedError) as error:
+            raise MalformedManifestError(f"invalid dataset shard: {error}") from error
+        objects = sum(8 if column.kind in _SCALARS else count + 8 for column in columns)
+        self.nbytes: int = table.get_total_buffer_size() + objects * _OBJECT_BYTES
+
+    def row(self, index: int) -> Row:
+        """Return a row. Raises MalformedManifestError if a value does not fit its column."""
+        try:
+            return {column.name: _from_cell(column, cells[index]) for column, cells in self._columns}
+        except (ValueError, RecursionError, msgspec.DecodeError) as error:
+            raise MalformedManifestError(f"invalid value in a dataset shard: {error}") from error
+
+
+def _schema(columns: Sequence[Column]) -> Any:
+    return pa.schema(pa.field(c.name, _TYPES.get(c.kind, pa.binary()), c.kind not in _SCALARS) for c in columns)
+
+
+def _check_pages(metadata: Any, data: bytes, count: int) -> None:
+    if metadata.num_row_groups != 1 or not (group := metadata.row_group(0)).num_rows == count <= MAX_SHARD_ROWS:
+        raise ValueError("wrong number of rows")
+    total = 0
+    for chunk in map(group.column, range(metadata.num_columns)):
+        header = _PAGE_HEADER.match(data, chunk.data_page_offset)
+        if header is None or chunk.has_dictionary_page or not _varint(header[3]) == chunk.num_values == count:
+            raise ValueError("a column is not a single plain-encoded page")
+        total += max(_varint(header[1]), _varint(header[2]), count * _OBJECT_BYTES // 8)
+    if total > MAX_SHARD_BYTES:
+        raise ValueError(f"it expands to {total:,} bytes")
+
+
+def _varint(data: bytes) -> int:
+    """Decode a nonnegative zigzag varint."""
+    return sum((byte & 0x7F) << 7 * i for i, byte in enumerate(data)) >> 1
+
+
+def _cells(column: Column, array: Any) -> Any:
+    if column.kind in _SCALARS:
+        return np.frombuffer(array.buffers()[1], _SCALARS[column.kind], len(array)).copy().data
+    return array.view(pa.binary()).to_pylist()
+
+
+def _from_cell(column: Column, cell: Any) -> Any:
+    if cell is None or column.kind == "image":
+        return cell
+    if column.kind == "number":
+        return None if math.isnan(cell) else cell
+    if column.kind == "category":
+        if not -1 <= cell < len(column.names):
+            raise ValueError(f"column {column.name!r} has no category {cell}")
+        return None if cell < 0 else cell
+    if column.kind == "array":
+        return np.frombuffer(cell, column.dtype).reshape(column.shape)
+    if column.kind == "tokens":
+        return np.frombuffer(cell, "<i4")
+    return cell.decode() if column.kind == "text" else msgspec.json.decode(cell, type=list[_Message])

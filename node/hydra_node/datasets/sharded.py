@@ -1,0 +1,241 @@
+"""Datasets as a dag-cbor manifest over Parquet shards, written as a stream and read lazily.
+
+The manifest links to partitions: UnixFS directories of shards, each named after the row of the partition at which it
+ends. A shard typically fits in one block, so reading a random row costs one verified block read.
+"""
+
+import os
+import re
+import tempfile
+import threading
+import weakref
+from abc import ABC, abstractmethod
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from functools import lru_cache
+from itertools import accumulate, islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import msgspec
+import numpy as np
+from cachetools import LRUCache, cached
+from numpy.typing import NDArray
+
+from hydra_node.datasets import dataset, features, items
+from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node
+from hydra_node.datasets.dataset import ContentSource, KeyLookup, no_keys
+from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
+from hydra_node.storage.ipld import dag, unixfs
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
+
+if TYPE_CHECKING:
+    from hydra_node.datasets.parquet import Shard
+
+CACHE_BYTES = 256 * 1024 * 1024
+SHARD_BYTES = 240 * 1024
+PARTITION_SHARDS = 256
+_COLUMN_BYTES = 2048
+"""Wide tables get larger shards, so that per-column overhead does not dominate."""
+_CACHED_PARTITIONS = 1024
+_FORMAT = "hydra-parquet-1"
+_SHARD_NAME = re.compile(r"([0-9]{8})\.parquet")
+
+
+class _Partition(msgspec.Struct, forbid_unknown_fields=True):
+    shards: Cid
+    rows: Annotated[int, msgspec.Meta(gt=0, lt=10**8)]
+    nbytes: Annotated[int, msgspec.Meta(gt=0)]
+
+
+class _Manifest(msgspec.Struct, tag=_FORMAT, tag_field="format", forbid_unknown_fields=True):
+    columns: tuple[Column, ...]
+    license: str
+    partitions: tuple[_Partition, ...]
+
+
+class Dataset(ABC):
+    """A lazily read, thread-safe dataset with bounded memory use. See `open_dataset`.
+
+    Attributes:
+        cid: CID of the manifest.
+        columns: Names, types and roles of the columns.
+        license_name: License of the data.
+        nbytes: Download size, as declared by the manifest.
+    """
+
+    cid: Cid
+    columns: tuple[Column, ...]
+    license_name: str
+    nbytes: int
+    _starts: list[int]
+
+    def __len__(self) -> int:
+        return self._starts[-1]
+
+    def __iter__(self) -> Iterator[Row]:
+        return self._read(range(len(self)))
+
+    def take(self, indices: Sequence[int] | NDArray[np.integer]) -> list[Row]:
+        """Return the rows at `indices`, in the order given.
+
+        Raises:
+            IndexError: An index is not in `range(len(self))`.
+            MalformedManifestError: The data contradicts the manifest.
+            StorageError: The data cannot be fetched.
+        """
+        wanted = np.asarray(indices, np.int64).tolist()
+        ascending = sorted(set(wanted))
+        if ascending and not 0 <= ascending[0] <= ascending[-1] < len(self):
+            raise IndexError(f"index out of range for a dataset of {len(self)} rows")
+        rows = dict(zip(ascending, self._read(ascending), strict=True))
+        return [rows[index] for index in wanted]
+
+    @abstractmethod
+    def _read(self, ascending: Iterable[int]) -> Iterator[Row]: ...
+
+
+def open_dataset(ipfs: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys) -> Dataset:
+    """Open a dataset created by `write` or by a campaign. Only the manifest is fetched, and nothing is pinned.
+
+    Args:
+        ipfs: An `IpfsClient` or `Gateway`.
+        cid: CID of the manifest.
+        get_keys: Key lookup for a campaign's sealed payloads.
+
+    Raises:
+        MalformedManifestError: `cid` is not a valid dataset.
+    """
+    node = dataset.fetch_node(ipfs, cid)
+    if isinstance(node, dict) and node.get("format") == _FORMAT:
+        return _ParquetDataset(ipfs, cid, node)
+    return CampaignDataset(ipfs, cid, dataset.Manifest.from_node(node), get_keys)
+
+
+def write(ipfs: IpfsClient, columns: Sequence[Column], rows: Iterable[Row], *, license_name: str) -> Cid:
+    """Stream rows into a pinned dataset and return its CID, which depends only on the input and the pyarrow version.
+
+    Raises:
+        InvalidDataError: There are no rows, or a row is too large or does not fit the columns.
+    """
+    check_columns(columns)
+    shards = _encode_shards(columns, rows)
+    partitions: list[_Partition] = []
+    # Temporary pins protect the partitions from garbage collection until the manifest is pinned.
+    with ExitStack() as pins:
+        while partition := _add_partition(ipfs, islice(shards, PARTITION_SHARDS)):
+            if partition not in partitions:
+                pins.callback(ipfs.unpin, partition.shards)
+            partitions.append(partition)
+        if not partitions:
+            raise InvalidDataError("the dataset has no rows")
+        links: list[dag.Node] = [msgspec.structs.asdict(partition) for partition in partitions]
+        return ipfs.put_node(
+            {"format": _FORMAT, "columns": to_node(columns), "license": license_name, "partitions": links}
+        )
+
+
+def _encode_shards(columns: Sequence[Column], rows: Iterable[Row]) -> Iterator[tuple[bytes, int]]:
+    from hydra_node.datasets import parquet
+
+    limit = max(SHARD_BYTES, _COLUMN_BYTES * len(columns))
+    pending: list[list[Any]] = []
+    total = 0
+    for number, row in enumerate(rows, 1):
+        cells = [parquet.to_cell(column, row[column.name]) for column in columns]
+        size = sum([len(cell) + 8 if isinstance(cell, bytes) else 8 for cell in cells])
+        if size > MAX_ROW_BYTES:
+            raise InvalidDataError(f"row {number} has {size:,} bytes", expected=f"at most {MAX_ROW_BYTES:,}")
+        if pending and (total + size > limit or len(pending) == parquet.MAX_SHARD_ROWS):
+            yield parquet.encode(columns, pending), len(pending)
+            pending, total = [], 0
+        pending.append(cells)
+        total += size
+    if pending:
+        yield parquet.encode(columns, pending), len(pending)
+
+
+def _add_partition(ipfs: IpfsClient, shards: Iterable[tuple[bytes, int]]) -> _Partition | None:
+    rows = nbytes = 0
+    with tempfile.TemporaryDirectory(prefix="hydra-shards-") as folder:
+        for data, count in shards:
+            rows += count
+            nbytes += Path(folder, f"{rows:08}.parquet").write_bytes(data)
+        return _Partition(ipfs.add(Path(folder)), rows, nbytes) if rows else None
+
+
+class _ParquetDataset(Dataset):
+    def __init__(self, content: ContentSource, cid: Cid, node: dag.Node) -> None:
+        try:
+            manifest = msgspec.convert(node, _Manifest)
+        except msgspec.ValidationError as error:
+            raise MalformedManifestError(f"manifest: {error}") from error
+        check_columns(manifest.columns)
+        self.cid, self.columns, self.license_name = cid, manifest.columns, manifest.license
+        self.nbytes = sum(partition.nbytes for partition in manifest.partitions)
+        self._content, self._partitions = content, manifest.partitions
+        self._starts = [0, *accumulate(partition.rows for partition in manifest.partitions)]
+        self._listing = lru_cache(_CACHED_PARTITIONS)(self._fetch_listing)
+        cache: LRUCache[Any, Shard] = LRUCache(CACHE_BYTES, getsizeof=lambda shard: shard.nbytes)
+        self._shard = cached(cache, key=lambda *key: key, lock=threading.Lock())(self._fetch_shard)
+
+    def _read(self, ascending: Iterable[int]) -> Iterator[Row]:
+        end = 0
+        for index in ascending:
+            if index >= end:
+                partition = bisect_right(self._starts, index) - 1
+                starts, _ = self._listing(partition)
+                number = bisect_right(starts, index) - 1
+                shard, start, end = self._shard(partition, number), starts[number], starts[number + 1]
+            yield shard.row(index - start)
+
+    def _fetch_listing(self, partition: int) -> tuple[list[int], list[Cid]]:
+        """Return the `n + 1` row boundaries and the `n` CIDs of a partition's shards."""
+        folder, (first, last) = self._partitions[partition].shards, self._starts[partition : partition + 2]
+        links = unixfs.list_directory(folder, self._content.block(folder))
+        starts = [first, *(first + int(name[1]) for link in links if (name := _SHARD_NAME.fullmatch(link.name)))]
+        if not len(starts) - 1 == len(links) <= PARTITION_SHARDS or starts != sorted(starts) or starts[-1] != last:
+            raise MalformedManifestError(f"the shards in {folder} do not match the manifest {self.cid}")
+        return starts, [link.cid for link in links]
+
+    def _fetch_shard(self, partition: int, number: int) -> "Shard":
+        from hydra_node.datasets import parquet
+
+        starts, cids = self._listing(partition)
+        data = self._content.cat(cids[number], parquet.MAX_SHARD_BYTES)
+        return parquet.Shard(self.columns, data, starts[number + 1] - starts[number])
+
+
+class CampaignDataset(Dataset):
+    """A campaign's accepted items. Each submission is verified once and spooled to an anonymous temporary file."""
+
+    def __init__(self, content: ContentSource, cid: Cid, manifest: dataset.Manifest, get_keys: KeyLookup) -> None:
+        self.cid, self.manifest, self.license_name = cid, manifest, manifest.licence
+        self.columns = items.columns_of(manifest.schema, manifest.columns)
+        self._width = items.item_bytes(manifest.schema)
+        self.nbytes = len(manifest) * self._width
+        self._content, self._get_keys = content, get_keys
+        self._starts = [0, *accumulate(len(entry.accepted) for entry in manifest.entries)]
+        self._labels: dict[int, list[int]] = {}
+        self._lock = threading.Lock()
+        self._spool = tempfile.TemporaryFile()  # noqa: SIM115
+        weakref.finalize(self, self._spool.close)
+
+    def _read(self, ascending: Iterable[int]) -> Iterator[Row]:
+        dtype = items.numpy_dtype(self.manifest.schema)
+        for index in ascending:
+            entry = bisect_right(self._starts, index) - 1
+            label = (self._labels.get(entry) or self._fetch(entry))[index - self._starts[entry]]
+            data = os.pread(self._spool.fileno(), self._width, index * self._width)
+            yield features.from_features(self.columns, np.frombuffer(data, dtype), label)
+
+    def _fetch(self, entry: int) -> list[int]:
+        """Spool a submission's features and return its labels."""
+        found = dataset.load_entry(self._content, self.manifest.schema, self.manifest.entries[entry], self._get_keys)
+        with self._lock:
+            self._spool.seek(self._starts[entry] * self._width)
+            self._spool.writelines(item.features for item in found)
+            self._spool.flush()
+        return self._labels.setdefault(entry, [item.label for item in found])

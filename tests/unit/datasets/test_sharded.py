@@ -1,0 +1,109 @@
+"""Sharded datasets round-trip, are read lazily, and reject hostile manifests and shards."""
+
+import contextlib
+import io
+import random
+
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+
+from hydra_node.datasets import parquet, sharded
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.errors import MalformedManifestError
+from hydra_node.storage.errors import ContentNotFoundError
+from hydra_node.storage.ipld.cid import Codec
+from tests.support.storage.datasets import Memory
+
+COLUMNS = (
+    Column("text", "text"),
+    Column("chat", "messages"),
+    Column("image", "image"),
+    Column("number", "number"),
+    Column("label", "category", "label", names=("a", "b")),
+    Column("array", "array", shape=(2, 1), dtype="float32"),
+    Column("tokens", "tokens"),
+)
+ROWS: list[dict] = [
+    {
+        "text": "é" * n,
+        "chat": [{"role": "user", "content": str(n)}],
+        "image": bytes(n),
+        "number": n / 3,
+        "label": n % 2,
+        "array": np.full((2, 1), n / 2),
+        "tokens": np.arange(n),
+    }
+    for n in range(300)
+] + [dict.fromkeys(column.name for column in COLUMNS)]
+
+
+@pytest.fixture
+def ipfs(monkeypatch):
+    monkeypatch.setattr(sharded, "SHARD_BYTES", 1)
+    monkeypatch.setattr(sharded, "PARTITION_SHARDS", 4)
+    return Memory()
+
+
+def test_shuffled_rows_round_trip_with_a_stable_cid(ipfs):
+    cid = sharded.write(ipfs, COLUMNS, iter(ROWS), license_name="MIT")
+    assert sharded.write(Memory(), COLUMNS, ROWS, license_name="MIT") == cid
+    data = sharded.open_dataset(ipfs, cid)
+    assert (data.columns, data.license_name, len(data)) == (COLUMNS, "MIT", len(ROWS))
+    order = [*np.random.default_rng(0).permutation(len(ROWS)), 5, 5]
+    np.testing.assert_equal(data.take(order), [ROWS[index] for index in order])
+    for index in (-1, len(ROWS)):
+        with pytest.raises(IndexError):
+            data.take([index])
+
+
+def test_only_recently_used_shards_stay_in_memory(ipfs, monkeypatch):
+    monkeypatch.setattr(sharded, "CACHE_BYTES", 100_000)
+    data = sharded.open_dataset(ipfs, sharded.write(ipfs, COLUMNS, ROWS, license_name=""))
+    assert len(list(data)) == len(ROWS)
+    ipfs.blocks = {cid: block for cid, block in ipfs.blocks.items() if cid.codec is not Codec.RAW}
+    assert data.take([299])[0]["label"] == 1
+    with pytest.raises(ContentNotFoundError):
+        data.take([0])
+
+
+@pytest.mark.parametrize(
+    ("part", "index", "change"),
+    [
+        ("partitions", 0, {"rows": 7}),
+        ("partitions", 0, {"rows": -1}),
+        ("partitions", 0, {"shards": "text"}),
+        ("columns", 0, {"name": "chat"}),
+        ("columns", 0, {"kind": "number"}),
+        ("columns", 0, {"kind": "messages"}),
+        ("columns", 4, {"names": ["a"]}),
+        ("columns", 5, {"shape": [3]}),
+        ("columns", 5, {"dtype": "object"}),
+        ("columns", 2, {"shape": [10**6, 10**6]}),
+    ],
+)
+def test_false_manifest_is_rejected(ipfs, part, index, change):
+    node = ipfs.get_node(sharded.write(ipfs, COLUMNS, ROWS[:3], license_name=""))
+    node[part][index] |= change
+    with pytest.raises(MalformedManifestError):
+        list(sharded.open_dataset(ipfs, ipfs.put_node(node)))
+
+
+def test_decompression_and_dictionary_bombs_are_rejected(monkeypatch):
+    bomb = parquet.encode(COLUMNS[:1], [[bytes(10_000)]] * 100)
+    monkeypatch.setattr(parquet, "MAX_SHARD_BYTES", 100_000)
+    with pytest.raises(MalformedManifestError, match="expands to"):
+        parquet.Shard(COLUMNS[:1], bomb, 100)
+    pq.write_table(pq.ParquetFile(io.BytesIO(bomb)).read(), dictionary := io.BytesIO())
+    with pytest.raises(MalformedManifestError, match="plain-encoded"):
+        parquet.Shard(COLUMNS[:1], dictionary.getvalue(), 100)
+
+
+def test_corrupt_shards_raise_no_other_error(trials=2000):
+    valid = parquet.encode(COLUMNS, [[parquet.to_cell(c, row[c.name]) for c in COLUMNS] for row in ROWS[:3]])
+    rng = random.Random(0)
+    for _ in range(trials):
+        data = bytearray(valid)
+        data[rng.randrange(len(data))] = rng.randrange(rng.choice([8, 256]))
+        with contextlib.suppress(MalformedManifestError):
+            parquet.Shard(COLUMNS, bytes(data), 3).row(2)
