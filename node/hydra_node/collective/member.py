@@ -214,9 +214,12 @@ class Member:
         return self.log.height if self.log is not None else 0
 
     def _dispatch(self, event: Event, now: float) -> None:
+        """Handle a local event. A `Tick` needs no action, since `handle` checks the timers."""
         match event:
             case ev.PeerDown(peer):
                 self._peer_down(peer)
+            case ev.ReceivingEntries(peer):
+                self.learner.on_receiving(peer)
             case ev.Malformed(peer) if peer not in self.ignored:
                 self._ignore_peer(peer)
             case ev.Discovered(peers):
@@ -238,8 +241,6 @@ class Member:
             case ev.LeaveRequested():
                 self._leaving = True
                 self.context.leaving.add(self.context.me)
-            case ev.Tick():
-                """Timers are checked in `handle`."""
 
     def _on_state_updated(self, event: ev.Applied | ev.Restored, now: float) -> None:
         self.transfer.finish_update(event.state_digest)
@@ -669,6 +670,8 @@ class Member:
             return
         before = self.log.height
         for entry in msg.unpack_entries(message.payload):
+            if entry.result:
+                self.learner.on_received(sender)
             if entry.record.height != self.log.height:
                 continue
             if isinstance(entry.record, ViewRecord) and self._is_unknown_epoch(entry.record.next.epoch):

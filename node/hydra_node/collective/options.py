@@ -19,6 +19,8 @@ class Options:
         max_members: Maximum size of a view.
         encrypted: If False on all members, large payloads are sent in plaintext. Disable only on a trusted network.
         codec: Wire format, identical on all members. `bf16` and `int8` are lossy and send 1/2 and 1/4 of the bytes.
+        grace: Seconds that the slowest acceptable member needs to compute and send one vector. No timeout for a vector
+            is shorter, and a connected member may be silent this long, up to twice `failure_timeout`.
     """
 
     min_members: int = 1
@@ -31,7 +33,8 @@ class Options:
     max_members: int = 64
     encrypted: bool = True
     codec: Literal["fp32", "bf16", "int8"] = "fp32"
+    grace: float = 0.0
 
     def straggler_timeout(self, elapsed: float) -> float:
         """Return the seconds to wait for stragglers after a phase that took `elapsed` seconds."""
-        return max(self.min_timeout, (self.straggler_factor - 1) * elapsed)
+        return max(self.min_timeout, self.grace, (self.straggler_factor - 1) * elapsed)

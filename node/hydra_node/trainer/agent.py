@@ -96,6 +96,7 @@ class Trainer:
         self._on_step = on_step
         self._history = client.history
         self._retry_at: dict[int, float] = {}
+        self._samples_per_s = float("inf")
 
     async def run(self) -> TrainerResult:
         """Register, train, wait for settlement and claim. Safe to cancel at any time; the next call resumes.
@@ -189,6 +190,7 @@ class Trainer:
             return profiler.measure(model, job.spec, job.samples)
 
         speed = await asyncio.to_thread(measure)
+        self._samples_per_s = speed.samples_per_s
         text = f"job {job.job_id}: {speed.samples_per_s:.0f} samples/s, micro-batch size {speed.micro_batch_size}"
         fields = {"samples_per_s": round(speed.samples_per_s, 1), "at_once": speed.micro_batch_size}
         self._report("benchmark", text, fields)
@@ -219,7 +221,14 @@ class Trainer:
         """Train until the last step, the end of the job or a ban; return (steps applied, banned)."""
         options, client, folder = self._options, self._client, self._folder(job.job_id)
         session = TrainingSession(
-            self._host, client, job, folder, worker=options.worker, report=self._report, on_step=self._on_step
+            self._host,
+            client,
+            job,
+            folder,
+            worker=options.worker,
+            samples_per_s=self._samples_per_s,
+            report=self._report,
+            on_step=self._on_step,
         )
         with session:
             steps = await session.run()

@@ -21,12 +21,23 @@ from hydra_node.trainer.arbitration import Arbitration
 from hydra_node.trainer.checkpoints import CheckpointManager
 from hydra_node.trainer.posting import JournalInfo, PostRefusedError, Reporter, SegmentPoster
 from hydra_node.trainer.rpc_retry import POLL_SECONDS, retry_rpc
+from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_node.training.engine import metrics
 from hydra_node.training.engine.local_checkpoint import LocalCheckpoint
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.training.journal.journal import Journal
 
-LEAVE_SECONDS = 20.0  # grace period to finish the current step and leave the swarm
+LEAVE_SECONDS = 20.0  # to leave the swarm, in addition to the time needed to finish the current step
+MIN_UPLOAD_RATE = 5e6 / 8 / 2  # bytes per second: a 5 Mbit/s uplink, half of which serves evidence
+
+
+def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
+    """Return the seconds that a slow but honest trainer needs to compute and send one contribution.
+
+    The other members' arrival times are no substitute: an empty local batch or a forged gradient takes no time.
+    """
+    compute = math.ceil(spec.global_batch / spec.min_trainers) / samples_per_s
+    return Options().straggler_factor * compute + 4 * parameter_count(spec) / MIN_UPLOAD_RATE
 
 
 class TrainingSession:
@@ -40,6 +51,7 @@ class TrainingSession:
         folder: Path,
         *,
         worker: WorkerOptions,
+        samples_per_s: float,
         report: Reporter,
         on_step: Callable[[StepReport], None] | None = None,
     ) -> None:
@@ -47,6 +59,7 @@ class TrainingSession:
         self._client = client
         self._job = job
         self._worker = worker
+        self._grace = grace_seconds(job.spec, samples_per_s)
         self._report = report
         self._on_step = on_step
         self._history = client.history
@@ -74,7 +87,8 @@ class TrainingSession:
             # A previous process exited after the last step but before posting it.
             await self._post_remaining(self._checkpoints.finished)
             return job.spec.steps
-        workload = TrainingWorkload(
+        workload = await asyncio.to_thread(
+            TrainingWorkload,
             job.spec,
             job.samples,
             self._host.peer_id,
@@ -130,8 +144,9 @@ class TrainingSession:
             with arbitration.serving():
                 await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
+            step_seconds = self._grace if collective.role is Role.MEMBER else 0.0
             collective.leave()
-            await asyncio.wait([training], timeout=LEAVE_SECONDS)
+            await asyncio.wait([training], timeout=LEAVE_SECONDS + step_seconds)
             await self._local_checkpoint.save(collective)
             raise
         finally:
@@ -152,15 +167,19 @@ class TrainingSession:
             self._host.identity,
             swarm_id(self._client.deployment.chain_id, self._registry, self._job.job_id),
             workload,
-            Options(min_members=min_members, clip_slack=spec.clip, codec=spec.codec),
+            Options(min_members=min_members, clip_slack=spec.clip, codec=spec.codec, grace=self._grace),
             get_ruling=lambda: arbitration.ruling,
             uploads=self._host.exchange.uploads,
             member_class=adversary.member_class() if adversary is not None else Member,
         )
 
     async def _run_collective(self, collective: Collective, workload: TrainingWorkload) -> None:
-        kept = await asyncio.to_thread(self._local_checkpoint.read)
-        await collective.run(self._job.spec.steps, eject=self._should_eject, checkpoint=kept)
+        # No local variable holds the checkpoint, so that its memory is freed once a snapshot replaces it.
+        await collective.run(
+            self._job.spec.steps,
+            eject=self._should_eject,
+            checkpoint=await asyncio.to_thread(self._local_checkpoint.read),
+        )
         if workload.training.step == self._job.spec.steps:
             self._poster.end()
 
@@ -220,7 +239,8 @@ class TrainingSession:
         await self._poster.wait_trained()
         job_id, training = self._job.job_id, workload.training
         cid = await asyncio.to_thread(self._checkpoints.finish, training)
-        fields = {"job": job_id, "steps": training.step, "checkpoint": cid, "digest": training.digest().hex()}
+        digest = await asyncio.to_thread(training.digest)
+        fields = {"job": job_id, "steps": training.step, "checkpoint": cid, "digest": digest.hex()}
         self._report("trained", f"job {job_id}: {pluralize(training.step, 'step')}, model {cid}", fields)
         return cid
 

@@ -26,6 +26,7 @@ from hydra_node.p2p.errors import (
 )
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 from tests.support.p2p.peers import peer, until
 
 PROTOCOL = "test/1"
@@ -46,14 +47,14 @@ class Inbox:
 
 @contextlib.asynccontextmanager
 async def pair(
-    inbox: Inbox, *, encrypted: tuple[bool, bool] = (True, True)
+    inbox: Inbox, *, encrypted: tuple[bool, bool] = (True, True), uploads: UploadScheduler | None = None
 ) -> AsyncIterator[tuple[BulkTransport, PeerNode]]:
     """Set up a bulk transport to a node that reads into the inbox."""
     async with (
         peer() as target,
         peer(target) as source,
         BulkTransport.start(target, PROTOCOL, inbox.read, encrypted=encrypted[0]),
-        BulkTransport.start(source, PROTOCOL, Inbox().read, encrypted=encrypted[1]) as bulk,
+        BulkTransport.start(source, PROTOCOL, Inbox().read, encrypted=encrypted[1], uploads=uploads) as bulk,
     ):
         yield bulk, target
 
@@ -82,6 +83,20 @@ async def test_payloads_arrive_whole_and_in_order(encrypted: tuple[bool, bool]) 
     assert [(header, payload) for _, header, payload in inbox.got] == [
         (str(number).encode(), payload) for number, payload in enumerate(payloads)
     ]
+
+
+@pytest.mark.parametrize("firewalled", [False, True])
+async def test_limited_payload_is_interleaved_with_blocks(firewalled: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if firewalled:
+        monkeypatch.setattr(BulkSender, "dial", refuse)
+    inbox, uploads, payload = Inbox(), UploadScheduler(20e6), bytes(range(256)) * 40_000
+    async with pair(inbox, uploads=uploads) as (bulk, target), asyncio.TaskGroup() as tasks:
+        tasks.create_task(bulk.send(target.peer_id, b"", payload))
+        await until(lambda: uploads.sent > 0)
+        await uploads.acquire(target.peer_id, 1000)
+        assert uploads.sent < len(payload), "a block waited for the whole payload"
+        await until(lambda: len(inbox.got) == 1)
+    assert inbox.got[0][2] == payload and uploads.sent > len(payload)
 
 
 async def test_unauthenticated_connections_do_not_block_others() -> None:
@@ -288,8 +303,10 @@ def test_closed_reader_is_reported_on_uvloop() -> None:
     async def refusal() -> str:
         read_from: list[socket.socket] = []
         async with peer() as target, peer(target) as source:
-            taking = BulkFallback(target, PROTOCOL, lambda _, connection: read_from.append(connection))
-            sending = BulkFallback(source, PROTOCOL, lambda *_: None)
+            taking = BulkFallback(
+                target, PROTOCOL, lambda _, connection: read_from.append(connection), UploadScheduler()
+            )
+            sending = BulkFallback(source, PROTOCOL, lambda *_: None, UploadScheduler())
             await sending.send(target.peer_id, b"")
             read_from[0].close()
             await until(taking._inbound[source.peer_id].writer.transport.is_closing)

@@ -13,7 +13,7 @@ class FailureDetector:
     """Maintains `context.down`: members that timed out or restarted.
 
     The timeout adapts to observed gaps: three heartbeat intervals on an idle machine, more under load, and at most
-    `failure_timeout`. `wake_at` is the next deadline and `now` the time of the latest event.
+    `failure_timeout` (but see `Options.grace`). `wake_at` is the next deadline and `now` the time of the latest event.
     """
 
     def __init__(self, context: Context) -> None:
@@ -70,7 +70,9 @@ class FailureDetector:
     def _deadline(self, peer: str, now: float) -> float:
         options = self._context.options
         usual = max(options.heartbeat_interval, self._gaps.get(peer, 0.0))
-        return self._last_seen.setdefault(peer, now) + min(options.failure_timeout, MAX_MISSED_HEARTBEATS * usual)
+        timeout = min(options.failure_timeout, MAX_MISSED_HEARTBEATS * usual)
+        # With long steps, a false suspicion wastes more work than a late one.
+        return self._last_seen.setdefault(peer, now) + max(timeout, min(options.grace, 2 * options.failure_timeout))
 
     def observe_incarnation(self, view: View, peer: str, incarnation: int) -> None:
         """Mark a member as alive, or as down if a newer incarnation has replaced the one in the view."""

@@ -31,6 +31,13 @@ class Malformed:
 
 
 @dataclass(frozen=True, slots=True)
+class ReceivingEntries:
+    """A large `Committed` message from `peer` has started to arrive."""
+
+    peer: str
+
+
+@dataclass(frozen=True, slots=True)
 class PeerDown:
     """The connection with a peer closed."""
 
@@ -121,6 +128,7 @@ class CheckpointLoaded:
 Event = (
     Received
     | Malformed
+    | ReceivingEntries
     | PeerDown
     | Discovered
     | Tick

@@ -19,6 +19,8 @@ from hydra_node.collective.tensor.vectors import from_bytes, vector_digest
 MAX_RETAINED = 1024
 CATCH_UP_BYTES = 512 * 1024 * 1024
 """Retention limit that overrides a smaller `history_bytes` while a learner needs the results."""
+CATCH_UP_RESULTS = 6
+"""Results retained for a learner at any size. A snapshot takes about as long to send as three of them."""
 TAKEN_OVER = "taken over"
 """Removal reason for the members that must rejoin after a takeover."""
 
@@ -229,6 +231,7 @@ class Log:
     def _retention_limit(self) -> int:
         """Return the retention limit, in bytes, given the oldest retained entry."""
         oldest = self._retained[0]
-        needed = CATCH_UP_BYTES if oldest.record.height >= self.needed_from else 0
+        catch_up = max(CATCH_UP_BYTES, CATCH_UP_RESULTS * 4 * self.size)
+        needed = catch_up if oldest.record.height >= self.needed_from else 0
         # Always retain the latest result: a peer may have missed only that one.
         return max(self._budget, needed, len(oldest.result))

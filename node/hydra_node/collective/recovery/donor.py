@@ -61,9 +61,13 @@ class Donor:
             self.on_peer_down(peer)
         log.needed_from = min((self._needed_from.get(peer, math.inf) for peer in self.followers(now)), default=math.inf)
 
+    def renew(self, peer: str, now: float) -> None:
+        """Extend the reservation of a peer whose snapshot download is making progress."""
+        self._followers[peer] = now + RESERVE_HEARTBEATS * self._context.options.heartbeat_interval
+
     def reserve(self, peer: str, log: Log, height: int, now: float) -> None:
         """Retain the entries from `height`, which `peer` will request after downloading its snapshot."""
-        self._followers[peer] = now + RESERVE_HEARTBEATS * self._context.options.heartbeat_interval
+        self.renew(peer, now)
         self._needed_from[peer] = height
         self._next_height.pop(peer, None)
         log.needed_from = min(log.needed_from, height)

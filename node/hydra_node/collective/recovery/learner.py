@@ -30,6 +30,7 @@ class Learner:
         self._head: int | None = None
         self._sent_ready = False
         self._epoch = 0
+        self._receiving: set[str] = set()
 
     def on_heartbeat(self, log: Log, discovered: Iterable[str], status: Status, now: float) -> None:
         """Poll the donor, which renews the subscription, and switch donors after a timeout."""
@@ -37,11 +38,16 @@ class Learner:
             # A new epoch has an active member, so reset the backoff.
             self._epoch, self._previous, self._donor = epoch, None, None
             self._timeout = self._min_timeout
-        overdue = self._requested_at is not None and now - self._requested_at > self._timeout
+        receiving = self._donor in self._receiving
+        # The donor's uplink is shared with its transfers to every other member.
+        timeout = self._timeout + (self._context.options.grace * len(log.view.members) if receiving else 0.0)
+        overdue = self._requested_at is not None and now - self._requested_at > timeout
         if overdue:
             self._timeout = min(2 * self._timeout, MAX_TIMEOUT_HEARTBEATS * self._context.options.heartbeat_interval)
         if overdue or self._donor is None:
             self._choose_donor(log, discovered)
+        elif receiving:
+            self._context.send((self._donor,), msgspec.structs.replace(status, follow=True))
         self._sent_ready = False
         self._request_entries(status, now)
         self.advance(log, status, now)
@@ -53,6 +59,13 @@ class Learner:
         elif self._context.synced and not self._sent_ready:
             self._sent_ready = True
             self._context.send(sorted(self._leaders(log)), msgspec.structs.replace(status, ready=True))
+
+    def on_receiving(self, peer: str) -> None:
+        """Record that entries from `peer` are in transit; requesting them elsewhere would only delay them."""
+        self._receiving.add(peer)
+
+    def on_received(self, peer: str) -> None:
+        self._receiving.discard(peer)
 
     def observe(self, sender: str, head: int, log: Log, grew: bool, now: float) -> None:
         """Record the donor's height `head`, and complete the pending request unless the message is merely a push."""
@@ -76,6 +89,7 @@ class Learner:
             self._head = max(self._head, height)
 
     def on_peer_down(self, peer: str) -> None:
+        self._receiving.discard(peer)
         if peer == self._donor:
             self._donor = self._requested_at = None
 

@@ -60,6 +60,7 @@ class Snapshots:
         snapshot = self._snapshots.get(request.step)
         if snapshot is not None and peer in snapshot.readers and request.stop - request.start <= MAX_CHUNK:
             snapshot.readers[peer] = now
+            self._donor.renew(peer, now)
             data = snapshot.state[request.start : request.stop]
             self._context.send((peer,), msg.Chunk(step=snapshot.step, start=request.start, payload=(data,)))
 

@@ -194,19 +194,17 @@ class Collective:
         undo = [self._node.handle(self._protocol, self._receive), self._node.on_disconnect(self._disconnected)]
         self._loop = asyncio.get_running_loop()
         payloads = BulkTransport.start(
-            self._node, f"{self._protocol}/payloads", self._read, encrypted=self._options.encrypted
+            self._node,
+            f"{self._protocol}/payloads",
+            self._read,
+            encrypted=self._options.encrypted,
+            uploads=self._uploads,
         )
         try:
             async with payloads as bulk, asyncio.TaskGroup() as tasks:
                 self._tasks = tasks
                 self._send_queue = SendQueue(
-                    self._node,
-                    self._protocol,
-                    bulk,
-                    tasks,
-                    codec=self._codec,
-                    on_unreachable=self._unreachable,
-                    uploads=self._uploads,
+                    self._node, self._protocol, bulk, tasks, codec=self._codec, on_unreachable=self._unreachable
                 )
                 running = [tasks.create_task(self._discover()), tasks.create_task(self._run_workload())]
                 self._feed(ev.Tick() if checkpoint is None else ev.CheckpointLoaded(checkpoint))
@@ -285,7 +283,7 @@ class Collective:
                         remedy="see the job's events for the reason",
                     )
             elif member.done:
-                deadline = deadline if deadline is not None else loop.time() + LINGER_SECONDS
+                deadline = deadline if deadline is not None else loop.time() + LINGER_SECONDS + self._options.grace
                 if loop.time() >= deadline or not member.needed_by(loop.time()):
                     log.info("finished %d steps", until_step)
                     return
@@ -311,6 +309,7 @@ class Collective:
 
     def _read(self, peer: PeerId, header: bytes, payload: Payload) -> None:
         """Read a large payload into its final buffer, hashing each chunk on arrival. Runs in a worker thread."""
+        assert self._loop is not None
         message = msg.decode_body(header)
         if self._eject(peer):
             return
@@ -326,8 +325,9 @@ class Collective:
             measured = measure(values, message.size, make_unpacker(payload.read_into, codec), norms=norms)
             message = msgspec.structs.replace(message, payload=measured)
         elif isinstance(message, msg.BytesMessage):
+            if isinstance(message, msg.Committed):
+                self._loop.call_soon_threadsafe(self._feed, ev.ReceivingEntries(peer))
             message = msgspec.structs.replace(message, payload=(payload.read(),))
-        assert self._loop is not None
         self._loop.call_soon_threadsafe(self._feed, ev.Received(peer, message))
 
     async def _reduce_shard(self, work: ev.Sum) -> None:

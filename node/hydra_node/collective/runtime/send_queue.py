@@ -12,7 +12,6 @@ from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import PeerError, PeerUnreachableError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 
 log = logging.getLogger(__name__)
 
@@ -86,8 +85,7 @@ class _Lane:
 class SendQueue:
     """Two queues and two tasks per peer. Undeliverable messages are dropped, since the protocol retransmits.
 
-    Pending large messages and catch-up responses are deduplicated per peer. Queued payloads are not copied. Large
-    messages are scheduled by `uploads`.
+    Pending large messages and catch-up responses are deduplicated per peer. Queued payloads are not copied.
     """
 
     def __init__(
@@ -99,7 +97,6 @@ class SendQueue:
         *,
         codec: Codec,
         on_unreachable: Callable[[PeerId], None],
-        uploads: UploadScheduler | None = None,
     ) -> None:
         self._node = node
         self._protocol = protocol
@@ -107,7 +104,6 @@ class SendQueue:
         self._codec = codec
         self._tasks = tasks
         self._on_unreachable = on_unreachable
-        self._uploads = uploads or UploadScheduler()
         self._lanes: dict[tuple[PeerId, bool], _Lane] = {}
         self._running: list[asyncio.Task[None]] = []
         self._done = asyncio.Event()
@@ -169,7 +165,6 @@ class SendQueue:
         else:
             body, payload = msg.encode(message, self._codec)
         if large:
-            await self._uploads.acquire(peer, sum(map(len, payload)))
             await self._bulk.send(peer, body, *payload)
         else:
             await self._node.send(peer, self._protocol, body, b"".join(payload), SEND_TIMEOUT_SECONDS)

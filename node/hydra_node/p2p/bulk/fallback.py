@@ -19,6 +19,7 @@ from hydra_node.p2p.errors import MalformedFrameError, UnexpectedFrameError, Unk
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Buffer, Message
+from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 
 CHUNK_TIMEOUT = 60.0
 """Seconds allowed per chunk of at most 1 MiB. A slower peer is unusable."""
@@ -43,7 +44,10 @@ class _InboundStream:
 class BulkFallback:
     """Sender and receiver of fallback streams. `receive(sender, socket)` starts a reader thread for a new stream."""
 
-    def __init__(self, node: PeerNode, protocol: str, receive: Callable[[PeerId, socket.socket], None]) -> None:
+    def __init__(
+        self, node: PeerNode, protocol: str, receive: Callable[[PeerId, socket.socket], None], uploads: UploadScheduler
+    ) -> None:
+        self._uploads = uploads
         self._node = node
         self._protocol = protocol
         self._receive = receive
@@ -60,6 +64,7 @@ class BulkFallback:
             # A partial send loses the message boundary, so the next message must start a new stream.
             position = self._next.pop(peer, None) or _Position(next(self._streams), 0)
             for chunk in stream(header, *payload):
+                await self._uploads.acquire(BULK, len(chunk))
                 await self._node.request(peer, self._protocol, msgspec.msgpack.encode(position), chunk, CHUNK_TIMEOUT)
                 position = _Position(position.stream, position.chunk + 1)
             self._next[peer] = position

@@ -14,7 +14,7 @@ import secrets
 import socket
 import struct
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated
 
 import msgspec
@@ -93,9 +93,9 @@ class BulkSender:
             raise
         return cls(connection, ticket)
 
-    def send(self, header: bytes, *payload: Buffer) -> None:
-        """Block until the kernel has accepted the whole message. Raises OSError on disconnect."""
-        for chunk in stream(header, *payload):
+    def send(self, chunks: Iterable[Buffer]) -> None:
+        """Block until the kernel has accepted these chunks of a `stream`. Raises OSError on disconnect."""
+        for chunk in chunks:
             self._writer.sendall(chunk)
 
     def close(self) -> None:

@@ -22,13 +22,14 @@ import msgspec
 
 from hydra_node.errors import HydraError
 from hydra_node.p2p.bulk.fallback import BulkFallback
-from hydra_node.p2p.bulk.stream import BulkReceiver, BulkSender, Reader, Ticket, new_ticket
+from hydra_node.p2p.bulk.stream import BulkReceiver, BulkSender, Reader, Ticket, new_ticket, stream
 from hydra_node.p2p.dualstack import is_dualstack, unmap_ipv4
 from hydra_node.p2p.errors import MalformedFrameError, PeerDisconnectedError, PeerError, PeerUnreachableError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Buffer, Message
 from hydra_node.p2p.transport.rate_limit import PendingConnections
+from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +57,7 @@ class _Channel:
 
     def __init__(self, peer: PeerId) -> None:
         self.opening = asyncio.Lock()
+        self.writing = asyncio.Lock()
         self.sender: BulkSender | None = None
         self.retry_at = 0.0
         self.thread = ThreadPoolExecutor(1, thread_name_prefix=f"to {peer[-6:]}")
@@ -70,7 +72,10 @@ class _Channel:
 class BulkTransport:
     """The bulk connections of one protocol on one node. Create it with `start`."""
 
-    def __init__(self, node: PeerNode, protocol: str, reader: Reader, *, encrypted: bool) -> None:
+    def __init__(
+        self, node: PeerNode, protocol: str, reader: Reader, *, encrypted: bool, uploads: UploadScheduler
+    ) -> None:
+        self._uploads = uploads
         self._node = node
         self._protocol = protocol
         self._reader = reader
@@ -81,20 +86,27 @@ class BulkTransport:
         self._receivers: dict[BulkReceiver, PeerId | None] = {}
         self._pending = PendingConnections(MAX_PENDING)
         self._closed = threading.Event()
-        self._fallback = BulkFallback(node, f"{protocol}/fallback", self._accept_fallback)
+        self._fallback = BulkFallback(node, f"{protocol}/fallback", self._accept_fallback, uploads)
         family = socket.AF_INET6 if ":" in node.host else socket.AF_INET
         self._listener = socket.create_server((node.host, 0), family=family, dualstack_ipv6=is_dualstack(node.host))
 
     @classmethod
     @contextlib.asynccontextmanager
     async def start(
-        cls, node: PeerNode, protocol: str, reader: Reader, *, encrypted: bool = True
+        cls,
+        node: PeerNode,
+        protocol: str,
+        reader: Reader,
+        *,
+        encrypted: bool = True,
+        uploads: UploadScheduler | None = None,
     ) -> AsyncIterator[Self]:
         """Run the transport for the duration of an `async with` block.
 
         Encryption is off only if both ends pass `encrypted=False`, which is meant for trusted private networks.
+        `uploads` limits the rate of sends.
         """
-        bulk = cls(node, protocol, reader, encrypted=encrypted)
+        bulk = cls(node, protocol, reader, encrypted=encrypted, uploads=uploads or UploadScheduler())
         unregister = [node.handle(bulk._protocol, bulk._issue_ticket), node.on_disconnect(bulk._disconnected)]
         threading.Thread(target=bulk._accept, name="payloads", daemon=True).start()
         try:
@@ -116,12 +128,20 @@ class BulkTransport:
         if sender is None:
             await self._fallback.send(peer, header, *payload)
             return
+        chunks = list(stream(header, *payload))
         try:
-            await asyncio.get_running_loop().run_in_executor(channel.thread, sender.send, header, *payload)
-        except (OSError, RuntimeError) as error:
+            async with channel.writing:
+                # Without a limit, the thread sends the whole message and never waits for the event loop.
+                for batch in [[chunk] for chunk in chunks] if self._uploads.limited else [chunks]:
+                    await self._uploads.acquire(BULK, sum(map(len, batch)))
+                    await asyncio.get_running_loop().run_in_executor(channel.thread, sender.send, batch)
+        except (OSError, RuntimeError, asyncio.CancelledError) as error:
+            # A partial send loses the message boundary, so the next message needs a new connection.
             if self._channels.get(peer) is channel:
                 del self._channels[peer]
             channel.close()
+            if isinstance(error, asyncio.CancelledError):
+                raise
             raise PeerDisconnectedError(f"lost the bulk connection to {peer}: {error}") from error
 
     # Sending

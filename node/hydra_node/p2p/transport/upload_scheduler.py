@@ -11,6 +11,8 @@ MAX_QUEUE_DELAY = 8.0
 """Maximum queueing delay in seconds. Requests beyond it are rejected as busy."""
 BURST_SECONDS = 0.05
 """Burst allowed after an idle period, in seconds at the configured rate."""
+BULK = PeerId("bulk")
+"""The queue of all bulk transfers. Under contention it gets half of the rate, however many peers request blocks."""
 
 
 @dataclass(slots=True)
@@ -27,6 +29,7 @@ class FairQueue:
     def __init__(self, rate: float | None) -> None:
         self._rate = rate
         self._free_at = float("-inf")
+        self._bulk_deficit = 0
         self._waiting: OrderedDict[PeerId, _Backlog] = OrderedDict()
 
     def __len__(self) -> int:
@@ -37,7 +40,7 @@ class FairQueue:
         waiting = self._waiting.get(peer)
         before = waiting.size if waiting else 0
         turns = len(self._waiting) + (waiting is None)
-        if self._rate is not None and before * turns / self._rate > MAX_QUEUE_DELAY:
+        if self._rate is not None and peer != BULK and before * turns / self._rate > MAX_QUEUE_DELAY:
             raise PeerBusyError("too many queued block requests", remedy="retry later")
         if waiting is None:
             waiting = self._waiting[peer] = _Backlog()
@@ -62,8 +65,13 @@ class FairQueue:
         """Pop the next ticket, or return None if the queue is empty or rate-limited."""
         if not self._waiting or self.delay(now) > 0:
             return None
+        contended = BULK in self._waiting and len(self._waiting) > 1
+        if contended:
+            self._waiting.move_to_end(BULK, last=self._bulk_deficit < 0)
         peer, waiting = self._waiting.popitem(last=False)
         size, ticket = waiting.requests.popleft()
+        if contended:
+            self._bulk_deficit += -size if peer == BULK else size
         waiting.size -= size
         if waiting.requests:
             self._waiting[peer] = waiting
@@ -77,6 +85,7 @@ class UploadScheduler:
 
     def __init__(self, rate: float | None = None) -> None:
         self.sent = 0
+        self.limited = rate is not None
         self._queue = FairQueue(rate)
         self._timer: asyncio.TimerHandle | None = None
 

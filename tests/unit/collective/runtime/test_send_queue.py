@@ -17,7 +17,6 @@ from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Buffer
-from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 from tests.support.collective.records import bare_record
 
 PEER = PeerId("somebody")
@@ -212,38 +211,3 @@ async def test_small_message_is_not_blocked_by_a_large_one(stalled: tuple[Stalle
     node.receiving.set()
     await node.all_sent.wait()
     assert sorted(node.sent) == [0, 4 * MIN_BULK_BYTES]
-
-
-async def test_large_messages_wait_for_the_upload_scheduler() -> None:
-    node, turns = Stalled(), GatedUploads()
-    node.receiving.set()
-    async with asyncio.TaskGroup() as tasks:
-        bulk = cast(BulkTransport, StalledBulk(node))
-        send_queue = SendQueue(
-            cast(PeerNode, node), "test", bulk, tasks, codec=Fp32(), on_unreachable=lambda peer: None, uploads=turns
-        )
-        node.expected = 1
-        send_queue.send(PEER, part(1, MIN_BULK_BYTES))
-        assert await turns.asked.get() == 4 * MIN_BULK_BYTES
-        send_queue.send(PEER, msg.Behind(height=1))
-        await node.all_sent.wait()
-        assert node.sent == [0], "only the small message may be sent"
-        node.all_sent.clear()
-        node.expected = 2
-        turns.granted.set()
-        await node.all_sent.wait()
-        assert node.sent == [0, 4 * MIN_BULK_BYTES]
-        send_queue.close()
-
-
-class GatedUploads(UploadScheduler):
-    """Blocks uploads until released."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.asked: asyncio.Queue[int] = asyncio.Queue()
-        self.granted = asyncio.Event()
-
-    async def acquire(self, peer: PeerId, size: int) -> None:
-        self.asked.put_nowait(size)
-        await self.granted.wait()

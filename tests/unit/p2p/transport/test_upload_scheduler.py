@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from hydra_node.p2p.errors import PeerBusyError
 from hydra_node.p2p.identity import PeerId
-from hydra_node.p2p.transport.upload_scheduler import BURST_SECONDS, MAX_QUEUE_DELAY, FairQueue, UploadScheduler
+from hydra_node.p2p.transport.upload_scheduler import BULK, BURST_SECONDS, MAX_QUEUE_DELAY, FairQueue, UploadScheduler
 
 A, B, C = (PeerId(name) for name in "abc")
 
@@ -20,6 +20,16 @@ def test_round_robin_ignores_backlog_size() -> None:
     queue.add(B, 1000, "b0")
     queue.add(C, 1000, "c0")
     assert [queue.next(0.0) for _ in range(8)] == ["a0", "b0", "c0", "a1", "a2", "a3", "a4", None]
+
+
+@pytest.mark.parametrize("block", [100, 4000])
+def test_bulk_transfers_and_blocks_get_half_of_the_rate_each(block: int) -> None:
+    queue = FairQueue(1000.0)
+    for number in range(1000):
+        queue.add(PeerId(str(number)), block, "block")
+        queue.add(BULK, 1000, "bulk")
+    served = [queue.next(10.0 * turn) for turn in range(500)]
+    assert 1000 * served.count("bulk") == pytest.approx(block * served.count("block"), rel=0.05)
 
 
 def test_rate_limit_is_shared_by_all_peers() -> None:
