@@ -41,8 +41,10 @@ from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.engine import compute
+from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, to_segment_entry
+from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.spool import Spool
 from hydra_validator.audit.windows import Window
@@ -60,8 +62,8 @@ class Job:
         self.spec, self.data, self.seconds = spec, data, 0.0
         self.keys = {str(peer.peer_id): IdentityKeys(peer) for peer in (Identity.generate() for _ in range(PEERS))}
         self.peers = tuple(self.keys)
-        self._state, self._order = TrainState.start(spec), Sampler(spec.seed, len(data))
-        self._model = compute.FlatModel.of(spec)
+        self._state, self._order = TrainState.start(spec, FlatModel(load_task(spec))), Sampler(spec.seed, len(data))
+        self._model = compute.FlatModel.of(load_task(spec))
         first = record.genesis(SWARM, self.peers, (1,) * PEERS, 0)
         self._head = record.digest(first)
         self._views = (JournalView(1, record.encode(first), self._proof(first)),)
@@ -136,7 +138,7 @@ async def measure(spec: TrainingSpec, data: Samples) -> list[float]:
         auditor = await stack.enter_async_context(Host.start(folder / "auditor", bootstrap=[str(trainers.address)]))
         spool = stack.enter_context(Spool(parameter_count(spec)))
         evidence = Evidence(
-            jobs.Job(1, spec, terms, data, data), SWARM, spool, auditor.ipfs, lambda *_: None, seed=seed_of
+            jobs.Job(1, load_task(spec), terms, data, data), SWARM, spool, auditor.ipfs, lambda *_: None, seed=seed_of
         )
         rounds: list[Window] = []
         for number in range(spec.steps // spec.round_steps):

@@ -30,6 +30,7 @@ from hydra_node.training.config.model_config import CnnSpec
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.data.samples import for_spec
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
+from hydra_node.training.tasks.registry import load_task
 
 CONTENDERS = ("equal", "throughput", "waterfill", "rl")
 LIMITS = (0.4, 0.2, 0.15, 0.4)
@@ -65,7 +66,9 @@ async def train(options: dict[str, Any]) -> None:
                 seconds.append(report.seconds)
 
             throttle = ContendedOptions(LIMITS[place]) if place == len(LIMITS) - 1 else WorkerOptions(LIMITS[place])
-            with TrainingWorkload(spec, samples, host.peer_id, options=throttle, observer=observe) as workload:
+            with TrainingWorkload(
+                load_task(spec), samples, host.peer_id, options=throttle, observer=observe
+            ) as workload:
                 swarm = hashlib.sha256(f"run {number}".encode()).digest()
                 members = Options(min_members=len(LIMITS), clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0)
                 await Collective(host.node, host.identity, swarm, workload, members).run(spec.steps)

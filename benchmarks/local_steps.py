@@ -32,6 +32,7 @@ from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.engine.compute import FlatModel, single_threaded
 from hydra_node.training.engine.diloco import pseudo_gradient
 from hydra_node.training.engine.evaluate import evaluate
+from hydra_node.training.tasks.registry import load_task
 
 TRAINERS, STEPS, BATCH, ROW = 4, 50, 32, 33
 """Trainer count, inner steps per outer step, local batch size, and characters per sample."""
@@ -73,10 +74,10 @@ def synchronous_loss(text: str, outer_steps: int, optimizer: str) -> float:
     spec = build_spec(text, outer_steps, alone=True, optimizer=optimizer)
     assert spec.local is not None
     train, validation = split_text(text, spec)
-    model = FlatModel.of(spec)
+    model = FlatModel.of(load_task(spec))
     start, samples = model.vector(), train.draw(Sampler(spec.seed, len(train)), [(0, spec.global_batch)])
     delta = pseudo_gradient(spec, spec.local, model, start, samples, step=0).vector
-    return evaluate(spec, start - delta, validation).loss
+    return evaluate(load_task(spec), start - delta, validation).loss
 
 
 def train_swarm(path: Path, outer_steps: int, network: SlowLinks) -> list[dict[str, Any]]:

@@ -29,6 +29,7 @@ from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.engine import compute
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.optim.optimizers import Vector
+from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.fp64_reference import ExactModel
 from hydra_validator.audit.replay import distance
 
@@ -82,7 +83,7 @@ def _train(folder: Path) -> None:
         data = _data(spec)
         for steps in STAGES:
             shorter = spec.model_copy(update={"steps": steps})
-            np.save(folder / f"{name}-{steps}.npy", train_single(shorter, data, data).parameters)
+            np.save(folder / f"{name}-{steps}.npy", train_single(load_task(shorter), data, data).parameters)
 
 
 def _measure_in_subprocess(points: Path, instructions: str, threads: int) -> list[dict[str, Any]]:
@@ -103,7 +104,7 @@ def _measure(point: Path) -> dict[int, dict[str, list[float]]]:
     """Return relative errors against the float64 gradient, by local batch size and precision."""
     spec, parameters = _jobs()[point.stem.split("-")[0]], np.load(point)
     data, rng = _data(spec), np.random.default_rng(1)
-    model, exact = compute.FlatModel.of(spec), ExactModel(spec)
+    model, exact = compute.FlatModel.of(load_task(spec)), ExactModel(load_task(spec))
     found: dict[int, dict[str, list[float]]] = {}
     for share in LOCAL_BATCHES:
         errors = found.setdefault(share, {name: [] for name in ARITHMETICS})

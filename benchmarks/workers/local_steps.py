@@ -17,6 +17,7 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.training.engine.evaluate import evaluate
 from hydra_node.training.engine.workload import TrainingWorkload
+from hydra_node.training.tasks.registry import load_task
 
 
 class TimedWorkload(TrainingWorkload):
@@ -46,7 +47,7 @@ async def main(text: str, outer_steps: int, host: str, bootstrap: list[str]) -> 
         with TimedWorkload(spec, train, str(node.peer_id)) as workload:
             options = Options(min_members=TRAINERS, codec=spec.codec, clip_slack=spec.clip, min_timeout=60.0)
             await Collective(node, identity, b"local steps", workload, options).run(spec.steps)
-            loss = evaluate(spec, workload.training.parameters, validation).loss
+            loss = evaluate(load_task(spec), workload.training.parameters, validation).loss
             emit(computing=workload.computing / (workload.ended - workload.began), loss=loss)
 
 

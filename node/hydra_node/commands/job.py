@@ -186,11 +186,13 @@ async def _count_samples(options: NodeOptions, dataset: str) -> int:
 
 async def _fetch_samples(options: NodeOptions, client: ChainClient, spec: TrainingSpec) -> Samples:
     """Fetch, verify and pin the dataset, so that no reward is escrowed for a job that cannot start."""
-    from hydra_node.jobs.job import load_samples
+    from hydra_node.jobs.job import open_samples, open_task
 
     async with options.host(client) as host:
         with waiting_for("a peer to provide the dataset"):
-            return await asyncio.to_thread(load_samples, host.ipfs, spec)
+            return await asyncio.to_thread(
+                lambda: open_samples(host.ipfs, open_task(host.ipfs, spec)).draw_first(spec, 256)
+            )
 
 
 _OFFLINE_HINT = (

@@ -41,7 +41,7 @@ def train(arguments: argparse.Namespace, ipfs: IpfsClient) -> float:
     history = client.history
     history.refresh()
     job = load(client, ipfs, Sources(client, history, ipfs, participants={}).job(Kind.TRAINING))
-    return train_single(job.spec, job.samples, test_samples(ipfs, job.spec, arguments.test)).test_accuracy
+    return train_single(job.task, job.samples, test_samples(ipfs, job.spec, arguments.test)).test_accuracy
 
 
 def _arguments() -> argparse.Namespace:

@@ -127,6 +127,7 @@ class _ReportBuilder:
     def _accuracy(self, spec: Any, finals: dict[str, str]) -> dict[str, float]:
         """Return the test accuracy of the swarm's model and of the single-process baseline."""
         from hydra_node.training.engine.evaluate import accuracy, read_checkpoint
+        from hydra_node.training.tasks.registry import load_task
 
         if not finals:
             raise MissingDataError("no trainer posted a model after the last step")
@@ -137,7 +138,8 @@ class _ReportBuilder:
             baseline = json.loads(self._baseline.read_text(encoding="utf-8"))
         except OSError as error:
             raise MissingDataError(f"the single-process baseline has no result: {error}") from error
-        return {"test_accuracy": accuracy(spec, read_checkpoint(spec, checkpoint), test), **baseline}
+        task = load_task(spec)
+        return {"test_accuracy": accuracy(task, read_checkpoint(task, checkpoint), test), **baseline}
 
 
 def _arguments() -> argparse.Namespace:

@@ -1,19 +1,30 @@
 """Load and verify a training job from the chain and the block store."""
 
+from __future__ import annotations
+
 import hashlib
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, State
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
-from hydra_node.datasets import dataset
 from hydra_node.errors import HydraError
 from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.ipld.unixfs import Kind as FileKind
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published
-from hydra_node.training.data.samples import Samples, for_spec
+from hydra_node.training.config.model_config import PluginSpec, PretrainedSpec
+from hydra_node.training.config.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published, total_parameter_count
+from hydra_node.training.data.samples import LazySamples, SampleSource
+
+if TYPE_CHECKING:
+    from hydra_node.training.tasks.base import Task
+
+MAX_MODEL_FILES = 4096
+MODEL_EXTRA_BYTES = 256 << 20
+"""Allowance for the tokenizer, config and buffers in a model folder."""
 
 
 class InvalidJobError(HydraError):
@@ -25,29 +36,78 @@ class Job:
     """A verified job with its training split (`samples`) and validation split."""
 
     job_id: int
-    spec: TrainingSpec
+    task: Task
     terms: TrainingTerms
-    samples: Samples
-    validation: Samples
+    samples: SampleSource
+    validation: SampleSource
+
+    @property
+    def spec(self) -> TrainingSpec:
+        return self.task.spec
+
+
+@dataclass(frozen=True, slots=True)
+class StoredFile:
+    """A file of a model folder in the block store."""
+
+    ipfs: IpfsClient
+    name: str
+    cid: Cid
+    size: int
+
+    def read_bytes(self) -> bytes:
+        return self.ipfs.cat(self.cid, self.size)
 
 
 def load(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Job:
-    """Fetch a job's spec and dataset by their on-chain CIDs, verifying every hash. Blocking.
+    """Fetch a job's spec, initial weights and dataset by their CIDs, verifying every hash. Blocking.
 
-    Both are pinned and served to peers, so the job does not depend on its sponsor staying online.
+    All are pinned and served to peers, so the job does not depend on its sponsor staying online.
     Raises InvalidJobError, InvalidSpecError, InvalidSamplesError, and chain or storage errors.
     """
     spec, terms = load_spec(client, ipfs, job_id)
-    samples, validation = load_samples(ipfs, spec).split(spec)
-    return Job(job_id, spec, terms, samples, validation)
+    task = open_task(ipfs, spec)
+    samples = open_samples(ipfs, task)
+    pin_inputs(ipfs, spec)
+    return Job(job_id, task, terms, *samples.split(spec))
 
 
-def load_samples(ipfs: IpfsClient, spec: TrainingSpec) -> Samples:
-    """Fetch the dataset, check it against the spec and pin it. Blocking; raises InvalidSamplesError, StorageError."""
-    cid = Cid.parse(spec.dataset)
-    data = dataset.load(ipfs, cid)
-    samples = for_spec(spec, data.features, data.labels)
-    ipfs.pin(cid)
+def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec) -> None:
+    """Download and pin a job's dataset and initial weights. Blocking; raises StorageError."""
+    for cid in filter(None, (spec.dataset, spec.weights)):
+        ipfs.pin(Cid.parse(cid))
+
+
+def model_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
+    """List the folder of a job's initial weights. Raises InvalidJobError if it is larger than the model warrants."""
+    if not spec.weights:
+        if isinstance(spec.model, PluginSpec | PretrainedSpec):
+            raise InvalidJobError(f"the spec of a {spec.model.family} model names no initial weights")
+        return []
+    entries = ipfs.ls(Cid.parse(spec.weights))
+    limit = 8 * total_parameter_count(spec) + MODEL_EXTRA_BYTES
+    flat = all(entry.kind is not FileKind.DIRECTORY for entry in entries)
+    if not (flat and 0 < len(entries) <= MAX_MODEL_FILES and sum(entry.size for entry in entries) <= limit):
+        raise InvalidJobError(
+            f"invalid initial weights {spec.weights}", expected=f"a folder of files with at most {limit:,} bytes"
+        )
+    return [StoredFile(ipfs, entry.name, entry.cid, entry.size) for entry in entries]
+
+
+def open_task(ipfs: IpfsClient, spec: TrainingSpec) -> Task:
+    """Return the spec's task, which reads its initial weights from the block store."""
+    from hydra_node.training.tasks.registry import load_task
+
+    return load_task(spec, model_files(ipfs, spec))
+
+
+def open_samples(ipfs: IpfsClient, task: Task) -> SampleSource:
+    """Open a task's dataset for lazy reading and check its first sample. Raises InvalidSamplesError, StorageError."""
+    from hydra_node.datasets.sharded import open_dataset
+
+    data = open_dataset(ipfs, Cid.parse(task.spec.dataset))
+    samples = LazySamples(len(data), lambda indices: task.collate(data.columns, data.take(indices)))
+    samples.draw_first(task.spec, 1)
     return samples
 
 

@@ -186,7 +186,7 @@ class Trainer:
 
         def measure() -> profiler.Profile:
             worker = self._options.worker
-            model = profiler.build_model_within_memory(job.spec, job.samples, worker.device, worker.memory_limit)
+            model = profiler.build_model_within_memory(job.task, job.samples, worker.device, worker.memory_limit)
             return profiler.measure(model, job.spec, job.samples)
 
         speed = await asyncio.to_thread(measure)

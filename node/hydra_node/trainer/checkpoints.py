@@ -12,8 +12,7 @@ from hydra_node.storage.disk import atomic_write
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.trainer.posting import Reporter
-from hydra_node.training.engine.compute import single_threaded
-from hydra_node.training.engine.evaluate import checkpoint, evaluate
+from hydra_node.training.engine.evaluate import checkpoint
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.engine.workload import TrainingWorkload
 from hydra_node.training.optim.optimizers import Vector
@@ -24,8 +23,8 @@ MAX_TO_KEEP = 3
 class CheckpointManager:
     """Snapshots, evaluates and stores the model every `round_steps` steps, or later if a save is in progress.
 
-    Training blocks only for the snapshot. The latest `MAX_TO_KEEP` checkpoints stay pinned and are indexed by step in
-    `folder`/checkpoints.json. The final model's CID is written to `folder`/model.
+    The latest `MAX_TO_KEEP` checkpoints stay pinned and are indexed by step in `folder`/checkpoints.json.
+    The final model's CID is written to `folder`/model.
     """
 
     def __init__(self, ipfs: IpfsClient, job: Job, folder: Path, report: Reporter) -> None:
@@ -52,16 +51,17 @@ class CheckpointManager:
 
     async def save(self, workload: TrainingWorkload) -> None:
         step, parameters = await workload.snapshot()
-        await asyncio.to_thread(self._store, step, parameters)
-
-    def _store(self, step: int, parameters: Vector) -> None:
-        spec, validation = self._job.spec, self._job.validation
         fields: dict[str, object] = {"step": step}
+        spec = self._job.spec
+        # Evaluation is unpaid, so it is limited to a small part of a round's work.
+        validation = self._job.validation.head(max(1, spec.round_steps * spec.global_batch // 8))
         if len(validation):
-            single_threaded()
-            quality = evaluate(spec, parameters, validation)
+            quality = await workload.evaluate(parameters, validation)
             fields |= {"validation_loss": round(quality.loss, 5), "validation_accuracy": round(quality.accuracy, 5)}
-        cid = str(self._ipfs.add(checkpoint(spec, parameters, step)))
+        await asyncio.to_thread(self._store, step, parameters, fields)
+
+    def _store(self, step: int, parameters: Vector, fields: dict[str, object]) -> None:
+        cid = str(self._ipfs.add(checkpoint(self._job.task, parameters, step)))
         pinned = self.pinned() | {step: cid}
         dropped = {pinned.pop(old) for old in sorted(pinned)[:-MAX_TO_KEEP]} - set(pinned.values())
         # Update the index before unpinning; otherwise a crash in between leaves entries that can never be unpinned.
@@ -79,7 +79,7 @@ class CheckpointManager:
 
     def finish(self, training: TrainState) -> str:
         """Store the final model, persist its CID and return it."""
-        cid = str(self._ipfs.add(checkpoint(self._job.spec, training.parameters, training.step)))
+        cid = str(self._ipfs.add(checkpoint(self._job.task, training.parameters, training.step)))
         with atomic_write(self._finished) as file:
             file.write(cid.encode())
         return cid

@@ -89,7 +89,7 @@ class TrainingSession:
             return job.spec.steps
         workload = await asyncio.to_thread(
             TrainingWorkload,
-            job.spec,
+            job.task,
             job.samples,
             self._host.peer_id,
             options=self._worker,

@@ -21,7 +21,7 @@ from hydra_node.datasets import items, sealing
 from hydra_node.datasets.dataset import Manifest
 from hydra_node.datasets.versions import remove_submissions
 from hydra_node.host import Host
-from hydra_node.jobs.job import load_samples
+from hydra_node.jobs.job import open_samples, open_task
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
@@ -94,7 +94,9 @@ async def test_remote_trainer_loads_created_dataset(tmp_path: Path) -> None:
         Host.start(tmp_path / "nodes" / "me") as sponsor,
         Host.start(tmp_path / "trainer", bootstrap=[str(sponsor.address)]) as trainer,
     ):
-        samples = await asyncio.to_thread(load_samples, trainer.ipfs, spec)
+        samples = await asyncio.to_thread(
+            lambda: next(open_samples(trainer.ipfs, open_task(trainer.ipfs, spec)).batches(10_000))
+        )
     np.testing.assert_array_equal(samples.features, FEATURES.astype(np.float32) / np.float32(23))
     assert samples.labels.tolist() == list(range(6))
 

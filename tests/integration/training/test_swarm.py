@@ -22,6 +22,7 @@ from hydra_node.training.engine.compute import FlatModel, gradient, single_threa
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.journal.journal import Journal
 from hydra_node.training.optim.optimizers import Vector
+from hydra_node.training.tasks.registry import load_task
 from tests.support.paths import ROOT
 from tests.support.training.trainers import TrainerProcess, is_, launch, stop
 
@@ -60,7 +61,11 @@ async def swarm(
 def replay_in_one_process(spec: TrainingSpec, journal: Path, samples: Samples) -> Vector:
     """Recompute all journaled local batches in one process, in the same order, and return the parameters."""
     single_threaded()
-    model, state, sampler = FlatModel.of(spec), TrainState.start(spec), Sampler(spec.seed, len(samples))
+    model, state, sampler = (
+        FlatModel.of(load_task(spec)),
+        TrainState.start(spec, FlatModel(load_task(spec))),
+        Sampler(spec.seed, len(samples)),
+    )
     with Journal(journal) as steps:
         for entry in steps.entries(0, spec.steps - 1):
             record = records.decode(entry.record)
@@ -115,7 +120,7 @@ async def test_torchrun_ranks_act_as_one_member(tmp_path: Path) -> None:
     record = records.decode(first.record)
     assert isinstance(record, records.StepRecord)
     local_batch = samples.draw(Sampler(spec.seed, COUNT), record.ranges[ends[0]["me"]])
-    model = FlatModel.of(spec)
+    model = FlatModel.of(load_task(spec))
     alone = gradient(model, model.vector(), local_batch).vector
     sent = np.frombuffer(first.contribution, np.float32)
     assert np.linalg.norm(sent - alone) <= 1e-6 * np.linalg.norm(alone)

@@ -19,6 +19,7 @@ from hydra_node.training.engine import data_parallel
 from hydra_node.training.engine.metrics import step_metrics
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.training.journal.journal import Journal
+from hydra_node.training.tasks.registry import load_task
 
 
 def report(kind: str, **values: Any) -> None:
@@ -46,7 +47,7 @@ async def main(options: dict[str, Any]) -> None:
         with (
             Journal(Path(options["folder"], "journal")) as journal,
             TrainingWorkload(
-                spec, samples, host.peer_id, options=worker, journal=journal, observer=observe
+                load_task(spec), samples, host.peer_id, options=worker, journal=journal, observer=observe
             ) as workload,
         ):
             members = Options(

@@ -28,6 +28,7 @@ from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_node.training.journal.journal import Journal, SegmentDocument, read_segment
+from hydra_node.training.tasks.registry import load_task
 from tests.support.validator.training_round import SegmentFiles, files_of
 
 COMPUTE_SECONDS, LATENCY_SECONDS = 0.1, 0.001
@@ -95,7 +96,7 @@ class VirtualSwarm:
             journal = self._exit.enter_context(Journal(folder / peer))
             worker_options = WorkerOptions(adversary=adversary)
             workload = self._exit.enter_context(
-                TrainingWorkload(spec, data, peer, options=worker_options, journal=journal)
+                TrainingWorkload(load_task(spec), data, peer, options=worker_options, journal=journal)
             )
             kind = adversary.member_class() if adversary is not None else Member
             member = kind(

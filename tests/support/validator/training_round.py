@@ -22,9 +22,10 @@ from hydra_node.training.config.spec import TrainingSpec, make
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine import compute
+from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, to_segment_entry
-from hydra_node.training.models import factory
+from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.certified_log import Promise
 
 SWARM = b"swarm-of-job-7"
@@ -95,8 +96,8 @@ class Swarm:
 
     def __post_init__(self) -> None:
         self.here = self.identities
-        self.state = TrainState.start(self.job)
-        self.model = compute.FlatModel(factory.build(self.job))
+        self.state = TrainState.start(self.job, FlatModel(load_task(self.job)))
+        self.model = compute.FlatModel(load_task(self.job))
         self.sampler = Sampler(self.job.seed, len(self.data))
         self.entries = {peer: [] for peer in self.peers}
         self.change_view(())

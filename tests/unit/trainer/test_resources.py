@@ -32,6 +32,7 @@ from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.engine.metrics import Metrics
 from hydra_node.training.engine.profiler import InsufficientMemoryError
 from hydra_node.training.engine.workload import TrainingWorkload
+from hydra_node.training.tasks.registry import load_task
 
 SPEC = digits_spec("none", seed=2, round_steps=2).model_copy(
     update={"model": MlpSpec(family="mlp", hidden=(2048,)), "validation_split": 0.2}
@@ -72,16 +73,16 @@ def test_memory_limit_reduces_micro_batch_size_with_the_same_gradient(monkeypatc
             return type("Memory", (), {"rss": 50_000_000})
 
     monkeypatch.setattr("psutil.Process", Process)
-    free = FlatModel.of(SPEC)
+    free = FlatModel.of(load_task(SPEC))
     needed = 50_000_000 + profiler.VECTORS * 4 * free.size
-    held = profiler.build_model_within_memory(SPEC, DATA, "cpu", needed + 1_000_000)
+    held = profiler.build_model_within_memory(load_task(SPEC), DATA, "cpu", needed + 1_000_000)
     # The hidden layer alone saves 8 kB of activations per sample.
     assert 10 < held.micro_batch_size < 70
     batch = DATA.draw_first(SPEC, 150)
     few, all_ = held.gradient(batch).vector, free.gradient(batch).vector
     assert np.linalg.norm(few - all_) <= 1e-6 * np.linalg.norm(all_)
     with pytest.raises(InsufficientMemoryError, match="memory-limit"):
-        profiler.build_model_within_memory(SPEC, DATA, "cpu", needed)
+        profiler.build_model_within_memory(load_task(SPEC), DATA, "cpu", needed)
     assert profiler.measure(free, SPEC, DATA).samples_per_s > 0
 
 
@@ -188,29 +189,29 @@ class Store:
 
 async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
     train, validation = DATA.split(SPEC)
-    job = Job(1, SPEC, TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, validation)
+    job = Job(1, load_task(SPEC), TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, validation)
     reported: list[dict[str, Any]] = []
     store = Store()
     checkpoints = CheckpointManager(
         cast(IpfsClient, store), job, tmp_path, lambda kind, text, fields: reported.append(fields)
     )
-    with TrainingWorkload(SPEC, train, "me") as workload:
+    with TrainingWorkload(load_task(SPEC), train, "me") as workload:
         for step in range(MAX_TO_KEEP + 2):
             workload.training.step = step
             workload.training.parameters += np.float32(0.01)
             await checkpoints.save(workload)
     assert sorted(checkpoints.pinned()) == [2, 3, 4]
     assert set(checkpoints.pinned().values()) == set(store.held)
-    assert (read_checkpoint(SPEC, store.held[checkpoints.pinned()[4]]) == workload.training.parameters).all()
+    assert (read_checkpoint(load_task(SPEC), store.held[checkpoints.pinned()[4]]) == workload.training.parameters).all()
     assert 0 <= reported[-1]["validation_accuracy"] <= 1
 
 
 async def test_crash_during_unpin_does_not_break_later_checkpoints(tmp_path: Path) -> None:
     train, validation = DATA.split(SPEC)
-    job = Job(1, SPEC, TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, validation)
+    job = Job(1, load_task(SPEC), TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, validation)
     store = Store()
     checkpoints = CheckpointManager(cast(IpfsClient, store), job, tmp_path, lambda kind, text, fields: None)
-    with TrainingWorkload(SPEC, train, "me") as workload:
+    with TrainingWorkload(load_task(SPEC), train, "me") as workload:
         for step in range(MAX_TO_KEEP + 2):
             workload.training.step = step
             workload.training.parameters += np.float32(0.01)

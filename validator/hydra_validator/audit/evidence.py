@@ -130,7 +130,7 @@ class Evidence:
 
     def _judge(self) -> Findings:
         if self._auditor is None:
-            self._auditor = Auditor(self.job.spec, self.job.samples, self._spool.get)
+            self._auditor = Auditor(self.job.task, self.job.samples, self._spool.get)
         return find(self._auditor, self._certified_log, self._promises)
 
     def _promise(self, post: Event, wallets: Mapping[str, str], seed: bytes) -> Promise:

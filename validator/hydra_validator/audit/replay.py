@@ -19,14 +19,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.collective.tensor import vectors
-from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, Ranges, length
-from hydra_node.training.data.samples import Samples
+from hydra_node.training.data.samples import SampleSource
 from hydra_validator.audit.sampling import TOLERANCES, drawn, tolerance
 
 if TYPE_CHECKING:
     from hydra_node.training.engine.state import TrainState
+    from hydra_node.training.tasks.base import Task
     from hydra_validator.audit.fp64_reference import ExactModel
 
 Vector = NDArray[np.float32]
@@ -121,16 +121,16 @@ class Auditor:
     `vector` gives contributions and results by digest, each of the length of the parameters.
     """
 
-    def __init__(self, spec: TrainingSpec, samples: Samples, vector: Callable[[bytes], Vector]) -> None:
+    def __init__(self, task: Task, samples: SampleSource, vector: Callable[[bytes], Vector]) -> None:
         # Here, so that a validator that audits nothing never imports torch.
         from hydra_node.training.engine import compute
         from hydra_node.training.engine.state import TrainState
 
         compute.single_threaded()
-        self._spec = spec
+        self._spec = spec = task.spec
         self._samples = samples
         self._vector = vector
-        self._model = compute.FlatModel.of(spec)
+        self._model = compute.FlatModel.of(task)
         self._exact: ExactModel | None = None
         self._order = Sampler(spec.seed, len(samples))
         self._start = TrainState.start(spec, self._model)
@@ -230,7 +230,7 @@ class Auditor:
             return error
         # Auditors with other processors must not disagree, and honest rounding must not be taken for a lie.
         if self._exact is None:
-            self._exact = ExactModel(self._spec)
+            self._exact = ExactModel(self._model.task)
         return beyond_rounding(sent, truth, self._exact.gradient(state.parameters, batch), usual=least / 10)
 
     def _check_sums(self, step: Step, shown: Mapping[tuple[int, str], Shown]) -> None:

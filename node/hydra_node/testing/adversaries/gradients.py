@@ -52,7 +52,8 @@ def _random(inputs: StepInputs) -> Gradient:
 
 def _label_flip(inputs: StepInputs) -> Gradient:
     labels = inputs.samples.labels
-    return inputs.compute(inputs.parameters, replace(inputs.samples, labels=labels.max(initial=0) - labels))
+    flipped = np.where(labels < 0, labels, labels.max(initial=0) - labels)
+    return inputs.compute(inputs.parameters, replace(inputs.samples, labels=flipped))
 
 
 def _partial_batch(inputs: StepInputs) -> Gradient:
@@ -63,6 +64,8 @@ def _low_precision(inputs: StepInputs) -> Gradient:
     """Compute the gradient from parameters and features truncated to bfloat16."""
 
     def truncate(numbers: Vector) -> Vector:
+        if numbers.dtype != np.float32:
+            return numbers
         return (np.ascontiguousarray(numbers).view(np.uint32) & np.uint32(0xFFFF0000)).view(np.float32)
 
     return inputs.compute(

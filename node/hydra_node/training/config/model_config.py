@@ -6,9 +6,12 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-Size = Annotated[int, Field(ge=1, le=65_536)]
+Size = Annotated[int, Field(ge=1, le=1 << 24)]
 Fraction = Annotated[float, Field(ge=0.0, lt=1.0, allow_inf_nan=False)]
 Shape = tuple[int, ...]
+TaskName = Literal["causal-lm", "text-classification", "image-classification"]
+_Mean = Annotated[float, Field(ge=-1e4, le=1e4)]
+_Std = Annotated[float, Field(ge=1e-2, le=1e4)]
 
 
 class FrozenConfig(BaseModel):
@@ -142,19 +145,59 @@ class TextSpec(_Transformer):
 class PluginSpec(_ModelConfig):
     """A model provided by the entry point `name` in the group `hydra_node.models`.
 
-    `settings` is passed to the plug-in. `size` is the parameter count, which every member verifies.
+    `settings` is passed to the plug-in. Every member verifies `size`, the number of trainable parameters,
+    and checks its memory against `size` plus `frozen`.
     """
 
     family: Literal["plugin"]
     name: str = Field(min_length=1, max_length=128)
     settings: dict[str, Any] = {}
-    size: int = Field(ge=1)
+    size: int = Field(ge=1, lt=1 << 48)
+    frozen: int = Field(default=0, ge=0, lt=1 << 48)
 
     def parameter_count(self, shape: Shape, classes: int) -> int:
         return self.size
 
 
-ModelSpec = Annotated[MlpSpec | CnnSpec | ResNetSpec | GptSpec | TextSpec | PluginSpec, Field(discriminator="family")]
+class PretrainedSpec(_ModelConfig):
+    """A transformers model, whose config and weights are in the spec's `weights`. Written by `job create --model`.
+
+    Attributes:
+        task: Selects the head and the loss.
+        lora: LoRA rank, or 0 for no adapters.
+        head_only: Whether the backbone is frozen.
+        size: Number of trainable parameters.
+        frozen: Number of frozen parameters.
+        vocabulary: Number of token IDs.
+        segments: Number of segment (token type) IDs in use; 2 for text pairs in BERT.
+        targets_per_sample: Mean number of predicted tokens per sample.
+        pixel_mean: Per-channel value subtracted from pixels in [0, 255].
+        pixel_std: Per-channel divisor, applied after `pixel_mean`.
+    """
+
+    family: Literal["pretrained"]
+    task: TaskName
+    lora: int = Field(default=0, ge=0, le=1024)
+    head_only: bool = False
+    size: int = Field(ge=1, lt=1 << 48)
+    frozen: int = Field(default=0, ge=0, lt=1 << 48)
+    vocabulary: Size = 1
+    segments: int = Field(default=1, ge=1, le=16)
+    targets_per_sample: float = Field(default=1.0, ge=1.0, le=1 << 24)
+    pixel_mean: tuple[_Mean, _Mean, _Mean] = (0.0, 0.0, 0.0)
+    pixel_std: tuple[_Std, _Std, _Std] = (255.0, 255.0, 255.0)
+
+    def check_shape(self, shape: Shape) -> None:
+        if not (shape[:-2] == (3,) if self.task == "image-classification" else len(shape) == 1):
+            raise ValueError(f"shape must be (3, height, width) for images or (length,) for texts, got {list(shape)}")
+
+    def parameter_count(self, shape: Shape, classes: int) -> int:
+        return self.size
+
+
+ModelSpec = Annotated[
+    MlpSpec | CnnSpec | ResNetSpec | GptSpec | TextSpec | PluginSpec | PretrainedSpec, Field(discriminator="family")
+]
 
 
 def vocabulary(model: ModelSpec, classes: int) -> int:

@@ -16,6 +16,7 @@ MAX_EPOCHS = 100_000
 MAX_TOLERANCE = 0.5  # skipping half of a batch causes a relative error of about 1
 MAX_ROUND_STEPS = 1000  # keeps a journal segment within its size limit at the maximum of 64 members
 
+_Line = Annotated[str, Field(max_length=256, pattern=r"^\P{C}*$")]
 Rate = Annotated[float, Field(ge=0.0, le=10.0, allow_inf_nan=False)]
 
 
@@ -86,15 +87,29 @@ class Tolerance(FrozenConfig):
 MIN_TOLERANCE = {"fp32": Tolerance(accept=1e-4, reject=1e-3), "bf16": Tolerance(accept=0.04, reject=0.16)}
 
 
+class Provenance(FrozenConfig):
+    """The sponsor's statement of where a job's inputs came from, for the model card. It does not affect training.
+
+    `dataset` is the CID of the data before preprocessing, and `model` a hub name, a folder name or an earlier job.
+    """
+
+    model: _Line = ""
+    revision: _Line = ""
+    model_license: _Line = ""
+    dataset: _Line = ""
+
+
 class TrainingSpec(FrozenConfig):
     """Immutable description of a training job.
 
     Attributes:
         dataset: CID of the dataset manifest.
-        shape: Shape of one sample.
+        shape: Shape of one sample; for a pretrained text model, the length of the longest.
         classes: Number of classes, or the vocabulary size of a language model.
         scale: Factor applied to the features before the forward pass.
         model: Model family and dimensions.
+        weights: CID of a folder with the initial weights, or "" to initialize them from the seed.
+        provenance: Origin of the weights and the data.
         optimizer: Optimizer and learning rate schedule; with DiLoCo, the inner optimizer.
         global_batch: Samples per step (per outer step with DiLoCo), summed over all trainers.
         steps: Number of steps (outer steps with DiLoCo).
@@ -116,9 +131,11 @@ class TrainingSpec(FrozenConfig):
     version: Literal[1] = 1
     dataset: str = Field(min_length=1, max_length=128)
     shape: tuple[Size, ...] = Field(min_length=1, max_length=3)
-    classes: int = Field(ge=2, le=65_536)
+    classes: int = Field(ge=2, le=1 << 24)
     scale: Annotated[float, Field(gt=0.0, le=1e6, allow_inf_nan=False)] = 1.0
     model: ModelSpec
+    weights: str = Field(default="", max_length=128)
+    provenance: Provenance = Provenance()
     optimizer: SgdSpec | AdamWSpec | MuonSpec = Field(discriminator="name")
     global_batch: int = Field(ge=1, le=1_048_576)
     steps: int = Field(ge=1, le=100_000_000)
@@ -259,8 +276,13 @@ def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
 
 
 def parameter_count(spec: TrainingSpec) -> int:
-    """Return the number of parameters of the spec's model."""
+    """Return the number of trainable parameters of the spec's model."""
     return spec.model.parameter_count(spec.shape, spec.classes)
+
+
+def total_parameter_count(spec: TrainingSpec) -> int:
+    """Return the number of trainable and frozen parameters of the spec's model."""
+    return parameter_count(spec) + getattr(spec.model, "frozen", 0)
 
 
 def _to_spec_error(error: ValidationError) -> InvalidSpecError:

@@ -65,6 +65,10 @@ class Sampler:
             parts.append(self._permute(epoch, offsets))
         return np.concatenate(parts).astype(np.int64)
 
+    def permute(self, offsets: Indices) -> Indices:
+        """Return the sample indices at the given positions of the first epoch."""
+        return self._permute(0, offsets.astype(np.uint64)).astype(np.int64)
+
     def keys(self, start: int, stop: int) -> Words:
         """Return a uint64 RNG key for each position in [start, stop), which seeds that sample's dropout masks."""
         seed = hashlib.sha256(f"hydra-sample:{self.seed}:{self.size}".encode()).digest()

@@ -1,8 +1,11 @@
-"""In-memory labeled samples, validated against a training spec."""
+"""Collections of samples, in memory or read on demand."""
 
-from collections.abc import Iterable
-from dataclasses import dataclass
-from typing import Self
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, replace
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -12,44 +15,83 @@ from hydra_node.training.config.model_config import vocabulary
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.sampler import Indices, Sampler, Words
 
+IGNORE_INDEX = -100
+"""The label of a token that does not count toward the loss."""
+
 
 class InvalidSamplesError(HydraError):
     """The samples do not match the training spec."""
 
 
-@dataclass(frozen=True, slots=True)
-class Samples:
-    """Float32 `features` (N, *shape), int64 `labels` (N,) and, after `draw`, RNG `keys` (N,) from `Sampler.keys`."""
+class SampleSource(ABC):
+    """An indexable collection of samples."""
 
-    features: npt.NDArray[np.float32]
+    @abstractmethod
+    def __len__(self) -> int: ...
+
+    @abstractmethod
+    def take(self, indices: Indices) -> Samples:
+        """Return the samples at `indices`, in that order."""
+
+    def batches(self, size: int) -> Iterator[Samples]:
+        """Yield all samples in order, at most `size` at a time."""
+        for start in range(0, len(self), size):
+            yield self.take(np.arange(start, min(start + size, len(self))))
+
+    def draw(self, sampler: Sampler, ranges: Iterable[tuple[int, int]]) -> Samples:
+        """Return the samples at the given sampler positions, with their RNG keys."""
+        parts = [(sampler.indices(start, stop), sampler.keys(start, stop)) for start, stop in ranges]
+        indices = np.concatenate([np.zeros(0, np.int64), *(part[0] for part in parts)])
+        keys = np.concatenate([np.zeros(0, np.uint64), *(part[1] for part in parts)])
+        return replace(self.take(indices), keys=keys)
+
+    def draw_first(self, spec: TrainingSpec, count: int) -> Samples:
+        """Return the first `count` samples that the job trains on."""
+        return self.draw(Sampler(spec.seed, len(self)), [(0, count)])
+
+    def head(self, count: int) -> SampleSource:
+        """Return a view of the first `count` samples, or of all if there are fewer."""
+        return LazySamples(min(count, len(self)), self.take)
+
+    def split(self, spec: TrainingSpec) -> tuple[SampleSource, SampleSource]:
+        """Return views of the (training, validation) split, determined by the spec's seed."""
+        count = int(len(self) * spec.validation_split)
+        if not count:
+            return self, self.head(0)
+        order = Sampler((spec.seed + 1) % 2**63, len(self))
+        return (
+            LazySamples(len(self) - count, lambda indices: self.take(order.permute(indices + count))),
+            LazySamples(count, lambda indices: self.take(order.permute(indices))),
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Samples(SampleSource):
+    """A collated batch: `features` (N, ...), int64 `labels` (N, ...) and, after `draw`, RNG `keys` (N,)."""
+
+    features: npt.NDArray[Any]
     labels: npt.NDArray[np.int64]
     keys: Words | None = None
 
     def __len__(self) -> int:
         return len(self.labels)
 
-    def take(self, indices: Indices) -> Self:
-        keys = None if self.keys is None else self.keys[indices]
-        return type(self)(self.features[indices], self.labels[indices], keys)
+    def take(self, indices: Indices) -> Samples:
+        return Samples(self.features[indices], self.labels[indices], None if self.keys is None else self.keys[indices])
 
-    def draw(self, sampler: Sampler, ranges: Iterable[tuple[int, int]]) -> Self:
-        """Return the samples at the given sampler positions, with their RNG keys."""
-        parts = [(sampler.indices(start, stop), sampler.keys(start, stop)) for start, stop in ranges]
-        indices = np.concatenate([np.zeros(0, np.int64), *(part[0] for part in parts)])
-        keys = np.concatenate([np.zeros(0, np.uint64), *(part[1] for part in parts)])
-        return type(self)(self.features[indices], self.labels[indices], keys)
 
-    def draw_first(self, spec: TrainingSpec, count: int) -> Self:
-        """Return the first `count` samples that the job trains on."""
-        return self.draw(Sampler(spec.seed, len(self)), [(0, count)])
+@dataclass(frozen=True, slots=True)
+class LazySamples(SampleSource):
+    """`size` samples that `read` loads on demand, at least one at a time."""
 
-    def split(self, spec: TrainingSpec) -> tuple[Self, Self]:
-        """Return the (training, validation) split, determined by the spec's seed."""
-        count = int(len(self) * spec.validation_split)
-        if not count:
-            return self, self.take(np.zeros(0, np.int64))
-        shuffled = Sampler((spec.seed + 1) % 2**63, len(self)).indices(0, len(self))
-        return self.take(np.sort(shuffled[count:])), self.take(np.sort(shuffled[:count]))
+    size: int
+    read: Callable[[Indices], Samples]
+
+    def __len__(self) -> int:
+        return self.size
+
+    def take(self, indices: Indices) -> Samples:
+        return self.read(indices) if len(indices) else self.read(np.zeros(1, np.int64)).take(indices)
 
 
 def for_spec(

@@ -2,13 +2,13 @@
 
 from typing import NamedTuple
 
-from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import Samples
+from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.engine.compute import FlatModel, gradient
 from hydra_node.training.engine.evaluate import accuracy
 from hydra_node.training.optim import optimizers
 from hydra_node.training.optim.optimizers import Vector
+from hydra_node.training.tasks.base import Task
 
 
 class BaselineResult(NamedTuple):
@@ -19,10 +19,11 @@ class BaselineResult(NamedTuple):
     test_accuracy: float
 
 
-def train_single(spec: TrainingSpec, train: Samples, test: Samples) -> BaselineResult:
+def train_single(task: Task, train: SampleSource, test: SampleSource) -> BaselineResult:
     """Train in one process with the job's sampler, batch size, initialization and optimizer."""
+    spec = task.spec
     sampler = Sampler(spec.seed, len(train))
-    flat = FlatModel.of(spec)
+    flat = FlatModel.of(task)
     parameters = flat.vector()
     optimizer = optimizers.build(spec, flat.size)
     losses = []
@@ -31,4 +32,4 @@ def train_single(spec: TrainingSpec, train: Samples, test: Samples) -> BaselineR
         computed = gradient(flat, parameters, batch)
         optimizer.update(step, parameters, computed.vector)
         losses.append(computed.loss)
-    return BaselineResult(parameters, losses, accuracy(spec, parameters, test))
+    return BaselineResult(parameters, losses, accuracy(task, parameters, test))

@@ -5,15 +5,12 @@ from typing import NamedTuple, Self
 
 import numpy as np
 import torch
-from torch import nn
-from torch.nn import functional
 
 from hydra_node.errors import HydraError
-from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import Samples
-from hydra_node.training.models import factory
 from hydra_node.training.models.dropout import Dropout
 from hydra_node.training.optim.optimizers import Vector
+from hydra_node.training.tasks.base import Loss, Task, trainable_parameters
 
 MAX_MICRO_BATCH_SIZE = 1024  # larger micro-batches only cost memory
 
@@ -27,33 +24,34 @@ class DeviceUnavailableError(HydraError):
 
 
 class Gradient(NamedTuple):
-    """Flat float32 gradient, in `module.parameters()` order, and loss, both averaged over the samples."""
+    """Flat float32 gradient, in the order of the trainable parameters, and loss, both averaged over the samples."""
 
     vector: Vector
     loss: float
 
 
 class FlatModel:
-    """A model whose parameters and gradients are views of two flat vectors. Not thread-safe."""
+    """A task's model, whose trainable parameters and their gradients are views of two flat vectors. Not thread-safe."""
 
     def __init__(
         self,
-        module: nn.Module,
+        task: Task,
         *,
-        precision: str = "fp32",
         device: str = "cpu",
+        dtype: torch.dtype = torch.float32,
         micro_batch_size: int = MAX_MICRO_BATCH_SIZE,
     ) -> None:
-        self.module = module.to(device)
-        self.size = sum(parameter.numel() for parameter in module.parameters())
+        self.task = task
+        self.device = torch.device(device)
+        self.module = task.build().to(device, dtype)
+        self.trainable = trainable_parameters(self.module)
+        self.size = sum(parameter.numel() for parameter in self.trainable.values())
         self.micro_batch_size = micro_batch_size
-        self._precision = precision
-        self._device = torch.device(device)
-        self._parameters = torch.empty(self.size, dtype=torch.float32, device=device)
-        self._gradient = torch.zeros(self.size, dtype=torch.float32, device=device)
-        self._dropouts = [layer for layer in module.modules() if isinstance(layer, Dropout)]
+        self._parameters = torch.empty(self.size, dtype=dtype, device=device)
+        self._gradient = torch.zeros(self.size, dtype=dtype, device=device)
+        self._dropouts = [layer for layer in self.module.modules() if isinstance(layer, Dropout)]
         start = 0
-        for parameter in module.parameters():
+        for parameter in self.trainable.values():
             stop = start + parameter.numel()
             view = self._parameters[start:stop].view_as(parameter)
             view.copy_(parameter.detach())
@@ -62,13 +60,13 @@ class FlatModel:
             start = stop
 
     @classmethod
-    def of(cls, spec: TrainingSpec, device: str = "cpu") -> Self:
-        """Build and initialize the spec's model; may raise InvalidPluginError or DeviceUnavailableError."""
-        return cls(factory.build(spec), precision=spec.precision, device=resolve_device(device))
+    def of(cls, task: Task, device: str = "cpu", *, dtype: torch.dtype = torch.float32) -> Self:
+        """Build a task's model on a device named by the user; may raise DeviceUnavailableError."""
+        return cls(task, device=resolve_device(device), dtype=dtype)
 
     def vector(self) -> Vector:
-        """Return a flattened copy of the parameters."""
-        return np.array(self._parameters.cpu().numpy(), dtype=np.float32)
+        """Return a flattened copy of the trainable parameters."""
+        return np.array(self._parameters.cpu().numpy())
 
     def load(self, parameters: Vector) -> None:
         if parameters.shape != (self.size,):
@@ -78,36 +76,28 @@ class FlatModel:
     def gradient(self, samples: Samples) -> Gradient:
         """Return the mean cross-entropy gradient, accumulated over micro-batches; zero if `samples` is empty."""
         self._gradient.zero_()
-        self.module.train()
+        self.task.set_training(self.module)
         total = 0.0
-        for start in range(0, len(samples), self.micro_batch_size):
-            loss = self.losses(samples, start)[0].sum() / len(samples)
+        for batch in self.task.micro_batches(samples, self.micro_batch_size):
+            loss = self.loss(batch).total / (len(samples) * self.task.targets_per_sample)
             torch.autograd.backward(loss)
             total += float(loss.detach())
-        return Gradient(np.array(self._gradient.cpu().numpy(), dtype=np.float32), total)
+        return Gradient(np.array(self._gradient.cpu().numpy()), total)
 
-    def losses(self, samples: Samples, start: int) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return the per-sample loss and accuracy of the micro-batch that begins at `start`."""
-        stop = start + self.micro_batch_size
-        features = torch.from_numpy(samples.features[start:stop]).to(self._device)
-        targets = torch.from_numpy(samples.labels[start:stop]).to(self._device)
+    def loss(self, batch: Samples) -> Loss:
+        """Run the forward pass on one micro-batch, in the module's current mode."""
+        features = torch.from_numpy(batch.features).to(self.device)
+        if features.is_floating_point():
+            features = features.to(self._parameters.dtype)
         for layer in self._dropouts:
-            layer.keys = None if samples.keys is None else samples.keys[start:stop]
+            layer.keys = batch.keys
         with self._autocast():
-            logits = self.module(features)
-        # Compute the loss in at least float32: bf16 is too imprecise.
-        logits = logits.to(torch.promote_types(logits.dtype, torch.float32))
-        if logits.dim() == 3:
-            # Language model: position i predicts token i + 1.
-            logits, targets = logits[:, :-1].transpose(1, 2), features[:, 1:].long()
-        losses = functional.cross_entropy(logits, targets, reduction="none")
-        correct = (logits.argmax(1) == targets).float()
-        return losses.view(len(losses), -1).mean(1), correct.view(len(correct), -1).mean(1)
+            return self.task.loss(self.module, features, torch.from_numpy(batch.labels).to(self.device))
 
     def _autocast(self) -> contextlib.AbstractContextManager[object]:
-        if self._precision == "fp32":
+        if self.task.spec.precision == "fp32" or self._parameters.dtype == torch.float64:
             return contextlib.nullcontext()
-        return torch.autocast(self._device.type, torch.bfloat16)
+        return torch.autocast(self.device.type, torch.bfloat16)
 
 
 def gradient(model: FlatModel, parameters: Vector, samples: Samples) -> Gradient:

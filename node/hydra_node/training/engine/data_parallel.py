@@ -4,19 +4,22 @@ Only rank 0 talks to peers and the chain. It broadcasts parameters and samples a
 """
 
 import contextlib
+import io
 import os
 import signal
 from collections.abc import Iterator
 from datetime import timedelta
-from typing import Self
+from typing import NamedTuple, Self
 
 import numpy as np
 import torch
 from torch import distributed
 
-from hydra_node.training.config.spec import TrainingSpec, parse
+from hydra_node.training.config.spec import parse
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import FlatModel, Gradient, single_threaded
+from hydra_node.training.tasks.base import Task
+from hydra_node.training.tasks.registry import load_task
 
 ROOT_RANK = 0
 TIMEOUT = timedelta(days=365)  # workers may idle indefinitely while rank 0 waits for a job
@@ -37,27 +40,41 @@ def process_group() -> Iterator[None]:
         distributed.destroy_process_group()
 
 
-def build_model(spec: TrainingSpec, device: str) -> FlatModel:
-    """Build the spec's model, data-parallel if a process group is initialized."""
-    return (DataParallelModel if distributed.is_initialized() else FlatModel).of(spec, _local_device(device))
+def build_model(task: Task, device: str) -> FlatModel:
+    """Build a task's model, data-parallel if a process group is initialized."""
+    return (DataParallelModel if distributed.is_initialized() else FlatModel).of(task, _local_device(device))
 
 
 class DataParallelModel(FlatModel):
     """Rank 0's model, which shards gradient computation across all ranks."""
 
     @classmethod
-    def of(cls, spec: TrainingSpec, device: str = "cpu") -> Self:
-        document = np.frombuffer(spec.canonical_bytes(), np.uint8).copy()
-        _broadcast_command(_MODEL, len(document))
-        distributed.broadcast(torch.from_numpy(document), ROOT_RANK)
-        return super().of(spec, device)
+    def of(cls, task: Task, device: str = "cpu", *, dtype: torch.dtype = torch.float32) -> Self:
+        # Build first, so that an invalid job fails here and not in the workers.
+        model = super().of(task, device, dtype=dtype)
+        files = [part for name, file in task.files.items() for part in (name.encode(), file.read_bytes())]
+        _broadcast_command(_MODEL, len(task.files))
+        for part in (task.spec.canonical_bytes(), *files):
+            _broadcast_bytes(part)
+        return model
 
     def gradient(self, samples: Samples) -> Gradient:
         if samples.keys is None:
             return super().gradient(samples)
-        _broadcast_command(_GRADIENT, len(samples))
+        _broadcast_command(_GRADIENT, self.micro_batch_size)
+        for array in (samples.features, samples.labels, samples.keys):
+            np.save(buffer := io.BytesIO(), array)
+            _broadcast_bytes(buffer.getvalue())
         total = _reduce_gradient(self, samples)
         return Gradient(total[:-1], float(total[-1]))
+
+
+class _ReceivedFile(NamedTuple):
+    name: str
+    data: bytes
+
+    def read_bytes(self) -> bytes:
+        return self.data
 
 
 def run_worker(device: str = "cpu") -> None:
@@ -68,17 +85,15 @@ def run_worker(device: str = "cpu") -> None:
     single_threaded()
     distributed.init_process_group("gloo", timeout=TIMEOUT)
     model: FlatModel | None = None
-    shape: tuple[int, ...] = ()
     while (command := _broadcast_command())[0] != _STOP:
         kind, count = command
         if kind == _MODEL:
-            document = torch.empty(count, dtype=torch.uint8)
-            distributed.broadcast(document, ROOT_RANK)
-            spec = parse(document.numpy().tobytes())
-            model, shape = FlatModel.of(spec, _local_device(device)), spec.shape
+            spec = parse(_broadcast_bytes())
+            files = [_ReceivedFile(_broadcast_bytes().decode(), _broadcast_bytes()) for _ in range(count)]
+            model = FlatModel.of(load_task(spec, files), _local_device(device))
         elif model is not None:
-            features = np.empty((count, *shape), np.float32)
-            _reduce_gradient(model, Samples(features, np.empty(count, np.int64), np.empty(count, np.uint64)))
+            model.micro_batch_size = count
+            _reduce_gradient(model, Samples(*(np.load(io.BytesIO(_broadcast_bytes())) for _ in range(3))))
     distributed.destroy_process_group()
 
 
@@ -87,18 +102,24 @@ def _local_device(device: str) -> str:
 
 
 def _broadcast_command(kind: int = _STOP, count: int = 0) -> tuple[int, int]:
-    """Broadcast the next command and its payload size from rank 0."""
+    """Broadcast the next command and its argument from rank 0."""
     command = torch.tensor([kind, count])
     distributed.broadcast(command, ROOT_RANK)
     return int(command[0]), int(command[1])
 
 
+def _broadcast_bytes(data: bytes = b"") -> bytes:
+    """Return rank 0's `data` on every rank."""
+    buffer = np.empty(_broadcast_command(count=len(data))[1], np.uint8)
+    buffer[: len(data)] = np.frombuffer(data, np.uint8)
+    distributed.broadcast(torch.from_numpy(buffer), ROOT_RANK)
+    return buffer.tobytes()
+
+
 def _reduce_gradient(model: FlatModel, samples: Samples) -> np.ndarray[tuple[int], np.dtype[np.float32]]:
     """Compute this rank's shard and reduce. On rank 0, return the mean gradient with the mean loss appended."""
-    assert samples.keys is not None
     parameters = model.vector()
-    for array in (parameters, samples.features, samples.labels, samples.keys.view(np.int64)):
-        distributed.broadcast(torch.from_numpy(array), ROOT_RANK)
+    distributed.broadcast(torch.from_numpy(parameters), ROOT_RANK)
     model.load(parameters)
     shard = np.array_split(np.arange(len(samples)), distributed.get_world_size())[distributed.get_rank()]
     part = FlatModel.gradient(model, samples.take(shard))

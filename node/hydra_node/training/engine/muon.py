@@ -14,6 +14,7 @@ from torch import nn
 from hydra_node.training.config.spec import MuonSpec
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.optim.optimizers import AdamW, Vector, scheduled_lr
+from hydra_node.training.tasks.base import trainable_parameters
 
 NS_COEFFICIENTS = (3.4445, -4.7750, 2.0315)  # bring all singular values near 1 in few iterations (Jordan et al.)
 NS_STEPS = 5
@@ -38,7 +39,7 @@ def hidden_layers(module: nn.Module) -> list[tuple[slice, torch.Size]]:
     """Return the flat-vector slice and shape of each linear or convolutional weight except the output layer's."""
     weights = [layer.weight for layer in module.modules() if isinstance(layer, nn.Linear | nn.Conv2d)]
     hidden, result, start = set(weights[:-1]), [], 0
-    for parameter in module.parameters():
+    for parameter in trainable_parameters(module).values():
         stop = start + parameter.numel()
         if parameter in hidden:
             result.append((slice(start, stop), parameter.shape))
@@ -54,7 +55,7 @@ class Muon:
         self.slots = self._adamw.slots
         self._settings = settings
         self._steps = steps
-        self._device = next(model.module.parameters()).device
+        self._device = model.device
         self._hidden = hidden_layers(model.module)
         edges = [0, *(edge for part, _ in self._hidden for edge in (part.start, part.stop)), model.size]
         self._others = [slice(start, stop) for start, stop in zip(edges[::2], edges[1::2], strict=True)]

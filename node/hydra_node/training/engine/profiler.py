@@ -5,19 +5,26 @@ from typing import NamedTuple
 
 import psutil
 import torch
+from torch.multiprocessing.reductions import StorageWeakRef
 
 from hydra_node.errors import HydraError
-from hydra_node.training.config.spec import TrainingSpec
-from hydra_node.training.data.samples import Samples
+from hydra_node.training.config.spec import TrainingSpec, parameter_count, total_parameter_count
+from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine import data_parallel
 from hydra_node.training.engine.compute import MAX_MICRO_BATCH_SIZE, FlatModel, single_threaded
+from hydra_node.training.tasks.base import Task
 
 MEASURE_SECONDS = 0.5
+CPU_ACTIVATION_BYTES = 1 << 29  # larger micro-batches are no faster on a CPU
 VECTORS = 6  # model-sized buffers alive during a step: optimizer state, contribution, shards, result
 
 
 class InsufficientMemoryError(HydraError):
     """The model and a single sample exceed the memory limit."""
+
+
+class ModelFailedError(HydraError):
+    """The model cannot process the job's samples."""
 
 
 class Profile(NamedTuple):
@@ -27,44 +34,86 @@ class Profile(NamedTuple):
     micro_batch_size: int
 
 
-def build_model_within_memory(spec: TrainingSpec, samples: Samples, device: str, memory_limit: int | None) -> FlatModel:
-    """Build the spec's model with a micro-batch size that keeps this process within `memory_limit` bytes."""
-    model = data_parallel.build_model(spec, device)
-    if memory_limit is not None:
-        probe = samples.draw_first(spec, min(2, len(samples)))
-        headroom = memory_limit - psutil.Process().memory_info().rss - VECTORS * 4 * model.size
+def state_bytes(spec: TrainingSpec, vectors: int = VECTORS) -> int:
+    """Return the memory of the model, its gradient and `vectors` more copies of its trainable parameters."""
+    return 4 * (total_parameter_count(spec) + (1 + vectors) * parameter_count(spec))
+
+
+def check_memory(spec: TrainingSpec, memory_limit: int | None, vectors: int = VECTORS) -> None:
+    """Raise InsufficientMemoryError if the model cannot fit, judging by the spec alone."""
+    _require(spec, state_bytes(spec, vectors), _free_memory(memory_limit))
+
+
+def build_model_within_memory(
+    task: Task, samples: SampleSource, device: str, memory_limit: int | None, *, vectors: int = VECTORS
+) -> FlatModel:
+    """Build a task's model, with a micro-batch size at which even the longest samples fit in memory.
+
+    Args:
+        task: Task that defines the model.
+        samples: At least one sample of the job.
+        device: Torch device, or "auto".
+        memory_limit: Maximum resident memory of this process in bytes, or None for all that is available.
+        vectors: Number of vectors of the size of the trainable parameters to reserve memory for.
+
+    Raises:
+        InsufficientMemoryError: The model and one sample do not fit.
+        ModelFailedError: The forward pass raised an exception.
+    """
+    spec = task.spec
+    check_memory(spec, memory_limit, vectors=0)
+    try:
+        model = data_parallel.build_model(task, device)
         # Each saved activation also needs a gradient of the same size.
-        model.micro_batch_size = min(
-            MAX_MICRO_BATCH_SIZE, headroom // max(1, 2 * activation_bytes(model, probe) // len(probe))
-        )
-        if model.micro_batch_size < 1:
-            raise InsufficientMemoryError(
-                f"a model with {model.size:,} parameters does not fit into {memory_limit / 1e6:.0f} MB",
-                expected=f"{-headroom / 1e6 + 1:.0f} MB more",
-                remedy="raise --memory-limit or train a smaller job",
-            )
+        per_sample = 2 * max(1, activation_bytes(model, task.largest(samples.draw_first(spec, 1))))
+    except (torch.OutOfMemoryError, MemoryError) as error:
+        raise InsufficientMemoryError(f"the model does not fit on {device}", remedy="choose another job") from error
+    except (RuntimeError, ValueError, IndexError, TypeError) as error:
+        raise ModelFailedError(f"the model fails on one sample of shape {list(spec.shape)}: {error}") from error
+    reserved, free = 4 * vectors * model.size, _free_memory(memory_limit)
+    if model.device.type == "cuda":
+        _require(spec, reserved, free)
+        budget = torch.cuda.mem_get_info(model.device)[0]
+        _require(spec, per_sample, budget)
+    else:
+        _require(spec, reserved + per_sample, free)
+        budget = min(free - reserved, CPU_ACTIVATION_BYTES)
+    model.micro_batch_size = max(1, min(MAX_MICRO_BATCH_SIZE, budget // per_sample))
     return model
 
 
-def activation_bytes(model: FlatModel, samples: Samples) -> int:
-    """Return the activation memory saved for the backward pass, in bytes, excluding parameters."""
-    parameters = {parameter.untyped_storage().data_ptr() for parameter in model.module.parameters()}
-    saved: dict[int, int] = {}
+def _free_memory(memory_limit: int | None) -> int:
+    available: int = psutil.virtual_memory().available
+    return available if memory_limit is None else min(available, memory_limit - psutil.Process().memory_info().rss)
 
-    def count(tensor: torch.Tensor) -> torch.Tensor:
+
+def _require(spec: TrainingSpec, needed: int, free: int) -> None:
+    if needed > free:
+        raise InsufficientMemoryError(
+            f"a model with {total_parameter_count(spec):,} parameters does not fit in memory",
+            expected=f"at least {(needed - free) / 1e6 + 1:,.0f} MB more",
+            remedy="free memory, raise --memory-limit if it is set, or choose a smaller job",
+        )
+
+
+def activation_bytes(model: FlatModel, samples: Samples) -> int:
+    """Return the activation memory saved for the backward pass, in bytes, without holding on to it."""
+    parameters = {parameter.untyped_storage().data_ptr() for parameter in model.module.parameters()}
+    saved: dict[StorageWeakRef, int] = {}
+
+    def count(tensor: torch.Tensor) -> None:
         storage = tensor.untyped_storage()
         if storage.data_ptr() not in parameters:
-            saved[storage.data_ptr()] = storage.nbytes()
-        return tensor
+            saved[StorageWeakRef(storage)] = storage.nbytes()  # type: ignore[no-untyped-call]
 
-    model.module.train()
-    with torch.autograd.graph.saved_tensors_hooks(count, lambda tensor: tensor):
-        model.losses(samples, 0)
+    model.task.set_training(model.module)
+    with torch.autograd.graph.saved_tensors_hooks(count, lambda packed: packed):
+        model.loss(samples)
     return sum(saved.values())
 
 
-def measure(model: FlatModel, spec: TrainingSpec, samples: Samples) -> Profile:
-    """Measure single-threaded throughput with doubling batch sizes. Blocks for about half a second."""
+def measure(model: FlatModel, spec: TrainingSpec, samples: SampleSource) -> Profile:
+    """Measure single-threaded throughput with doubling batch sizes. Blocks for half a second or a few batches."""
     single_threaded()
     model.gradient(samples.draw_first(spec, 1))  # warmup: the first call includes torch's lazy initialization
     count, busy = 1, 0.0
@@ -73,6 +122,8 @@ def measure(model: FlatModel, spec: TrainingSpec, samples: Samples) -> Profile:
         started = time.perf_counter()
         model.gradient(batch)
         busy = time.perf_counter() - started
-        if busy >= MEASURE_SECONDS / 2 or count >= min(len(samples), spec.global_batch):
+        if (busy >= MEASURE_SECONDS / 2 and count >= min(16, model.micro_batch_size)) or count >= min(
+            len(samples), spec.global_batch
+        ):
             return Profile(count / max(busy, 1e-9), model.micro_batch_size)
         count = min(2 * count, len(samples), spec.global_batch)

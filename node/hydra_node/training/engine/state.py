@@ -33,9 +33,9 @@ class TrainState:
     sampler_state: SamplerState
 
     @classmethod
-    def start(cls, spec: TrainingSpec, model: FlatModel | None = None) -> Self:
-        """Return the deterministic initial state. Pass a freshly initialized `model` to avoid building another."""
-        parameters = (model or FlatModel.of(spec)).vector()
+    def start(cls, spec: TrainingSpec, model: FlatModel) -> Self:
+        """Return the initial state, given a newly built `model`."""
+        parameters = model.vector()
         return cls(0, parameters, optimizers.build(spec, len(parameters)), SamplerState())
 
     def apply(self, gradient: Vector, sampler_state: SamplerState) -> None:

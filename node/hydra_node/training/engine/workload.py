@@ -19,17 +19,18 @@ from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import Ranges, ViewRecord
 from hydra_node.collective.protocol.workload import CommittedStep, Contribution
 from hydra_node.errors import HydraError
-from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, length
-from hydra_node.training.data.samples import Samples
+from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import Gradient, gradient, single_threaded
 from hydra_node.training.engine.diloco import pseudo_gradient
+from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
 from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
 from hydra_node.training.engine.profiler import build_model_within_memory
 from hydra_node.training.engine.state import InvalidStateError, TrainState
 from hydra_node.training.journal.journal import Journal, JournalEntry, JournalView
 from hydra_node.training.optim.optimizers import Vector
+from hydra_node.training.tasks.base import Loss, Task
 
 _T = TypeVar("_T")
 _log = logging.getLogger(__name__)
@@ -104,22 +105,22 @@ Observer = Callable[[StepReport], None]  # called for each committed step; must 
 
 
 class TrainingWorkload:
-    """`Workload` that trains on in-memory samples. Use it as a context manager, since it owns a worker thread.
+    """`Workload` that trains a task on `samples`. Use it as a context manager, since it owns a worker thread.
 
     Gradient computation, optimizer steps and journal writes run in that thread to keep the event loop responsive.
     """
 
     def __init__(
         self,
-        spec: TrainingSpec,
-        samples: Samples,
+        task: Task,
+        samples: SampleSource,
         me: str,
         *,
         options: WorkerOptions | None = None,
         journal: Journal | None = None,
         observer: Observer | None = None,
     ) -> None:
-        self.spec = spec
+        self.spec = spec = task.spec
         self.lineage: Callable[[], Sequence[Entry]] = tuple
         self._samples = samples
         self._me = me
@@ -129,7 +130,7 @@ class TrainingWorkload:
         self._observer = observer
         self._sampler = Sampler(spec.seed, len(samples))
         self._planner = Planner(spec.shares, spec.global_batch)
-        self._model = build_model_within_memory(spec, samples, self._options.device, self._options.memory_limit)
+        self._model = build_model_within_memory(task, samples, self._options.device, self._options.memory_limit)
         self.training = TrainState.start(spec, self._model)
         self._digest = b""
         self._losses: dict[int, float] = {}
@@ -198,6 +199,20 @@ class TrainingWorkload:
         """Return the next step and a copy of the parameters. Safe to call during a step."""
         return await self._in_thread(lambda: (self.training.step, self.training.parameters.copy()))
 
+    async def evaluate(self, parameters: Vector, samples: SampleSource) -> EvalResult:
+        """Evaluate `parameters` on the training model, one micro-batch at a time so that steps can run in between."""
+        batches, losses = samples.batches(self._model.micro_batch_size), []
+
+        def next_loss() -> Loss | None:
+            if (batch := next(batches, None)) is None:
+                return None
+            self._model.load(parameters)
+            return evaluate_batch(self._model, batch)
+
+        while loss := await self._in_thread(next_loss):
+            losses.append(loss)
+        return EvalResult.of(losses)
+
     async def state(self) -> tuple[int, memoryview]:
         """Return the next step and the serialized state, without waiting for a running gradient computation."""
         return await asyncio.to_thread(self._copy)
@@ -218,7 +233,7 @@ class TrainingWorkload:
 
     def _warm_up(self) -> None:
         """Warm up torch, then measure the fixed overhead of a gradient computation."""
-        self._compute(((0, min(self.spec.global_batch, 32)),))
+        self._compute(((0, min(self.spec.global_batch, self._model.micro_batch_size, 32)),))
         times = [time.monotonic()]
         for _ in range(3):
             self._compute(((0, 1),))

@@ -36,7 +36,7 @@ class InvalidPluginError(HydraError):
 
 
 def build(spec: TrainingSpec) -> nn.Module:
-    """Build the spec's model on the CPU; may raise InvalidPluginError.
+    """Build the spec's model on the CPU; may raise InvalidPluginError. A plug-in keeps its own weights.
 
     It maps float32 (N, *shape) to logits (N, classes), or to next-token logits (N, length, classes).
     """
@@ -53,11 +53,13 @@ def build(spec: TrainingSpec) -> nn.Module:
             model = Gpt(family, spec.shape[0], spec.classes)
         case TextSpec() as family:
             model = TextClassifier(family, spec.shape[0], spec.classes)
-        case PluginSpec() as family:
-            model = _plugin(family, spec)
+        case _:
+            assert isinstance(spec.model, PluginSpec), "pretrained models are built by their task"
+            model = _plugin(spec.model, spec)
     for layer_index, layer in enumerate(module for module in model.modules() if isinstance(module, Dropout)):
         layer.layer_index = layer_index
-    _initialize(model, spec.seed)
+    if not isinstance(spec.model, PluginSpec):
+        initialize(model, spec.seed)
     return model
 
 
@@ -97,17 +99,20 @@ def _plugin(family: PluginSpec, spec: TrainingSpec) -> nn.Module:
             expected=f"a package with the entry point {family.name!r} in the group {PLUGINS}",
             remedy="install the package specified by the sponsor",
         )
-    model = next(iter(found)).load()(family.settings, spec.shape, spec.classes)
-    size = sum(parameter.numel() for parameter in model.parameters()) if isinstance(model, nn.Module) else 0
+    with torch.random.fork_rng(devices=[]):
+        torch.default_generator.manual_seed(spec.seed)
+        model = next(iter(found)).load()(family.settings, spec.shape, spec.classes)
+    parameters = model.parameters() if isinstance(model, nn.Module) else ()
+    size = sum(parameter.numel() for parameter in parameters if parameter.requires_grad)
     if size != parameter_count(spec):
         raise InvalidPluginError(
-            f"the model {family.name!r} has {size:,} parameters", expected=f"{parameter_count(spec):,}"
+            f"the model {family.name!r} has {size:,} parameters to train", expected=f"{parameter_count(spec):,}"
         )
     return model  # type: ignore[no-any-return]  # a non-module has size 0 and was rejected above
 
 
-def _initialize(model: nn.Module, seed: int) -> None:
-    """Initialize weights He-uniform (times the module's `start_scale`, if any), biases to 0 and norm weights to 1.
+def initialize(model: nn.Module, seed: int, gain: float = 1.0) -> None:
+    """Initialize weights He-uniform (times `gain` and any `start_scale` of the module), biases to 0 and norms to 1.
 
     Uses raw PCG64 output because torch's generators vary with the instruction set.
     """
@@ -119,7 +124,8 @@ def _initialize(model: nn.Module, seed: int) -> None:
                 if parameter.dim() < 2:
                     parameter.fill_(float(name == "weight"))
                     continue
-                bound = np.float32(math.sqrt(6.0 / math.prod(parameter.shape[1:])) * getattr(module, "start_scale", 1))
+                scale = gain * getattr(module, "start_scale", 1)
+                bound = np.float32(math.sqrt(6.0 / math.prod(parameter.shape[1:])) * scale)
                 # Work in blocks: page faults on large temporaries cost more than generating the values.
                 for block in torch.split(parameter.view(-1), _BLOCK):
                     words = np.asarray(stream.random_raw(len(block)), dtype=np.uint64) >> np.uint64(40)

@@ -17,7 +17,7 @@ from hydra_node.training.engine.compute import FlatModel, InvalidVectorError, gr
 from hydra_node.training.engine.evaluate import accuracy, checkpoint, load_exported, read_checkpoint
 from hydra_node.training.engine.serialization import save
 from hydra_node.training.engine.state import InvalidStateError, TrainState
-from hydra_node.training.models import factory
+from hydra_node.training.tasks.registry import load_task
 
 SPEC = digits_spec("x", seed=3, scale=1 / 16)
 MLP = SPEC.model_copy(update={"model": MlpSpec(family="mlp", hidden=(32, 16))})
@@ -31,25 +31,25 @@ def random_samples(spec: TrainingSpec, count: int) -> samples.Samples:
 
 @pytest.mark.parametrize("spec", [SPEC, MLP, BIG])
 def test_output_shape_and_parameter_count(spec: TrainingSpec) -> None:
-    model = FlatModel(factory.build(spec))
+    model = FlatModel(load_task(spec))
     assert model.size == parameter_count(spec)
     assert model.module(torch.from_numpy(random_samples(spec, 5).features)).shape == (5, 10)
 
 
 def test_initialization_depends_only_on_the_spec_seed() -> None:
     torch.manual_seed(1)
-    first = FlatModel(factory.build(SPEC)).vector()
+    first = FlatModel(load_task(SPEC)).vector()
     torch.manual_seed(2)
-    assert (FlatModel(factory.build(SPEC)).vector() == first).all()
+    assert (FlatModel(load_task(SPEC)).vector() == first).all()
     other = SPEC.model_copy(update={"seed": 4})
-    assert (FlatModel(factory.build(other)).vector() != first).mean() > 0.9
+    assert (FlatModel(load_task(other)).vector() != first).mean() > 0.9
 
 
 @settings(max_examples=20, deadline=None)
 @given(st.lists(st.integers(1, 40), min_size=1, max_size=5))
 def test_weighted_mean_of_local_gradients_is_the_global_gradient(sizes: list[int]) -> None:
     sampler, data = Sampler(5, 150), random_samples(SPEC, 150)
-    model = FlatModel(factory.build(SPEC))
+    model = FlatModel(load_task(SPEC))
     parameters = model.vector()
     whole = gradient(model, parameters, data.take(sampler.indices(0, sum(sizes))))
     mean, start = np.zeros(model.size), 0
@@ -61,29 +61,29 @@ def test_weighted_mean_of_local_gradients_is_the_global_gradient(sizes: list[int
 
 
 def test_micro_batch_size_does_not_change_the_gradient() -> None:
-    model, data = FlatModel(factory.build(SPEC)), random_samples(SPEC, 100)
+    model, data = FlatModel(load_task(SPEC)), random_samples(SPEC, 100)
     whole = gradient(model, model.vector(), data)
-    parts = gradient(FlatModel(factory.build(SPEC), micro_batch_size=7), model.vector(), data)
+    parts = gradient(FlatModel(load_task(SPEC), micro_batch_size=7), model.vector(), data)
     # The float32 summation order varies by processor, so compare norms instead of elements.
     assert np.linalg.norm(parts.vector - whole.vector) <= 1e-6 * np.linalg.norm(whole.vector)
     assert parts.loss == pytest.approx(whole.loss, rel=1e-5)
 
 
 def test_empty_batch_has_zero_gradient() -> None:
-    model = FlatModel(factory.build(SPEC))
+    model = FlatModel(load_task(SPEC))
     nothing = random_samples(SPEC, 4).take(np.zeros(0, np.int64))
     assert not gradient(model, model.vector(), nothing).vector.any()
 
 
 def test_rejects_vector_of_wrong_size() -> None:
     with pytest.raises(InvalidVectorError):
-        FlatModel(factory.build(SPEC)).load(np.zeros(3, np.float32))
+        FlatModel(load_task(SPEC)).load(np.zeros(3, np.float32))
 
 
 def trained() -> TrainState:
-    state = TrainState.start(SPEC)
+    state = TrainState.start(SPEC, FlatModel(load_task(SPEC)))
     planned = state.sampler_state.plan({"a": 100, "b": 28})
-    vector = FlatModel(factory.build(SPEC)).gradient(random_samples(SPEC, 20)).vector
+    vector = FlatModel(load_task(SPEC)).gradient(random_samples(SPEC, 20)).vector
     state.apply(vector, state.sampler_state.after(planned, {"a"}, 128))
     return state
 
@@ -101,7 +101,7 @@ def test_state_serialization_round_trip() -> None:
 
 
 def test_digest_covers_all_state() -> None:
-    digests = {TrainState.start(SPEC).digest(), trained().digest()}
+    digests = {TrainState.start(SPEC, FlatModel(load_task(SPEC))).digest(), trained().digest()}
     for change in ("parameters", "optimizer", "step", "sampler_state"):
         state = trained()
         if change == "parameters":
@@ -121,7 +121,7 @@ def test_rejects_invalid_serialized_state(damage: str) -> None:
     data = {
         "empty": b"",
         "torn": trained().to_bytes()[:-9],
-        "other model": TrainState.start(MLP).to_bytes(),
+        "other model": TrainState.start(MLP, FlatModel(load_task(MLP))).to_bytes(),
         "no header": bytes(save({"parameters": np.zeros(3, np.float32)}, {})),
     }[damage]
     with pytest.raises(InvalidStateError):
@@ -130,20 +130,20 @@ def test_rejects_invalid_serialized_state(damage: str) -> None:
 
 def test_checkpoint_is_deterministic_and_loadable() -> None:
     parameters = trained().parameters
-    data = checkpoint(SPEC, parameters, 1)
-    assert data == checkpoint(SPEC, parameters, 1)
-    assert (read_checkpoint(SPEC, data) == parameters).all()
+    data = checkpoint(load_task(SPEC), parameters, 1)
+    assert data == checkpoint(load_task(SPEC), parameters, 1)
+    assert (read_checkpoint(load_task(SPEC), data) == parameters).all()
     with pytest.raises(InvalidStateError):
-        read_checkpoint(MLP, data)
+        read_checkpoint(load_task(MLP), data)
 
 
 def test_exported_model_is_self_contained(tmp_path: Path) -> None:
     parameters, given = trained().parameters, random_samples(SPEC, 20)
     file = tmp_path / "model.safetensors"
-    file.write_bytes(checkpoint(SPEC, parameters, 1))
+    file.write_bytes(checkpoint(load_task(SPEC), parameters, 1))
     with torch.no_grad():
         correct = load_exported(file)(torch.from_numpy(given.features)).argmax(dim=1).numpy() == given.labels
-    assert correct.mean() == accuracy(SPEC, parameters, given)
+    assert correct.mean() == accuracy(load_task(SPEC), parameters, given)
     file.write_bytes(save({"weights": np.zeros(3, np.float32)}, {}))
     with pytest.raises(InvalidStateError, match=r"model\.safetensors has no training spec"):
         load_exported(file)
@@ -152,7 +152,7 @@ def test_exported_model_is_self_contained(tmp_path: Path) -> None:
 def test_accuracy_is_the_fraction_of_correct_predictions() -> None:
     data = random_samples(SPEC, 50)
     parameters = np.zeros(parameter_count(SPEC), np.float32)
-    assert accuracy(SPEC, parameters, data) == pytest.approx((data.labels == 0).mean())
+    assert accuracy(load_task(SPEC), parameters, data) == pytest.approx((data.labels == 0).mean())
 
 
 @pytest.mark.parametrize(

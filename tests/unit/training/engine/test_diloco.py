@@ -15,6 +15,7 @@ from hydra_node.training.engine.diloco import pseudo_gradient
 from hydra_node.training.engine.evaluate import accuracy
 from hydra_node.training.engine.workload import TrainingWorkload
 from hydra_node.training.optim import optimizers
+from hydra_node.training.tasks.registry import load_task
 from tests.support.training.in_process_swarm import one_step
 
 SPEC = digits_spec("x", seed=6, steps=6, scale=1 / 16, audit_rate=0).model_copy(
@@ -28,18 +29,21 @@ TEST = for_spec(SPEC, DIGITS.images[900:], DIGITS.target[900:])
 @pytest.mark.parametrize("optimizer", [SPEC.optimizer, MuonSpec(name="muon", lr=1e-2, schedule="linear")])
 async def test_replicas_stay_identical_and_converge(optimizer: AdamWSpec | MuonSpec) -> None:
     spec = SPEC.model_copy(update={"optimizer": optimizer})
-    with TrainingWorkload(spec, SAMPLES, "a") as one, TrainingWorkload(spec, SAMPLES, "b") as other:
+    with (
+        TrainingWorkload(load_task(spec), SAMPLES, "a") as one,
+        TrainingWorkload(load_task(spec), SAMPLES, "b") as other,
+    ):
         telemetry: dict[str, Telemetry] = {}
         for step in range(spec.steps):
             assert len(await one_step(step, {"a": one, "b": other}, telemetry)) == 1
         # 120 inner steps per member, in 6 outer steps.
-        assert accuracy(spec, one.training.parameters, TEST) > 0.85
+        assert accuracy(load_task(spec), one.training.parameters, TEST) > 0.85
 
 
 def test_single_member_with_identity_outer_step_matches_the_inner_optimizer() -> None:
     local = LocalSteps(steps=5, lr=1.0, momentum=0.0)
     spec = SPEC.model_copy(update={"optimizer": SgdSpec(name="sgd", lr=0.1, momentum=0.5), "local": local})
-    model, sampler = FlatModel.of(spec), Sampler(1, len(SAMPLES))
+    model, sampler = FlatModel.of(load_task(spec)), Sampler(1, len(SAMPLES))
     start = model.vector()
     together = start.copy()
     delta = pseudo_gradient(spec, local, model, start, SAMPLES.draw(sampler, [(0, 100)]), step=0)

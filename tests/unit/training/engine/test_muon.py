@@ -10,6 +10,7 @@ from hydra_node.training.config.spec import AdamWSpec, InvalidSpecError, LocalSt
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.muon import Muon, hidden_layers, orthogonalize
 from hydra_node.training.optim import optimizers
+from hydra_node.training.tasks.registry import load_task
 
 MUON = MuonSpec(name="muon", lr=1e-2, weight_decay=0.1)
 SPEC = digits_spec("x", seed=3, audit_rate=0).model_copy(
@@ -26,7 +27,7 @@ def test_newton_schulz_output_is_nearly_orthogonal(shape: tuple[int, int]) -> No
 
 
 def test_matches_torch_muon_and_adamw() -> None:
-    model = FlatModel.of(SPEC)
+    model = FlatModel.of(load_task(SPEC))
     hidden = hidden_layers(model.module)
     assert [tuple(shape) for _, shape in hidden] == [(48, 64), (32, 48)], "the output layer must be excluded"
     ours, adamw = model.vector(), model.vector()

@@ -37,6 +37,7 @@ from hydra_node.training.engine.workload import (
 )
 from hydra_node.training.journal.journal import Journal, read_segment
 from hydra_node.training.journal.wal import WriteAheadLog
+from hydra_node.training.tasks.registry import load_task
 from tests.support.training.in_process_swarm import committed, one_step
 
 SPEC = digits_spec("x", seed=6, steps=12, scale=1 / 16).model_copy(
@@ -52,7 +53,7 @@ Make = Callable[..., TrainingWorkload]
 @pytest.fixture
 def make() -> Iterator[Make]:
     with ExitStack() as stack:
-        yield lambda me, **more: stack.enter_context(TrainingWorkload(SPEC, SAMPLES, me, **more))
+        yield lambda me, **more: stack.enter_context(TrainingWorkload(load_task(SPEC), SAMPLES, me, **more))
 
 
 async def test_unequal_local_batches_match_single_process_training(make: Make) -> None:
@@ -66,7 +67,7 @@ async def test_unequal_local_batches_match_single_process_training(make: Make) -
         )
         digests = await one_step(step, peers, telemetry)
         assert len(digests) == 1, "members differ"
-    alone = train_single(SPEC, SAMPLES, TEST)
+    alone = train_single(load_task(SPEC), SAMPLES, TEST)
     together = peers["a"].training.parameters
     assert np.linalg.norm(together - alone.parameters) <= 1e-4 * np.linalg.norm(alone.parameters)
     sampler_state = peers["a"].training.sampler_state
@@ -101,7 +102,7 @@ async def test_joining_member_resumes_from_a_peers_state(make: Make) -> None:
     # Its gradients are those of a plain torch loop.
     ranges = newcomer.plan(3, ("c",), {})["c"]
     ours = (await newcomer.contribute(3, ranges)).vector
-    flat = FlatModel.of(SPEC)
+    flat = FlatModel.of(load_task(SPEC))
     flat.load(newcomer.training.parameters)
     batch = SAMPLES.take(Sampler(SPEC.seed, len(SAMPLES)).indices(*ranges[0]))
     loss = functional.cross_entropy(flat.module(torch.tensor(batch.features)), torch.tensor(batch.labels))
@@ -135,7 +136,7 @@ async def test_journal_suffices_to_recompute_a_contribution(make: Make, tmp_path
     assert entries[2].post_digest == peers["a"].training.digest()
     record = records.decode(entries[0].record)
     assert isinstance(record, records.StepRecord)
-    parameters = TrainingWorkload(SPEC, SAMPLES, "auditor")
+    parameters = TrainingWorkload(load_task(SPEC), SAMPLES, "auditor")
     repeated = await parameters.contribute(0, record.ranges["a"])
     sent = np.frombuffer(entries[0].contribution, np.float32)
     np.testing.assert_allclose(repeated.vector, sent, atol=1e-6)

@@ -19,6 +19,7 @@ from hydra_node.training.models import factory
 from hydra_node.training.models.dropout import MissingRngKeysError
 from hydra_node.training.models.factory import InvalidPluginError
 from hydra_node.training.optim import optimizers
+from hydra_node.training.tasks.registry import load_task
 from tests.support.paths import SHARED_DATA
 
 TEXT = SHARED_DATA / "tinyshakespeare.txt"
@@ -58,13 +59,13 @@ def random_samples(spec: TrainingSpec, count: int = 40) -> Samples:
 @pytest.mark.parametrize("family", FAMILIES)
 def test_parameter_count_initialization_and_checkpoint_round_trip(family: str) -> None:
     spec = spec_of(*FAMILIES[family])
-    model = FlatModel.of(spec)
+    model = FlatModel.of(load_task(spec))
     assert model.size == parameter_count(spec)
     torch.manual_seed(7)
-    assert (FlatModel.of(spec).vector() == model.vector()).all()
-    quality = evaluate(spec, model.vector(), random_samples(spec))
+    assert (FlatModel.of(load_task(spec)).vector() == model.vector()).all()
+    quality = evaluate(load_task(spec), model.vector(), random_samples(spec))
     assert quality.loss < 3 * np.log(7), "the initial loss is too high"
-    assert (read_checkpoint(spec, checkpoint(spec, model.vector(), 0)) == model.vector()).all()
+    assert (read_checkpoint(load_task(spec), checkpoint(load_task(spec), model.vector(), 0)) == model.vector()).all()
 
 
 def test_building_a_model_does_not_import_sympy() -> None:
@@ -73,7 +74,8 @@ def test_building_a_model_does_not_import_sympy() -> None:
     program = (
         "import sys; from hydra_node.training.engine.compute import FlatModel;"
         "from hydra_node.training.config.spec import parse;"
-        f"[FlatModel.of(parse(spec)) for spec in {specs!r}]; sys.exit('sympy' in sys.modules)"
+        "from hydra_node.training.tasks.registry import load_task;"
+        f"[FlatModel.of(load_task(parse(spec))) for spec in {specs!r}]; sys.exit('sympy' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", program], check=False, timeout=120).returncode == 0
 
@@ -81,7 +83,7 @@ def test_building_a_model_does_not_import_sympy() -> None:
 @pytest.mark.parametrize("family", FAMILIES)
 def test_local_gradients_average_to_the_global_gradient_with_dropout(family: str) -> None:
     spec = spec_of(*FAMILIES[family])
-    model, data, sampler = FlatModel.of(spec), random_samples(spec), Sampler(5, 40)
+    model, data, sampler = FlatModel.of(load_task(spec)), random_samples(spec), Sampler(5, 40)
     start = model.vector()
     whole = gradient(model, start, data.draw(sampler, [(30, 60)])).vector
     parts = [(30, 33), (33, 48), (48, 60)]
@@ -99,9 +101,11 @@ def test_local_gradients_average_to_the_global_gradient_with_dropout(family: str
 
 def test_bf16_is_close_and_its_parameters_stay_float32() -> None:
     spec = spec_of(*FAMILIES["resnet"])
-    data, model = random_samples(spec), FlatModel.of(spec)
+    data, model = random_samples(spec), FlatModel.of(load_task(spec))
     exact = gradient(model, model.vector(), data).vector
-    rough = gradient(FlatModel.of(spec.model_copy(update={"precision": "bf16"})), model.vector(), data).vector
+    rough = gradient(
+        FlatModel.of(load_task(spec.model_copy(update={"precision": "bf16"}))), model.vector(), data
+    ).vector
     assert rough.dtype == np.float32
     assert 0 < np.linalg.norm(rough - exact) < 5e-2 * np.linalg.norm(exact)
 
@@ -109,7 +113,7 @@ def test_bf16_is_close_and_its_parameters_stay_float32() -> None:
 def test_training_and_validation_splits_are_disjoint() -> None:
     spec = spec_of(*FAMILIES["mlp"], validation_split=0.25)
     data = for_spec(spec, 6 * np.repeat(np.arange(40.0)[:, None], 12, 1), np.zeros(40, int))
-    train, validation = data.split(spec)
+    train, validation = (next(part.batches(40)) for part in data.split(spec))
     assert (len(train), len(validation)) == (30, 10)
     assert set(train.features[:, 0]) | set(validation.features[:, 0]) == set(range(40))
 
@@ -164,10 +168,13 @@ def test_gpt_beats_the_unigram_entropy() -> None:
     rows = tokens[: len(tokens) // 33 * 33].reshape(-1, 33)
     spec = spec_of((33,), {"family": "gpt", "width": 32, "layers": 1, "heads": 2}, classes=len(known), steps=60)
     data = for_spec(spec, rows, np.zeros(len(rows), int))
-    sampler, model = Sampler(spec.seed, len(data)), FlatModel.of(spec)
+    sampler, model = Sampler(spec.seed, len(data)), FlatModel.of(load_task(spec))
     parameters, optimizer = model.vector(), optimizers.build(spec, model.size)
     for step in range(spec.steps):
         found = gradient(model, parameters, data.draw(sampler, [(32 * step, 32 * step + 32)]))
         optimizer.update(step, parameters, found.vector)
     frequency = np.bincount(tokens) / len(tokens)
-    assert evaluate(spec, parameters, data.take(np.arange(200))).loss < -np.sum(frequency * np.log(frequency)) - 0.2
+    assert (
+        evaluate(load_task(spec), parameters, data.take(np.arange(200))).loss
+        < -np.sum(frequency * np.log(frequency)) - 0.2
+    )

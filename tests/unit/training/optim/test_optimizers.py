@@ -71,7 +71,7 @@ digest = hashlib.sha256()
 for settings in (SgdSpec(name="sgd", lr=.03, momentum=.9, weight_decay=1e-3),
                  AdamWSpec(name="adamw", lr=3e-3, weight_decay=1e-2, schedule="linear")):
     spec = base.model_copy(update={"optimizer": settings})
-    parameters = FlatModel(factory.build(spec)).vector()
+    parameters = FlatModel(load_task(spec)).vector()
     digest.update(parameters.tobytes())
     optimizer = optimizers.build(spec, len(parameters))
     words = np.random.PCG64(4)

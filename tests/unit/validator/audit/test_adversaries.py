@@ -24,6 +24,7 @@ from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import Gradient
 from hydra_node.training.optim.optimizers import Vector
+from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.certified_log import CertifiedLog, Promise
 from hydra_validator.audit.findings import find
 from hydra_validator.audit.replay import Auditor, Shown, Step
@@ -78,7 +79,7 @@ def trained(kind: str) -> tuple[Swarm, tuple[str, ...], Posts]:
 def auditor(kind: str, rate: float) -> Auditor:
     """One for all seeds: it remembers what it has computed."""
     swarm, _, material = trained(kind)
-    return Auditor(swarm.job.model_copy(update={"audit_rate": rate}), DATA, material.spool.get)
+    return Auditor(load_task(swarm.job.model_copy(update={"audit_rate": rate})), DATA, material.spool.get)
 
 
 @cache
@@ -183,5 +184,5 @@ def test_over_500_rounds_no_honest_trainer_is_accused(long_job: Swarm) -> None:
         for peer in swarm.peers
         for step in range(500)
     ]
-    found = find(Auditor(swarm.job, DATA, material.spool.get), material, promises)
+    found = find(Auditor(load_task(swarm.job), DATA, material.spool.get), material, promises)
     assert found.offences == {} and found.replay.counts() == {"verified": 2000}

@@ -26,6 +26,7 @@ from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.engine.evaluate import accuracy
+from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.certified_log import CertifiedLog, Promise
 from hydra_validator.audit.findings import Findings, find
 from hydra_validator.audit.replay import Auditor
@@ -84,11 +85,11 @@ class Court:
 
     def __post_init__(self) -> None:
         self.material = CertifiedLog(SWARM, PEERS, self.spec.steps, self.spool)
-        self.auditor = Auditor(self.spec, self.data, self.spool.get)
+        self.auditor = Auditor(load_task(self.spec), self.data, self.spool.get)
 
     def unaudited(self) -> dict[str, int]:
         """The samples that everybody would be paid for if nothing were drawn."""
-        blind = Auditor(self.spec.model_copy(update={"audit_rate": 0.0}), self.data, self.spool.get)
+        blind = Auditor(load_task(self.spec.model_copy(update={"audit_rate": 0.0})), self.data, self.spool.get)
         work = work_of(find(blind, self.material, self.promises), ROSTER)
         return {entry.peer: entry.samples for entry in work}
 
@@ -145,7 +146,9 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Outcome
                 unaudited = unaudited or court.unaudited()
                 swarm.banned |= known
             parameters = swarm.trainers[PEERS[-1]].workload.training.parameters
-            return Outcome(accuracy(spec, parameters, test), court.banned, court.paid, unaudited, found.left_out)
+            return Outcome(
+                accuracy(load_task(spec), parameters, test), court.banned, court.paid, unaudited, found.left_out
+            )
 
     return train
 

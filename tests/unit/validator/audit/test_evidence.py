@@ -14,6 +14,7 @@ from hydra_node.storage.errors import ContentNotFoundError, TooLargeError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.training.config.spec import parameter_count
+from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.spool import Spool
 from hydra_validator.audit.windows import Window
@@ -65,7 +66,7 @@ class Audit:
         self.store = Store()
         self.told: list[tuple[str, str]] = []
         self.posts: list[Event] = []
-        job = Job(7, self.swarm.job, TrainingTerms(1, 1, 1, 1, 8, 4, 5), DATA, DATA)
+        job = Job(7, load_task(self.swarm.job), TrainingTerms(1, 1, 1, 1, 8, 4, 5), DATA, DATA)
         spool = Spool(parameter_count(self.swarm.job))
         store: Any = self.store
         self.evidence = Evidence(

@@ -17,6 +17,7 @@ from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine import compute
 from hydra_node.training.journal.journal import JournalEntry
+from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.certified_log import CertifiedLog, Promise
 from hydra_validator.audit.findings import left_out
 from hydra_validator.audit.replay import Auditor, Replay, Verdict
@@ -62,7 +63,7 @@ def audit(swarm: Swarm, material: CertifiedLog, rate: float = 1.0, peers: tuple[
     """What an auditor finds; `peers` are those who posted, everybody if not given."""
     steps = material.chain()
     job = swarm.job.model_copy(update={"audit_rate": rate})
-    return Auditor(job, DATA, material.spool.get).judge(steps, material.shown(steps, promises(swarm, peers)))
+    return Auditor(load_task(job), DATA, material.spool.get).judge(steps, material.shown(steps, promises(swarm, peers)))
 
 
 def test_honest_work_is_verified_and_every_sample_counted() -> None:
@@ -245,7 +246,7 @@ def test_who_cannot_show_what_a_drawn_sum_is_checked_with_is_not_paid_for_it_and
     assert 0 < len(summed) < 8
     job = swarm.job.model_copy(update={"audit_rate": rate})
     shown = material.shown(steps, promises(swarm, seed=seed))
-    outcome = Auditor(job, DATA, material.spool.get).judge(steps, shown)
+    outcome = Auditor(load_task(job), DATA, material.spool.get).judge(steps, shown)
     found = {step: outcome.judgements[step, gone].verdict for step in range(8)}
     assert found == {step: Verdict.UNAVAILABLE if step in summed else Verdict.UNDRAWN for step in range(8)}
 
@@ -324,7 +325,7 @@ def test_what_was_computed_once_is_not_computed_again(monkeypatch: pytest.Monkey
     swarm = trained()
     material = posted(swarm)
     steps, told = material.chain(), promises(swarm)
-    auditor = Auditor(swarm.job, DATA, material.spool.get)
+    auditor = Auditor(load_task(swarm.job), DATA, material.spool.get)
     computed: list[int] = []
     honest = compute.gradient
 
@@ -345,7 +346,7 @@ def test_auditors_who_come_late_or_see_another_order_find_the_same() -> None:
     swarm = trained(cheats={str(identities(3)[0].peer_id): Adversary("scale", 5)})
     material = posted(swarm)
     steps, told = material.chain(), promises(swarm)
-    gradual = Auditor(swarm.job, DATA, material.spool.get)
+    gradual = Auditor(load_task(swarm.job), DATA, material.spool.get)
     for known in (2, 3, 7, 8):
         for posts in (told[2:], told):
             outcome = gradual.judge(steps[:known], material.shown(steps[:known], posts))

@@ -1,0 +1,180 @@
+"""Construction of transformers models from an untrusted config and tensors, and selection of what is trained.
+
+transformers never sees a path or a hub name from a job, so a job cannot make it unpickle, download or run anything.
+"""
+
+import contextlib
+import itertools
+import json
+import re
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+import transformers
+from torch import nn
+from transformers.pytorch_utils import Conv1D
+
+from hydra_node.errors import HydraError
+from hydra_node.training.config.model_config import TaskName
+from hydra_node.training.models.factory import initialize
+
+_ARCHITECTURES = {
+    "causal-lm": "MODEL_FOR_CAUSAL_LM_MAPPING",
+    "text-classification": "MODEL_FOR_SEQUENCE_CLASSIFICATION_MAPPING",
+    "image-classification": "MODEL_FOR_IMAGE_CLASSIFICATION_MAPPING",
+}
+# Settings that select code, kernels or further files instead of describing the architecture.
+_LOADER_SETTING = re.compile(
+    r"_.*|.*_implementation|use_.*kernels?|.*name_or_path|auto_map|custom_pipelines|transformers_weights|fusion_config"
+)
+_MAX_LABELS = 1 << 20
+_MAX_LAYERS = 1024
+_MAX_MODULES = 200_000
+_BUFFER_ELEMENTS = 1 << 27  # allowance for attention masks and position tables
+_loading = threading.Lock()  # from_pretrained temporarily patches torch's globals
+
+transformers.logging.set_verbosity_error()
+transformers.logging.disable_progress_bar()
+
+
+class UnsupportedModelError(HydraError):
+    """A pretrained model cannot be loaded or used for the requested task."""
+
+
+@contextlib.contextmanager
+def library_errors(action: str, remedy: str = "") -> Iterator[None]:
+    """Translate the errors of transformers and peft, which have no common base class, to UnsupportedModelError."""
+    try:
+        yield
+    except HydraError:
+        raise
+    except Exception as error:
+        reason = (str(error).strip() or type(error).__name__).splitlines()[0][:300]
+        raise UnsupportedModelError(f"cannot {action}: {reason}", remedy=remedy) from error
+
+
+def parse_config(document: bytes) -> Any:
+    """Parse an untrusted config.json, ignoring loader settings. Raises UnsupportedModelError."""
+    with library_errors("read the model's config.json"):
+        fields = json.loads(document, object_hook=_sanitize)
+        name = fields.get("model_type")
+        if name not in transformers.CONFIG_MAPPING:
+            raise UnsupportedModelError(
+                f"transformers {transformers.__version__} has no model type {name!r}, and jobs never run remote code",
+                remedy="upgrade transformers, or choose another model",
+            )
+        return transformers.CONFIG_MAPPING[name].from_dict(fields)
+
+
+def _sanitize(fields: dict[str, Any]) -> dict[str, Any]:
+    if fields.get("quantization_config") or str(fields.get("model_type")).startswith("timm"):
+        raise UnsupportedModelError(
+            "quantized and timm models are not supported", remedy="choose an unquantized transformers model"
+        )
+    # Configs allocate an entry per label and per layer.
+    for name, limit in (("num_labels", _MAX_LABELS), ("num_hidden_layers", _MAX_LAYERS)):
+        if isinstance(fields.get(name), int) and fields[name] > limit:
+            raise UnsupportedModelError(f"the model's {name} is {fields[name]}", expected=f"at most {limit}")
+    return {name: value for name, value in fields.items() if not _LOADER_SETTING.fullmatch(name)}
+
+
+def architecture(task: TaskName, config: Any) -> Any:
+    """Return the transformers class for a task and config. Raises UnsupportedModelError."""
+    classes = getattr(transformers, _ARCHITECTURES[task])
+    if type(config) not in classes:
+        raise UnsupportedModelError(
+            f"{config.model_type} models do not support the task {task}", remedy="choose another --model or --task"
+        )
+    found = classes[type(config)]
+    return found[0] if isinstance(found, tuple) else found
+
+
+def build(task: TaskName, config: Any, tensors: dict[str, torch.Tensor], max_parameters: int) -> nn.Module:
+    """Build a float32 model whose weights all come from `tensors`.
+
+    Args:
+        task: Selects the model's head.
+        config: Output of `parse_config`.
+        tensors: The contents of the files written by `save_pretrained`.
+        max_parameters: The size that the job declares, checked before the model is allocated.
+
+    Raises:
+        UnsupportedModelError: The model is larger than declared, or the tensors do not match the config.
+    """
+    with _loading, library_errors("build the model"):
+        model_class = architecture(task, config)
+        _check_size(model_class, config, max_parameters)
+        model: nn.Module
+        model, info = model_class.from_pretrained(
+            None, config=config, state_dict=tensors, dtype=torch.float32, output_loading_info=True
+        )
+    if missing := sorted(info["missing_keys"]):
+        raise UnsupportedModelError(f"the initial weights lack {len(missing)} tensors, such as {missing[0]}")
+    return model
+
+
+def _check_size(model_class: Any, config: Any, max_parameters: int) -> None:
+    counter = itertools.count()
+
+    def count(*_: object) -> None:
+        if next(counter) > _MAX_MODULES:
+            raise UnsupportedModelError(f"the model has more than {_MAX_MODULES:,} modules")
+
+    with nn.modules.module.register_module_module_registration_hook(count), torch.device("meta"):
+        model = model_class(config)
+    parameters, buffers = (sum(each.numel() for each in group) for group in (model.parameters(), model.buffers()))
+    if parameters > max_parameters or buffers > max_parameters + _BUFFER_ELEMENTS:
+        raise UnsupportedModelError(
+            f"the model has {parameters:,} parameters and {buffers:,} buffer elements",
+            expected=f"the {max_parameters:,} parameters that the job declares",
+        )
+
+
+def select_trainable(model: Any, lora: int, head_only: bool, seed: int) -> nn.Module:
+    """Freeze what a job does not train and add its adapters.
+
+    LoRA (Hu et al. 2021, arXiv 2106.09685) adapts every linear layer of the backbone with alpha = 2 * rank. A
+    classifier's head, including its pooler, is always trained.
+
+    Args:
+        model: A transformers model; modified in place.
+        lora: LoRA rank, or 0.
+        head_only: Whether to freeze the backbone.
+        seed: Seed of the adapters' initialization, which is identical on every machine.
+
+    Raises:
+        UnsupportedModelError: The model has no layer that LoRA can adapt.
+    """
+    backbone = {each for name, each in model.base_model.named_parameters() if not name.startswith("pooler.")}
+    head = [each for each in model.parameters() if each not in backbone]
+    result: nn.Module = model
+    if lora:
+        head = [] if model.can_generate() else head
+        result = _add_lora(model, backbone, lora, seed)
+    elif head_only:
+        model.requires_grad_(False)
+    for parameter in head:
+        parameter.requires_grad_(True)
+    return result
+
+
+def _add_lora(model: nn.Module, backbone: set[nn.Parameter], rank: int, seed: int) -> nn.Module:
+    import peft
+
+    layers = {
+        name: layer
+        for name, layer in model.named_modules()
+        if isinstance(layer, nn.Linear | Conv1D) and layer.weight in backbone
+    }
+    if not layers:
+        raise UnsupportedModelError("the model has no linear layers for LoRA", remedy="omit --lora, or use --head-only")
+    transposed = any(isinstance(layer, Conv1D) for layer in layers.values())
+    with library_errors("add LoRA adapters", "omit --lora, or use --head-only"):
+        settings = peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=list(layers), fan_in_fan_out=transposed)
+        adapted: nn.Module = peft.get_peft_model(model, settings)
+    # The gain gives peft's distribution, U(-1/sqrt(fan_in), 1/sqrt(fan_in)).
+    down = nn.ModuleList(layer for name, layer in adapted.named_modules() if name.endswith(".lora_A"))
+    initialize(down, seed, gain=0.408248290463863)
+    return adapted
