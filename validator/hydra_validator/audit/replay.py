@@ -8,7 +8,6 @@ samples; drawn shards of a result must be the weighted clipped mean of the contr
 from __future__ import annotations
 
 import copy
-import math
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -22,29 +21,32 @@ from hydra_node.collective.tensor import vectors
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, Ranges, length
 from hydra_node.training.data.samples import SampleSource
-from hydra_validator.audit.sampling import TOLERANCES, drawn, tolerance
+from hydra_validator.audit.sampling import drawn
 
 if TYPE_CHECKING:
     from hydra_node.training.engine.state import TrainState
     from hydra_node.training.tasks.base import Task
-    from hydra_validator.audit.fp64_reference import ExactModel
 
 Vector = NDArray[np.float32]
 
 KEPT_STATES = 3  # of the training, from the last calls: for contributions that come a round or two late
+MAX_INCONCLUSIVE = 3  # inconclusive contributions that a trainer is paid for in one job
 
 
 class Verdict(StrEnum):
-    """What an audit says of one contribution. Only the first two are paid for."""
+    """The outcome of auditing one contribution. Only those in PAID earn a reward."""
 
     VERIFIED = "verified"
     UNDRAWN = "undrawn"
+    INCONCLUSIVE = "inconclusive"
+    CAPPED = "capped"  # inconclusive or undrawn, after its sender exceeded MAX_INCONCLUSIVE
     UNAVAILABLE = "unavailable"
     WITHHELD = "withheld"
     CONTRADICTED = "contradicted"
+    FORFEITED = "forfeited"  # not checked, because an earlier gradient of its sender is contradicted
 
 
-PAID = frozenset({Verdict.VERIFIED, Verdict.UNDRAWN})
+PAID = frozenset({Verdict.VERIFIED, Verdict.UNDRAWN, Verdict.INCONCLUSIVE})
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,42 +123,68 @@ class Auditor:
     `vector` gives contributions and results by digest, each of the length of the parameters.
     """
 
-    def __init__(self, task: Task, samples: SampleSource, vector: Callable[[bytes], Vector]) -> None:
+    def __init__(
+        self, task: Task, samples: SampleSource, vector: Callable[[bytes], Vector], device: str = "cpu"
+    ) -> None:
         # Here, so that a validator that audits nothing never imports torch.
-        from hydra_node.training.engine import compute
+        from hydra_node.training.engine import calibration, compute, profiler
         from hydra_node.training.engine.state import TrainState
 
         compute.single_threaded()
         self._spec = spec = task.spec
         self._samples = samples
         self._vector = vector
-        self._model = compute.FlatModel.of(task)
-        self._exact: ExactModel | None = None
+        self._model = profiler.build_model_within_memory(task, samples, device, None)
+        calibration.check_calibration(self._model, samples)
         self._order = Sampler(spec.seed, len(samples))
         self._start = TrainState.start(spec, self._model)
         self._states: deque[tuple[bytes, TrainState]] = deque(maxlen=KEPT_STATES)  # with the record before each
         # What was found out, by the digest of the step's record: that fixes everything it follows from.
-        self._distances: dict[tuple[bytes, str], float] = {}
+        self._recomputed: dict[tuple[bytes, str, bytes], Judgement] = {}  # also by peer and audit seed
         self._false_sums: dict[bytes, tuple[str, ...]] = {}
         self._right_state: dict[bytes, bool] = {}
 
     def judge(self, steps: Sequence[Step], shown: Mapping[tuple[int, str], Shown]) -> Replay:
         """Judge every contribution of `steps`, which must be all steps from 0 on in order."""
-        stopped = self._walk(steps, [self._open(step, shown) for step in steps])
+        stopped = self._walk(steps, shown)
         steps = [step for step in steps if step.digest in self._right_state]
         for step in steps:
             self._check_sums(step, shown)
         return Replay(
-            judgements={
-                (step.step, peer): self._judgement(step, peer, shown.get((step.step, peer)))
-                for step in steps
-                for peer in step.contributors
-            },
+            judgements=self._judgements(steps, shown),
             steps=len(steps),
             false_sums=tuple((step.step, owner) for step in steps for owner in self._false_sums.get(step.digest, ())),
             wrong_states=tuple(step.step for step in steps if not self._right_state[step.digest]),
             stopped=stopped,
         )
+
+    def _judgements(
+        self, steps: Sequence[Step], shown: Mapping[tuple[int, str], Shown]
+    ) -> dict[tuple[int, str], Judgement]:
+        """Judge in step order, so that the result does not depend on the order in which evidence arrived."""
+        judgements = {}
+        convicted = self._convictions(steps, shown)
+        inconclusive: Counter[str] = Counter()
+        for step in steps:
+            for peer in step.contributors:
+                if step.step > convicted.get(peer, step.step):
+                    found = Judgement(Verdict.FORFEITED, length(step.ranges.get(peer, ())))
+                else:
+                    found = self._judgement(step, peer, shown.get((step.step, peer)))
+                inconclusive[peer] += found.verdict is Verdict.INCONCLUSIVE
+                if inconclusive[peer] > MAX_INCONCLUSIVE and found.verdict in {Verdict.INCONCLUSIVE, Verdict.UNDRAWN}:
+                    found = Judgement(Verdict.CAPPED, found.samples, found.error)
+                judgements[step.step, peer] = found
+        return judgements
+
+    def _convictions(self, steps: Sequence[Step], shown: Mapping[tuple[int, str], Shown]) -> dict[str, int]:
+        """Return, by peer, the first step whose gradient has been recomputed and contradicted."""
+        return {
+            peer: step.step
+            for step in reversed(steps)
+            for peer, seed in self._auditable(step, shown).items()
+            if (found := self._recomputed.get((step.digest, peer, seed))) and found.verdict is Verdict.CONTRADICTED
+        }
 
     def _judgement(self, step: Step, peer: str, shown: Shown | None) -> Judgement:
         count = length(step.ranges.get(peer, ()))
@@ -174,39 +202,48 @@ class Auditor:
         if not self._right_state[step.digest]:
             # Whoever took the swarm over gave the others a false state: for that one their gradients may be right.
             return Judgement(Verdict.UNAVAILABLE, count)
-        error = self._distances[step.digest, peer]
-        right = error <= tolerance(shown.seeds, step.step, peer, TOLERANCES[self._spec.precision])
-        return Judgement(Verdict.VERIFIED if right else Verdict.CONTRADICTED, count, error)
+        return self._recomputed[step.digest, peer, min(shown.seeds)]
 
-    def _open(self, step: Step, shown: Mapping[tuple[int, str], Shown]) -> list[str]:
-        """Whose contribution to a step must be computed now."""
-        return [
-            peer
+    def _auditable(self, step: Step, shown: Mapping[tuple[int, str], Shown]) -> dict[str, bytes]:
+        """Return the audit seed of each peer whose gradient is drawn and can be checked."""
+        return {
+            peer: min(held.seeds)
             for peer in step.contributors
             if (held := shown.get((step.step, peer))) is not None
             and held.here
             and peer in step.digests
             and step.weights.get(peer) == length(step.ranges.get(peer, ()))
-            and (step.digest, peer) not in self._distances
+            and self._right_state.get(step.digest, True)
             and held.gradient_drawn(step.step, peer, self._spec.audit_rate)
-        ]
+        }
 
-    def _walk(self, steps: Sequence[Step], todo: Sequence[Sequence[str]]) -> str:
-        """Go through the training's states where something is to be done; why that ended early, if it did."""
-        places = [n for n, step in enumerate(steps) if todo[n] or step.digest not in self._right_state]
+    def _walk(self, steps: Sequence[Step], shown: Mapping[tuple[int, str], Shown]) -> str:
+        """Replay the steps with unchecked states or gradients. Return the reason if the replay stops early."""
+        convicted = self._convictions(steps, shown)
+
+        def pending(step: Step) -> list[tuple[str, bytes]]:
+            return [
+                (peer, seed)
+                for peer, seed in self._auditable(step, shown).items()
+                if (step.digest, peer, seed) not in self._recomputed and step.step <= convicted.get(peer, step.step)
+            ]
+
+        places = [n for n, step in enumerate(steps) if step.digest not in self._right_state or pending(step)]
         if not places:
             return ""
         state, stopped = self._state_before(steps, places[0]), ""
-        for step, peers in zip(steps[state.step : places[-1] + 1], todo[state.step :], strict=False):
+        for step in steps[state.step : places[-1] + 1]:
             try:
                 sampler_state = state.sampler_state.after(step.ranges, step.contributors, self._spec.global_batch)
             except InvalidPlanError as bad:
                 stopped = str(bad)
                 break
-            for peer in peers:
-                self._distances[step.digest, peer] = self._distance(state, step, peer)
             if step.digest not in self._right_state:
                 self._right_state[step.digest] = step.state_digest in {b"", state.digest()}
+            for peer, seed in pending(step):
+                found = self._recomputed[step.digest, peer, seed] = self._recompute(state, step, peer, seed)
+                if found.verdict is Verdict.CONTRADICTED:
+                    convicted[peer] = step.step
             state.apply(self._vector(step.result), sampler_state)
         if state.step:
             self._states.append((steps[state.step - 1].digest, state))
@@ -217,21 +254,13 @@ class Auditor:
         known = [s for after, s in self._states if s.step <= place and steps[s.step - 1].digest == after]
         return copy.deepcopy(max(known, key=lambda state: state.step, default=self._start))
 
-    def _distance(self, state: TrainState, step: Step, peer: str) -> float:
-        """How far a contribution is from the true gradient."""
-        from hydra_node.training.engine import compute
-        from hydra_validator.audit.fp64_reference import ExactModel
+    def _recompute(self, state: TrainState, step: Step, peer: str, seed: bytes) -> Judgement:
+        from hydra_node.training.engine.verification import verify
 
         batch = self._samples.draw(self._order, step.ranges.get(peer, ()))
-        sent = self._vector(step.digests[peer])
-        truth = compute.gradient(self._model, state.parameters, batch).vector
-        error, least = distance(sent, truth), TOLERANCES[self._spec.precision][0]
-        if error < least / 2:
-            return error
-        # Auditors with other processors must not disagree, and honest rounding must not be taken for a lie.
-        if self._exact is None:
-            self._exact = ExactModel(self._model.task)
-        return beyond_rounding(sent, truth, self._exact.gradient(state.parameters, batch), usual=least / 10)
+        self._model.load(state.parameters)
+        verdict, error = verify(self._model, batch, self._vector(step.digests[peer]), seed + step.digest)
+        return Judgement(Verdict(verdict), len(batch), error)
 
     def _check_sums(self, step: Step, shown: Mapping[tuple[int, str], Shown]) -> None:
         """Sum a drawn step again, if all contributions are at hand."""
@@ -248,26 +277,3 @@ class Auditor:
         mean = vectors.weighted_mean(parts, weights, [step.clips[peer] for peer in step.contributors])
         wrong = mean != self._vector(step.result)
         self._false_sums[step.digest] = tuple(owner for owner, shard in step.sums.items() if wrong[slice(*shard)].any())
-
-
-def beyond_rounding(contribution: Vector, truth: Vector, exact: NDArray[np.float64], *, usual: float) -> float:
-    """The distance from the exact gradient, less where the auditor's own `truth` is further from it than `usual`.
-
-    A gradient that has almost vanished is a difference of nearly equal numbers: its relative error has no bound.
-    """
-    own = distance(truth, exact)
-    return distance(contribution, exact) * (usual / own if own > usual else 1.0)
-
-
-def distance(contribution: Vector, truth: NDArray[np.floating]) -> float:
-    """Relative L2 distance; infinite for numbers that are not finite."""
-    if not np.isfinite(contribution).all():
-        return float("inf")
-    difference = _length(contribution.astype(np.float64) - truth.astype(np.float64))
-    scale = _length(truth.astype(np.float64))
-    return difference / scale if scale > 0 else difference
-
-
-def _length(vector: NDArray[np.float64]) -> float:
-    # Not numpy's norm: the threads of its BLAS library would keep the processor busy between two gradients.
-    return math.sqrt(float(np.einsum("i,i->", vector, vector)))

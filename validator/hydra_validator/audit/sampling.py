@@ -12,10 +12,6 @@ from collections.abc import Iterable
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
 
-# The least and the greatest relative L2 distance from the true gradient that is let pass, by the job's precision:
-# `benchmarks/numeric_profile.py` measures what honest machines differ by.
-TOLERANCES = {"fp32": (1e-5, 4e-5), "bf16": (5e-2, 1e-1)}
-
 
 class NotDrawnYetError(HydraError):
     """The block that draws what is audited of a post does not exist yet."""
@@ -27,16 +23,6 @@ def drawn(seeds: Iterable[bytes], step: int, peer: str, rate: float, *, of: str 
     `of` tells the draws of gradients and of sums apart; those of a step are drawn together, for no peer.
     """
     return any(_uniform(seed, of, step, peer) < rate for seed in seeds)
-
-
-def tolerance(seeds: Iterable[bytes], step: int, peer: str, within: tuple[float, float]) -> float:
-    """The distance that is let pass this time, between the two bounds.
-
-    Drawn, so that nobody can aim just below it, or so near to it that auditors disagree.
-    """
-    place = min(_uniform(seed, "tolerance", step, peer) for seed in seeds)
-    least, greatest = within
-    return float(least * (greatest / least) ** place)
 
 
 def block_after(rpc: Rpc, number: int) -> bytes:

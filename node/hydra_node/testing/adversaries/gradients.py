@@ -12,7 +12,7 @@ from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import Gradient
 from hydra_node.training.optim.optimizers import Vector
 
-DRIFT = 3.6e-5  # relative norm of the bias that `drift` adds: 90% of the maximum fp32 audit tolerance
+DRIFT = 2e-3  # relative norm of the bias that `drift` adds: twice the default reject threshold
 SLOW_SECONDS = 20.0
 
 Compute = Callable[[Vector, Samples], Gradient]

@@ -114,7 +114,7 @@ def single_threaded() -> None:
 def resolve_device(device: str) -> str:
     """Validate and return a device name; "auto" selects a GPU if there is one, otherwise the CPU."""
     # TF32 has a 10-bit mantissa, so honest gradients would fail an audit on other hardware.
-    torch.backends.cudnn.allow_tf32 = False
+    torch.backends.cudnn.allow_tf32 = torch.backends.cuda.matmul.allow_tf32 = False
     backends = {"cpu": True, "cuda": torch.cuda.is_available(), "mps": torch.backends.mps.is_available()}
     if device == "auto":
         return next(name for name in ("cuda", "mps", "cpu") if backends[name])

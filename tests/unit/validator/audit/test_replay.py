@@ -15,13 +15,13 @@ from hydra_node.collective.tensor import sharding
 from hydra_node.testing.adversaries.gradients import Adversary
 from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine import compute
+from hydra_node.training.engine import compute, verification
 from hydra_node.training.journal.journal import JournalEntry
 from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.certified_log import CertifiedLog, Promise
 from hydra_validator.audit.findings import left_out
-from hydra_validator.audit.replay import Auditor, Replay, Verdict
-from hydra_validator.audit.sampling import TOLERANCES, drawn
+from hydra_validator.audit.replay import MAX_INCONCLUSIVE, PAID, Auditor, Replay, Verdict
+from hydra_validator.audit.sampling import drawn
 from hydra_validator.audit.spool import Spool
 from tests.support.validator.training_round import SWARM, Posted, Swarm, Vector, identities, samples, spec
 
@@ -72,7 +72,7 @@ def test_honest_work_is_verified_and_every_sample_counted() -> None:
     assert outcome.counts() == {"verified": 24}
     assert (outcome.steps, outcome.false_sums, outcome.wrong_states, outcome.stopped) == (8, (), (), "")
     assert sum(j.samples for j in outcome.judgements.values()) == 8 * 12
-    assert max(j.error for j in outcome.judgements.values()) < TOLERANCES["fp32"][0] / 10
+    assert max(j.error for j in outcome.judgements.values()) < 1e-6
 
 
 def flip_from(first: int, cheat: str) -> object:
@@ -87,8 +87,35 @@ def test_a_flipped_sign_is_contradicted_and_nobody_else_is() -> None:
     swarm = trained(spoil=flip_from(3, cheat))
     outcome = audit(swarm, posted(swarm))
     false = {key for key, j in outcome.judgements.items() if j.verdict is Verdict.CONTRADICTED}
-    assert false == {(step, cheat) for step in range(3, 8)}
+    assert false == {(3, cheat)}
+    assert outcome.counts(cheat) == {"verified": 3, "contradicted": 1, "forfeited": 4}
     assert outcome.false_sums == (), "the swarm summed honestly what it was given"
+
+
+@pytest.mark.parametrize("rate", [1.0, 0.5])
+def test_inconclusive_work_is_paid_up_to_a_cap_and_never_slashed(rate: float) -> None:
+    noisy = str(identities(3)[1].peer_id)
+    swarm = Swarm(spec(steps=24), DATA, identities(3), lambda _, p, v: v * np.float32(1.0009) if p == noisy else v)
+    swarm.train(24)
+    outcome = audit(swarm, posted(swarm), rate)
+    first_unpaid = [step for step in range(24) if drawn([SEED], step, noisy, rate)][MAX_INCONCLUSIVE]
+    unpaid = {key: j.verdict for key, j in outcome.judgements.items() if j.verdict not in PAID}
+    assert unpaid == {(step, noisy): Verdict.CAPPED for step in range(first_unpaid, 24)}
+
+
+def test_a_capped_trainer_is_still_slashed_for_a_false_gradient() -> None:
+    swarm = trained(spoil=lambda step, _, vector: vector * np.float32(1.0009 if step < 7 else -1))
+    assert audit(swarm, posted(swarm)).counts(swarm.peers[0]) == {"inconclusive": 3, "capped": 4, "contradicted": 1}
+
+
+def test_a_late_conviction_gives_the_same_result_as_an_early_one() -> None:
+    swarm = trained(spoil=flip_from(2, str(identities(3)[1].peer_id)))
+    material = posted(swarm)
+    steps = material.chain()
+    shown = material.shown(steps, promises(swarm))
+    auditor = Auditor(load_task(swarm.job), DATA, material.spool.get)
+    auditor.judge(steps, {key: each for key, each in shown.items() if key[0] >= 5})
+    assert auditor.judge(steps, shown) == audit(swarm, material)
 
 
 def test_who_was_given_a_false_state_is_not_blamed_for_what_follows_from_it() -> None:
@@ -104,7 +131,7 @@ def test_who_was_given_a_false_state_is_not_blamed_for_what_follows_from_it() ->
 @pytest.mark.parametrize(
     "spoiled",
     [
-        lambda v: v * np.float32(1.001),
+        lambda v: v * np.float32(1.002),
         np.zeros_like,
         lambda v: np.full_like(v, np.nan),
         lambda v: v + np.float32(0.01) * np.abs(v).max(),
@@ -327,13 +354,13 @@ def test_what_was_computed_once_is_not_computed_again(monkeypatch: pytest.Monkey
     steps, told = material.chain(), promises(swarm)
     auditor = Auditor(load_task(swarm.job), DATA, material.spool.get)
     computed: list[int] = []
-    honest = compute.gradient
+    honest = verification.verify
 
-    def counted(model: compute.FlatModel, parameters: Vector, samples: Samples) -> compute.Gradient:
-        computed.append(len(samples))
-        return honest(model, parameters, samples)
+    def counted(model: compute.FlatModel, batch: Samples, submitted: Vector, seed: bytes) -> verification.Comparison:
+        computed.append(len(batch))
+        return honest(model, batch, submitted, seed)
 
-    monkeypatch.setattr(compute, "gradient", counted)
+    monkeypatch.setattr(verification, "verify", counted)
     first = auditor.judge(steps[:5], material.shown(steps[:5], told[:2]))
     assert first.counts() == {"unavailable": 5, "verified": 10} and len(computed) == 10
     everything = auditor.judge(steps, material.shown(steps, told))
@@ -351,7 +378,7 @@ def test_auditors_who_come_late_or_see_another_order_find_the_same() -> None:
         for posts in (told[2:], told):
             outcome = gradual.judge(steps[:known], material.shown(steps[:known], posts))
     assert outcome == audit(swarm, material)
-    assert outcome.counts() == {"contradicted": 3, "verified": 21}
+    assert outcome.counts() == {"contradicted": 1, "forfeited": 2, "verified": 21}
 
 
 def rival(swarm: Swarm, entry: JournalEntry, voter: int, **changes: object) -> JournalEntry:

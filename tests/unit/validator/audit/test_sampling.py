@@ -1,4 +1,4 @@
-"""What is audited follows from a block that nobody could know when they posted, and how exactly, too."""
+"""What is audited follows from a block that nobody could know when they posted."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from hydra_validator.audit.sampling import TOLERANCES, NotDrawnYetError, block_after, drawn, tolerance
+from hydra_validator.audit.sampling import NotDrawnYetError, block_after, drawn
 
 
 def test_the_seed_is_the_block_after_the_post() -> None:
@@ -31,10 +31,3 @@ def test_who_posts_a_step_twice_is_drawn_by_both_seeds() -> None:
 
     assert audited(b"first", b"second") == audited(b"first") | audited(b"second")
     assert {step for step in range(2000) if drawn([b"first"], step, "eve", 0.1, of="sum")} != audited(b"first")
-
-
-@pytest.mark.parametrize("precision", TOLERANCES)
-def test_the_tolerance_is_spread_between_its_bounds(precision: str) -> None:
-    least, greatest = TOLERANCES[precision]
-    found = [tolerance([b"seed"], step, "eve", (least, greatest)) for step in range(1000)]
-    assert least <= min(found) < 1.01 * least and 0.99 * greatest < max(found) <= greatest

@@ -1,0 +1,174 @@
+"""Comparison of a submitted gradient with a recomputed one (see docs/explanation/audit.md).
+
+Honest rounding error has no fixed bound: a ReLU input near zero may change sign, and a vanishing gradient suffers
+cancellation. The job's thresholds are therefore widened by the *sensitivity* of the batch: how far its gradient moves
+when the weights are perturbed by somewhat more than rounding error.
+"""
+
+import contextlib
+import hashlib
+import itertools
+import math
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Literal, NamedTuple
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from torch.nn import functional
+from torch.overrides import TorchFunctionMode
+
+from hydra_node.training.config.spec import Tolerance
+from hydra_node.training.data.samples import Samples
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.optim.optimizers import Vector
+
+# Largest relative change of a weight in a probe. In fp32 its effect is about 20 times that of rounding.
+PERTURBATION = {"fp32": 2.0**-16, "bf16": 2.0**-7}
+PROBES = 8  # a pair misses a ReLU flip with a probability of a few percent, so four pairs almost never do
+ACCEPT_MARGIN, REJECT_MARGIN = 2, 4  # multiples of the sensitivity that are added to the thresholds
+GROSS_ERROR = 0.25  # larger relative errors are first tested with fewer, larger perturbations
+GROSS_PROBES, GROSS_SCALE = 4, 32
+_MIN_NORM = 1e-25  # smaller gradients underflow in float32
+_BLOCK = 1 << 16
+
+Array = NDArray[np.floating]
+
+
+class Comparison(NamedTuple):
+    """The verdict on a gradient, and its relative L2 error."""
+
+    verdict: Literal["verified", "inconclusive", "contradicted"]
+    error: float
+
+
+def verify(model: FlatModel, batch: Samples, submitted: Vector, seed: bytes) -> Comparison:
+    """Judge a gradient. Clear cases are decided in the job's precision, all others in float64.
+
+    Args:
+        model: The job's model, holding the parameters that the gradient was computed at. Left unchanged.
+        batch: The samples that the gradient was computed on.
+        submitted: The gradient, of shape (model.size,).
+        seed: Selects the perturbations. Must be common to all auditors and unpredictable for trainers and sponsors.
+
+    Returns:
+        The verdict and the error.
+    """
+    spec = model.task.spec
+    replayed = model.gradient(batch).vector
+    error = relative_error(submitted, replayed)
+    if error <= spec.tolerance.accept / 2:
+        return Comparison("verified", error)
+    if error > GROSS_ERROR:
+        changes = probe(model, batch, replayed, seed, GROSS_SCALE * PERTURBATION[spec.precision])
+        bounds = (spec.tolerance.reject + REJECT_MARGIN * change for change in changes)
+        if all(error > 2 * bound for bound in itertools.islice(bounds, GROSS_PROBES)):
+            return Comparison("contradicted", error)
+    return Reference(model, batch, seed).compare(submitted, replayed, spec.tolerance)
+
+
+class Reference:
+    """The float64 gradient of a batch at the model's current parameters, on which all machines agree."""
+
+    def __init__(self, model: FlatModel, batch: Samples, seed: bytes) -> None:
+        device = "cpu" if model.device.type == "mps" else str(model.device)  # MPS has no float64
+        double = FlatModel.of(model.task, device, dtype=torch.float64)
+        double.load(model.vector())
+        double.micro_batch_size = model.micro_batch_size
+        self.gradient = _gradient(double, batch, 0)
+        self._probes = probe(double, batch, self.gradient, seed, PERTURBATION[model.task.spec.precision])
+        self._changes: list[float] = []
+
+    def sensitivity(self, probes: int = PROBES) -> float:
+        """Return the largest relative change of the gradient in the first `probes` probes, computed on demand."""
+        while len(self._changes) < probes:
+            self._changes.append(next(self._probes))
+        return max(self._changes[:probes], default=0.0)
+
+    def accepts(self, error: float, tolerance: Tolerance) -> bool:
+        """Return whether a relative error is within the accept threshold, using as few probes as possible."""
+        bounds = (tolerance.accept + ACCEPT_MARGIN * self.sensitivity(probes) for probes in range(PROBES + 1))
+        return any(error <= bound < math.inf for bound in bounds)
+
+    def compare(self, submitted: Vector, replayed: Vector, tolerance: Tolerance) -> Comparison:
+        """Judge `submitted`; `replayed` is this machine's gradient in the job's precision."""
+        error, own_error = relative_error(submitted, self.gradient), relative_error(replayed, self.gradient)
+        if self.accepts(error, tolerance):
+            return Comparison("verified", error)
+        # If this machine's own honest result fails, the probes have missed a source of error.
+        noise = self.sensitivity() if self.accepts(own_error, tolerance) else max(self.sensitivity(), 4 * own_error)
+        return Comparison("contradicted" if error > tolerance.reject + REJECT_MARGIN * noise else "inconclusive", error)
+
+
+def relative_error(vector: Array, reference: Array) -> float:
+    """Return the relative L2 distance, without model-sized temporaries; infinity if any element is not finite."""
+    difference = norm = 0.0
+    with np.errstate(invalid="ignore", over="ignore"):
+        for start in range(0, len(reference), _BLOCK):
+            block = reference[start : start + _BLOCK].astype(np.float64)
+            norm += float(np.square(block).sum())
+            difference += float(np.square(block - vector[start : start + _BLOCK]).sum())
+    return math.sqrt(difference) / max(math.sqrt(norm), _MIN_NORM) if math.isfinite(difference + norm) else math.inf
+
+
+def probe(model: FlatModel, batch: Samples, gradient: Array, seed: bytes, size: float) -> Iterator[float]:
+    """Yield the relative change of `gradient` under random relative perturbations of the weights of up to `size`.
+
+    Each perturbation is applied with both signs, so that one of the two crosses a nearby discontinuity.
+    """
+    for pair in itertools.count():
+        for sign in (1, -1):
+            with _perturbed(model.module, seed + bytes([pair]), sign * size):
+                change = relative_error(_gradient(model, batch, sign), gradient)
+            yield change
+
+
+@contextlib.contextmanager
+def _perturbed(module: torch.nn.Module, seed: bytes, size: float) -> Iterator[None]:
+    """Perturb all weights, frozen ones included: a rounded dot product is the exact one of perturbed weights."""
+    tensors = [tensor.data for tensor in (*module.parameters(), *module.buffers()) if tensor.is_floating_point()]
+    originals = [tensor.to("cpu", torch.float32, copy=True) for tensor in tensors]
+    # Unlike torch's generators, raw PCG64 output is the same on every machine.
+    stream = np.random.PCG64(int.from_bytes(hashlib.sha256(seed).digest()))
+    try:
+        for tensor in tensors:
+            noise = np.asarray(stream.random_raw(tensor.numel() // 4 + 1)).view(np.int16)[: tensor.numel()]
+            tensor.addcmul_(tensor, torch.from_numpy(noise).to(tensor).view(tensor.shape), value=size / 2**15)
+        yield
+    finally:
+        for tensor, original in zip(tensors, originals, strict=True):
+            tensor.copy_(original)
+
+
+def _gradient(model: FlatModel, batch: Samples, sign: int) -> Array:
+    # Halving the micro-batches makes room for float64, and exposes a model whose samples affect each other.
+    size = model.micro_batch_size
+    model.micro_batch_size = max(1, min(size, len(batch)) // 2)
+    try:
+        with _ProbeMode(next(model.module.parameters()).dtype, sign):
+            return model.gradient(batch).vector
+    finally:
+        model.micro_batch_size = size
+
+
+class _ProbeMode(TorchFunctionMode):
+    """Redirects casts to float32 (as in transformers' RMSNorm) to `dtype`, and perturbs the loss unless `sign` is 0."""
+
+    def __init__(self, dtype: torch.dtype, sign: int) -> None:
+        self._dtype = dtype
+        self._sign = sign
+
+    def __torch_function__(
+        self, func: Callable[..., Any], types: object, args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None
+    ) -> Any:
+        if func is torch.Tensor.float:
+            return args[0].to(self._dtype)
+        args = [self._dtype if value is torch.float32 else value for value in args]
+        kwargs = {name: self._dtype if value is torch.float32 else value for name, value in (kwargs or {}).items()}
+        result = func(*args, **kwargs)
+        if func is functional.cross_entropy and self._sign:
+            # The gradient p - 1 of a confident prediction inherits the absolute rounding error of the softmax sum,
+            # which no change of the weights reproduces. This term shifts the 1 instead.
+            kwargs.pop("label_smoothing", None)
+            return result + self._sign * 2.0**-22 * math.sqrt(args[0].shape[1]) * functional.nll_loss(*args, **kwargs)
+        return result
