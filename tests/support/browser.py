@@ -17,10 +17,12 @@ from typing import Any, TypeVar
 import pytest
 
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.campaigns.sponsor import Sponsor, read_reference
+from hydra_node.campaigns.reading import read_items
+from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.wallet.keystore import Wallet, WalletStore
+from hydra_node.datasets.items import pack
 from hydra_node.devnet import network_file
 from hydra_node.host import Host
 from tests.support.paths import ROOT
@@ -128,7 +130,7 @@ async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
     files = digits_files(world.folder)
     async with Host.start(world.folder / "sponsor" / "data") as host:
         sponsor = Sponsor(host, world.client("sponsor"), quiet)
-        reference = await sponsor.add(read_reference(files["reference"], SCHEMA))
+        reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
         policy = CampaignPolicy(
             title=TITLE,
             item_schema=SCHEMA,

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hydra_node.console import entry
+from hydra_node.console.data_options import ImageColumn, LabelColumn, SplitOption, TextColumn
 from hydra_node.console.options import (
     AnnounceOption,
     BootstrapOption,
@@ -109,6 +110,10 @@ def explain(
     file: Annotated[
         Path | None, typer.Option("--file", help="The submitted file, to recompute the item's signals and display it.")
     ] = None,
+    label: LabelColumn = "",
+    text: TextColumn = "",
+    image: ImageColumn = "",
+    split: SplitOption = "",
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
     bootstrap: BootstrapOption = [],  # noqa: B006  as above
@@ -121,6 +126,7 @@ def explain(
     from hydra_node.console import session
     from hydra_node.console.jobs import ephemeral_host
     from hydra_node.console.output import Output
+    from hydra_node.datasets.readers import ReadOptions
     from hydra_validator import published
     from hydra_validator.explanation import measures, verdict
 
@@ -132,7 +138,8 @@ def explain(
             facts = verdict(found, submission, item)
             if file is not None:
                 reference = await published.fetch_reference(host, found.policy)
-                facts |= measures(found, reference, submission, item, file)
+                options = ReadOptions(label=label, text=text, image=image, split=split)
+                facts |= measures(found, reference, submission, item, file, options=options)
         Output(as_json).details("item", facts)
 
     session.run(main())

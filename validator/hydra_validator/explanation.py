@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from hydra_node.datasets import items, tables
+from hydra_node.campaigns.reading import read_items
+from hydra_node.datasets import items
+from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_validator.published import Published
 from hydra_validator.scoring.explain import explain, picture
@@ -39,14 +41,20 @@ def verdict(found: Published, submission: int, item: int) -> dict[str, Any]:
 
 
 def measures(
-    found: Published, reference: Sequence[items.Item], submission: int, item: int, file: Path
+    found: Published,
+    reference: Sequence[items.Item],
+    submission: int,
+    item: int,
+    file: Path,
+    *,
+    options: ReadOptions | None = None,
 ) -> dict[str, Any]:
     """Recompute an item's signals and nearest reference items from the contributor's file.
 
     Raises NoSuchItemError when the file is not the one that was submitted.
     """
     schema = found.policy.item_schema
-    own = items.from_table(items.Schema.of(schema), tables.read_file(file, shape=schema.shape), file)
+    own = read_items(file, schema, options)
     if items.root([items.item_hash(each) for each in own]) != _entry(found, submission).items_root:
         raise NoSuchItemError(
             f"{file} does not match submission {submission}", remedy="pass the file that was submitted"

@@ -8,11 +8,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Literal, Self
 
+import msgspec
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
+from hydra_node.datasets import items
+from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError, first_validation_error
 
-MAX_POLICY_BYTES = 64 * 1024
+MAX_POLICY_BYTES = 1024 * 1024
 MIN_ITEMS = 12
 """Minimum valid items per submission. With fewer, items derived from other submissions cannot be detected."""
 
@@ -33,6 +36,20 @@ class ItemSchema(BaseModel):
         gt=0, allow_inf_nan=False, description="features are divided by this before training and scoring"
     )
     classes: int = Field(ge=2, le=100_000)
+    columns: tuple[dict[str, Any], ...] = Field(default=(), description="the named columns that items encode")
+
+    def typed_columns(self) -> tuple[Column, ...]:
+        """Return the input columns and the label column with its class names."""
+        return items.columns_of(self, msgspec.convert(self.columns, tuple[Column, ...]))
+
+    @model_validator(mode="after")
+    def _validate_columns(self) -> Self:
+        try:
+            if self.columns:
+                self.typed_columns()
+        except (HydraError, msgspec.ValidationError) as error:
+            raise ValueError(str(error)) from error
+        return self
 
 
 class CampaignPolicy(BaseModel):
@@ -92,7 +109,7 @@ class CampaignPolicy(BaseModel):
     def from_fields(cls, **fields: Any) -> CampaignPolicy:
         """Build a policy (`item_schema` may be a dict), or raise InvalidPolicyError naming the invalid field."""
         with _translate_errors():
-            return cls.model_validate(fields)
+            return cls.from_bytes(cls.model_validate(fields).to_bytes())
 
 
 @contextmanager

@@ -6,12 +6,11 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.keys import KeyExchange
-from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.campaigns.refund import finish, format_refund, refund
 from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.terms import EXIT_SECONDS, campaign_seconds, check_campaign, check_training, training_seconds
@@ -25,7 +24,7 @@ from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import POLL_SECONDS, EventStore, NotSeenOnChainError
 from hydra_node.chain.rewards.tree import RewardTree
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.datasets import dataset, items, tables
+from hydra_node.datasets import dataset, items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.storage.ipld.cid import Cid
@@ -42,12 +41,6 @@ class CampaignFailedError(HydraError):
 
 class OpeningFailedError(HydraError):
     """The reward was escrowed, but the campaign or job could not be opened."""
-
-
-def read_reference(path: Path, schema: ItemSchema) -> bytes:
-    """Read the sponsor's reference set and pack it as a payload. Raises UnreadableFileError."""
-    item_schema = items.Schema.of(schema)
-    return items.pack(item_schema, items.from_table(item_schema, tables.read_file(path, shape=item_schema.shape), path))
 
 
 class Sponsor:
@@ -245,6 +238,7 @@ class Sponsor:
             raise CampaignFailedError(f"campaign {campaign}: nothing was accepted", remedy=self._refund_hint(campaign))
         return dataset.Manifest(
             schema=items.Schema.of(policy.item_schema),
+            columns=policy.item_schema.typed_columns(),
             licence=" OR ".join(policy.licences),
             rule=scores.rule,
             entries=entries,

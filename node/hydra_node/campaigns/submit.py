@@ -27,7 +27,8 @@ from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import items, sealing, tables
+from hydra_node.datasets import items, sealing
+from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.storage.errors import StorageError
@@ -63,6 +64,8 @@ class PreparedSubmission:
     licence_hash: bytes
     consent_hash: bytes
     sealed: bool = False
+    notes: tuple[str, ...] = ()
+    """What was read, converted or left out, to show before the user commits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,14 +91,17 @@ async def fetch_policy(client: ChainClient, host: Host, history: EventStore, cam
     return CampaignPolicy.from_bytes(data, digest=bytes(opened[0].args["specHash"]))
 
 
-def prepare(policy: CampaignPolicy, path: Path, licence: str) -> PreparedSubmission:
+def prepare(policy: CampaignPolicy, path: Path, licence: str, options: ReadOptions | None = None) -> PreparedSubmission:
     """Read and pack the items of a file. Raises SubmissionRejectedError or StorageError."""
+    from hydra_node.campaigns.reading import read_items
+
     if licence not in policy.licences:
         raise SubmissionRejectedError(
             f"the campaign does not accept the license {licence!r}", expected=f"one of {', '.join(policy.licences)}"
         )
     schema = items.Schema.of(policy.item_schema)
-    found = items.from_table(schema, tables.read_file(path, shape=schema.shape), path)
+    notes: list[str] = []
+    found = read_items(path, policy.item_schema, options, notes.append)
     if len(found) > policy.max_items:
         raise SubmissionRejectedError(f"{path} has {len(found)} items", expected=f"at most {policy.max_items}")
     if len(found) < MIN_ITEMS:
@@ -112,6 +118,7 @@ def prepare(policy: CampaignPolicy, path: Path, licence: str) -> PreparedSubmiss
         licence_hash=hashlib.sha256(licence.encode()).digest(),
         consent_hash=hashlib.sha256(policy.consent.encode()).digest(),
         sealed=policy.sealed,
+        notes=tuple(notes),
     )
 
 

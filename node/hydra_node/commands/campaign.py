@@ -14,6 +14,16 @@ import typer
 from hydra_node.chain.amounts import format_hydra, parse_hydra
 from hydra_node.console import session
 from hydra_node.console.confirm import confirm
+from hydra_node.console.data_options import (
+    FORMATS,
+    ClassesOption,
+    DropColumns,
+    ImageColumn,
+    LabelColumn,
+    ScaleOption,
+    SplitOption,
+    TextColumn,
+)
 from hydra_node.console.jobs import (
     ESCROW_COLUMNS,
     FETCH_TIMEOUT,
@@ -46,7 +56,6 @@ from hydra_node.errors import HydraError
 if TYPE_CHECKING:
     from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.datasets.tables import Table
     from hydra_node.host import Host
 
 app = typer.Typer(no_args_is_help=True, help="Create and manage data campaigns.")
@@ -56,20 +65,24 @@ NumberArgument = Annotated[int, typer.Argument(min=1, help="Campaign ID.")]
 
 @app.command()
 def create(
-    reference: Annotated[
-        Path, typer.Option("--reference", help="Clean reference set for scoring: .npz, .csv, .jsonl or image folder.")
-    ],
+    reference: Annotated[Path, typer.Option("--reference", help=f"Clean, labeled reference set: {FORMATS}.")],
     reward: Annotated[str, typer.Option("--reward", help='Total reward to escrow, such as "1000 HYDRA".')],
     title: Annotated[str, typer.Option("--title", help="Short description of the requested data.")] = "labelled data",
-    classes: Annotated[int, typer.Option("--classes", min=2, help="Number of classes.")] = 10,
+    label: LabelColumn = "",
+    text: TextColumn = "",
+    image: ImageColumn = "",
+    drop: DropColumns = [],
+    split: SplitOption = "",
+    classes: ClassesOption = None,
     text_bytes: Annotated[
         int | None,
-        typer.Option("--text-bytes", min=1, help="Maximum text length in bytes. Default: the longest reference text."),
+        typer.Option("--text-bytes", min=1, help="Maximum text length in bytes. Default: twice the longest one."),
     ] = None,
-    scale: Annotated[
-        float | None,
-        typer.Option("--scale", help="Divide features by this value. Default: 255 for an image folder, otherwise 1."),
+    image_size: Annotated[
+        int | None,
+        typer.Option("--image-size", min=1, help="Resize images to this side. Default: the reference's, up to 128."),
     ] = None,
+    scale: ScaleOption = None,
     licence: Annotated[list[str], typer.Option("--license", "--licence", help="Accepted data license. Repeatable.")] = [
         "CC0-1.0"
     ],
@@ -82,7 +95,7 @@ def create(
     ] = None,
     price: Annotated[str, typer.Option("--price", help="Maximum reward per item. Default: no cap.")] = "",
     weight: Annotated[
-        list[str], typer.Option("--weight", help="Reward weight as CLASS=PERCENT, such as 3=50. Repeatable.")
+        list[str], typer.Option("--weight", help="Reward weight as CLASS=PERCENT, such as cat=50. Repeatable.")
     ] = [],
     bond: Annotated[str, typer.Option("--bond", help="Deposit per submission, returned on reveal.")] = "2 HYDRA",
     commit_seconds: Annotated[int, typer.Option("--commit-seconds", min=1, help="Length of the commit phase.")] = 3600,
@@ -125,11 +138,14 @@ def create(
     Example: hydra-node campaign create --reference clean.npz --reward "1000 HYDRA" --title "handwritten digits"
     """
     from hydra_node.campaigns.policy import CampaignPolicy
-    from hydra_node.campaigns.sponsor import Sponsor, read_reference
+    from hydra_node.campaigns.reading import infer_schema, to_items
+    from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.campaigns.terms import check_campaign
     from hydra_node.chain.bindings.structs import CampaignTerms
     from hydra_node.console import pixel_scale
-    from hydra_node.datasets import tables
+    from hydra_node.datasets import items
+    from hydra_node.datasets.readers import ReadOptions
+    from hydra_node.datasets.readers.table import open_table
 
     wei = positive_amount(reward)
     terms = CampaignTerms(
@@ -144,27 +160,25 @@ def create(
         relay_fee=parse_hydra(relay_fee),
         gas_pool=parse_hydra(gas_pool),
     )
-    table = tables.read_file(reference, shape=(text_bytes,) if text_bytes else None)
-    policy = CampaignPolicy.from_fields(
-        title=title,
-        item_schema={
-            "modality": _modality(reference, table),
-            "dtype": "u1" if table.features.dtype == "uint8" else "f4",
-            "shape": table.features.shape[1:],
-            "scale": (255 if reference.is_dir() else 1) if scale is None else scale,
-            "classes": classes,
-        },
-        reference="",
-        licences=tuple(licence),
-        consent=consent,
-        max_items=max_items,
-        max_items_each=max_items_each,
-        price_wei=positive_amount(price) if price else None,
-        weights=_parse_weights(weight),
-        civil=civil,
-        sealed=sealed,
-    )
-    packed = read_reference(reference, policy.item_schema)
+    output = Output(as_json)
+    read_options = ReadOptions(label, text, image, drop=tuple(drop), split=split, scale=scale, classes=classes)
+    with open_table(reference, read_options, output.note) as table:
+        schema = infer_schema(table, text_bytes=text_bytes, image_size=image_size)
+        policy = CampaignPolicy.from_fields(
+            title=title,
+            item_schema=schema,
+            reference="",
+            licences=tuple(licence),
+            consent=consent,
+            max_items=max_items,
+            max_items_each=max_items_each,
+            price_wei=positive_amount(price) if price else None,
+            weights=_parse_weights(weight, schema["columns"][-1].get("names", [])),
+            civil=civil,
+            sealed=sealed,
+        )
+        found = to_items(table, policy.item_schema)
+    packed = items.pack(policy.item_schema, found)
     options = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
     )
@@ -172,10 +186,7 @@ def create(
     # Sponsor repeats these checks; running them here makes the command fail before the prompt.
     check_campaign(client, terms, wei)
     require_tokens(client, wei)
-    output = Output(as_json)
-    if warning := pixel_scale.check_range(table.features, policy.item_schema.scale):
-        text = f"{warning}: set --scale to the maximum pixel value"
-        output.event("unusual_scale", text, scale=policy.item_schema.scale)
+    pixel_scale.warn(output, items.to_arrays(policy.item_schema, found[: pixel_scale.SAMPLE_ROWS])[0])
     confirm(f"Escrow {format_hydra(wei)} for '{title}'?", yes=yes, as_json=as_json)
 
     async def main() -> None:
@@ -191,22 +202,17 @@ def create(
     session.run(main())
 
 
-def _parse_weights(options: list[str]) -> dict[int, int]:
-    """Parse `--weight` values into percentages by class. Raises InvalidPolicyError."""
+def _parse_weights(options: list[str], classes: list[str]) -> dict[int, int]:
+    """Parse `--weight` values into percentages by class index. Raises InvalidPolicyError."""
     from hydra_node.campaigns.policy import InvalidPolicyError
 
-    found = [re.fullmatch(r"(\d{1,6})=(\d{1,3})", option) for option in options]
-    for option, match in zip(options, found, strict=True):
-        if match is None:
-            raise InvalidPolicyError(f"invalid --weight {option}", expected="CLASS=PERCENT, such as 3=50")
-    return {int(match[1]): int(match[2]) for match in found if match is not None}
-
-
-def _modality(reference: Path, table: Table) -> str:
-    """Infer the data modality from the reference set."""
-    if reference.suffix.lower() == ".jsonl":
-        return "text"
-    return "image" if table.features.dtype == "uint8" and table.features.ndim > 2 else "tabular"
+    weights = {}
+    for option in options:
+        match = re.fullmatch(r"(.+)=(\d{1,3})", option)
+        if match is None or match[1] not in classes:
+            raise InvalidPolicyError(f"invalid --weight {option}", expected="CLASS=PERCENT for a reference class")
+        weights[classes.index(match[1])] = int(match[2])
+    return weights
 
 
 _OFFLINE_HINT = (
@@ -367,6 +373,9 @@ def show(
             else:
                 fields.update(policy.model_dump(mode="json", exclude={"item_schema", "version"}))
                 fields.update(policy.item_schema.model_dump(mode="json"))
+                columns = policy.item_schema.typed_columns()
+                fields["columns"] = [f"{column.name!r}: {column.describe()}" for column in columns]
+                fields["class_names"] = next(list(column.names) for column in columns if column.role == "label")
         Output(as_json).details("campaign", fields)
 
     session.run(main())

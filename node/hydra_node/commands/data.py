@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -11,6 +12,14 @@ from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.commands import store
 from hydra_node.console import session
 from hydra_node.console.confirm import confirm
+from hydra_node.console.data_options import (
+    FORMATS,
+    ImageColumn,
+    LabelColumn,
+    LicenseOption,
+    SplitOption,
+    TextColumn,
+)
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     BootstrapOption,
@@ -28,6 +37,7 @@ from hydra_node.console.options import (
     wallet_address,
 )
 from hydra_node.console.output import Output
+from hydra_node.console.progress import waiting_for
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.projection import Projection
@@ -40,10 +50,12 @@ CampaignOption = Annotated[int, typer.Option("--campaign", min=1, help="Campaign
 @app.command()
 def submit(
     campaign: CampaignOption,
-    file: Annotated[
-        Path, typer.Option("--file", help="Data to submit: .npz (arrays X and y), .csv, .jsonl (text) or image folder.")
-    ],
-    licence: Annotated[str, typer.Option("--license", "--licence", help="License of the submitted data.")] = "CC0-1.0",
+    file: Annotated[Path, typer.Option("--file", help=f"Data to submit: {FORMATS}.")],
+    label: LabelColumn = "",
+    text: TextColumn = "",
+    image: ImageColumn = "",
+    split: SplitOption = "",
+    licence: LicenseOption = "CC0-1.0",
     wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Serve the data until it is scored.")] = True,
     claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim the reward once it is final.")] = True,
     wallet: WalletOption = "me",
@@ -66,12 +78,12 @@ def submit(
     Example: hydra-node data submit --campaign 1 --file my-digits.npz --licence CC0-1.0
     """
     from hydra_node.campaigns.submit import Submitter, prepare
-    from hydra_node.datasets import tables
+    from hydra_node.datasets.readers import ReadOptions
 
     options = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
     )
-    tables.read_file(file)  # Reject an invalid file before sending anything.
+    read_options = ReadOptions(label=label, text=text, image=image, split=split)
     client = options.client()
     output = Output(as_json)
 
@@ -79,7 +91,9 @@ def submit(
         async with options.host(client) as host:
             submitter = Submitter(host, client, options.secrets(), campaign, output.reporter())
             policy = await submitter.policy()
-            prepared = prepare(policy, file, licence)
+            with waiting_for(f"{file} to be read"):
+                prepared = await asyncio.to_thread(prepare, policy, file, licence, read_options)
+            output.note("\n".join(prepared.notes))
             bond = client.submissions.campaign(campaign).terms.bond
             sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
             question = (

@@ -5,13 +5,28 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from hydra_node.chain.amounts import pluralize
 from hydra_node.console import session
 from hydra_node.console.confirm import confirm
+from hydra_node.console.data_options import (
+    FORMATS,
+    ClassesOption,
+    CompletionColumn,
+    DropColumns,
+    EncodingOption,
+    ImageColumn,
+    LabelColumn,
+    LicenseOption,
+    MessagesColumn,
+    PromptColumn,
+    ScaleOption,
+    SplitOption,
+    TextColumn,
+)
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     BootstrapOption,
@@ -23,13 +38,13 @@ from hydra_node.console.options import (
     RpcOption,
     WalletOption,
     YesOption,
-    wallet_address,
 )
 from hydra_node.console.output import Output
 from hydra_node.console.progress import download_progress
 
 if TYPE_CHECKING:
     from hydra_node.campaigns.keyring import KeyRing
+    from hydra_node.datasets.sharded import Dataset
     from hydra_node.storage.ipld.cid import Cid
 
 app = typer.Typer(no_args_is_help=True, help="Create, inspect, download and version datasets.")
@@ -45,19 +60,20 @@ KEY_TIMEOUT = 30.0
 
 @app.command()
 def create(
-    file: Annotated[Path, typer.Argument(help="Input: .npz (arrays X and y), .csv, .jsonl (text) or image folder.")],
-    scale: Annotated[
-        float | None,
-        typer.Option("--scale", help="Divide features by this value. Default: 255 for an image folder, otherwise 1."),
-    ] = None,
-    classes: Annotated[
-        int | None, typer.Option("--classes", min=1, help="Number of classes. Default: inferred from the labels.")
-    ] = None,
-    licence: Annotated[
-        str, typer.Option("--license", "--licence", help="License of the data, such as CC0-1.0.")
-    ] = "none",
+    source: Annotated[str, typer.Argument(help=f"Input: {FORMATS}.")],
+    label: LabelColumn = "",
+    text: TextColumn = "",
+    image: ImageColumn = "",
+    prompt: PromptColumn = "",
+    completion: CompletionColumn = "",
+    messages: MessagesColumn = "",
+    drop: DropColumns = [],
+    split: SplitOption = "",
+    encoding: EncodingOption = "",
+    scale: ScaleOption = None,
+    classes: ClassesOption = None,
+    licence: LicenseOption = "none",
     wallet: WalletOption = "me",
-    keystore: KeystoreOption = None,
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -66,26 +82,42 @@ def create(
     The dataset is pinned in the local block store, and peers can read it while your node is running. `job create` with
     the same wallet serves it until the job is settled.
 
-    Example: hydra-node dataset create digits.npz --scale 16
+    Example: hydra-node dataset create reviews.csv --label stars
     """
     from hydra_node.console import pixel_scale
-    from hydra_node.datasets import local, tables
-    from hydra_node.storage.blockstore.store import BlockStore
+    from hydra_node.console.dataset_source import offline_ipfs
+    from hydra_node.datasets import features, local, sharded
+    from hydra_node.datasets.readers import ReadOptions
 
-    owner = wallet_address(keystore, wallet)
-    table = tables.read_file(file)
-    if scale is None:
-        scale = 255 if file.is_dir() else 1
-    schema, found = local.read_items(table, file, scale=scale, classes=classes)
     output = Output(as_json)
-    if warning := pixel_scale.check_range(table.features, scale):
-        text = f"{warning}: set --scale to the maximum pixel value"
-        output.event("unusual_scale", text, scale=scale)
-    store = BlockStore(NodeOptions(wallet, data_dir=data_dir).folder / "store")
-    cid = str(local.create(store, schema, found, owner, licence))
-    shape = list(schema.shape)
-    text = f"dataset {cid}: {pluralize(len(found), 'item')} of shape {shape}, classes: {schema.classes}"
-    output.event("created", text, cid=cid, items=len(found), shape=shape, classes=schema.classes)
+    options = ReadOptions(
+        label, text, image, prompt, completion, messages, tuple(drop), split, encoding, scale, classes
+    )
+    with offline_ipfs(NodeOptions(wallet, data_dir=data_dir)) as ipfs:
+        data = sharded.open_dataset(ipfs, local.create(ipfs, source, options, license_name=licence, report=output.note))
+        if data.columns[0].kind == "array":
+            sample = data.take(range(min(len(data), pixel_scale.SAMPLE_ROWS)))
+            pixel_scale.warn(output, features.to_features(data.columns, sample)[0])
+    output.event(
+        "created", f"dataset {data.cid}: {pluralize(len(data), 'item')}, {data.nbytes:,} bytes", **_summary(data)
+    )
+
+
+def _summary(data: Dataset) -> dict[str, Any]:
+    from hydra_node.datasets.columns import with_role
+    from hydra_node.datasets.features import feature_shape
+
+    labels, inputs = with_role(data.columns, "label"), with_role(data.columns, "input")
+    fixed = labels and all(column.shape or column.kind in ("number", "category") for column in inputs)
+    return {
+        "cid": str(data.cid),
+        "items": len(data),
+        "bytes": data.nbytes,
+        "shape": list(feature_shape(inputs, normalize=False)) if fixed else None,
+        "classes": len(labels[0].names) if labels else None,
+        "columns": [f"{column.name!r}: {column.role}, {column.describe()}" for column in data.columns],
+        "licence": data.license_name,
+    }
 
 
 @app.command()
@@ -101,25 +133,22 @@ def show(
 
     Example: hydra-node dataset show bafyrei...
     """
-    from hydra_node.console.dataset_source import fetch_manifest, open_source
+    from hydra_node.console.dataset_source import fetch_dataset, open_source
+    from hydra_node.datasets.sharded import CampaignDataset
 
     options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
 
     async def main() -> None:
         async with open_source(options, gateway) as content:
-            manifest = await fetch_manifest(content, dataset)
+            data = await fetch_dataset(content, dataset)
         output = Output(as_json)
-        fields = {
-            "cid": dataset,
-            "version": manifest.version,
-            "previous": str(manifest.previous) if manifest.previous else None,
-            "items": len(manifest),
-            "shape": list(manifest.schema.shape),
-            "classes": manifest.schema.classes,
-            "licence": manifest.licence,
-            "rule": manifest.rule,
-        }
-        output.details("dataset", fields)
+        if not isinstance(data, CampaignDataset):
+            output.details("dataset", _summary(data))
+            return
+        manifest = data.manifest
+        previous = str(manifest.previous) if manifest.previous else None
+        history = {"version": manifest.version, "previous": previous, "rule": manifest.rule}
+        output.details("dataset", _summary(data) | history)
         columns = ("submission", "contributor", "items", "lowest_score", "highest_score", "payload")
         rows = [
             (each.submission, each.contributor, len(each.accepted), min(each.scores), max(each.scores), each.payload)
@@ -162,7 +191,7 @@ def diff(
 @app.command()
 def pull(
     dataset: DatasetArgument,
-    out: Annotated[Path, typer.Option("--out", help="Output .npz file, with arrays X (unscaled) and y.")],
+    out: Annotated[Path, typer.Option("--out", help="Output file: .parquet, or .npz with arrays X (unscaled) and y.")],
     gateway: GatewayOption = "",
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -173,19 +202,23 @@ def pull(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Download, verify and pin a dataset, and save it as .npz.
+    """Download, verify and pin a dataset, and save it as Parquet or .npz.
 
     The keys of a sealed dataset are requested with your wallet. A public dataset requires no wallet.
 
     Example: hydra-node dataset pull bafyrei... --out digits.npz
     """
     from hydra_node.console.dataset_source import key_ring, open_source
-    from hydra_node.datasets.dataset import write_npz
+    from hydra_node.datasets import local, sharded
+    from hydra_node.datasets.errors import InvalidDataError
     from hydra_node.storage.disk import atomic_create
     from hydra_node.storage.ipld.cid import Cid
 
     options = NodeOptions(wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap))
     cid = Cid.parse(dataset)
+    export = {".parquet": local.export_parquet, ".npz": local.export_npz}.get(out.suffix.lower())
+    if export is None:
+        raise InvalidDataError(f"cannot write {out}", expected="a name that ends in .parquet or .npz")
     ring = key_ring(options)
 
     async def main() -> None:
@@ -193,7 +226,9 @@ def pull(
             if not gateway:
                 await _download(options, cid, ring)
             async with open_source(options, gateway) as content:
-                count = await asyncio.to_thread(write_npz, content, cid, temp_path, ring.get_keys)
+                data = await asyncio.to_thread(sharded.open_dataset, content, cid, get_keys=ring.get_keys)
+                await asyncio.to_thread(export, data, temp_path)
+        count = len(data)
         Output(as_json).event(
             "pulled", f"{pluralize(count, 'item')} written to {out}", cid=dataset, items=count, path=str(out)
         )
@@ -203,21 +238,24 @@ def pull(
 
 async def _download(options: NodeOptions, dataset: Cid, ring: KeyRing) -> None:
     """Pin a dataset in the local block store and fetch the keys of its sealed entries."""
-    from hydra_node.console.dataset_source import fetch_manifest, local_ipfs
+    from hydra_node.console.dataset_source import fetch_dataset, local_ipfs
     from hydra_node.datasets.dataset import locked_entries
+    from hydra_node.datasets.sharded import CampaignDataset
     from hydra_node.storage.blockstore.store import BlockStore
 
     async with local_ipfs(options) as ipfs:
-        manifest = await fetch_manifest(ipfs, str(dataset))
+        data = await fetch_dataset(ipfs, str(dataset))
         async with download_progress(BlockStore(options.folder / "store")):
             await asyncio.to_thread(partial(ipfs.pin, dataset, timeout=PULL_TIMEOUT))
-        locked = await asyncio.to_thread(locked_entries, ipfs, manifest, ring.get_keys)
+        if not isinstance(data, CampaignDataset):
+            return
+        locked = await asyncio.to_thread(locked_entries, ipfs, data.manifest, ring.get_keys)
     if locked:
         from hydra_node.campaigns.keys import KeyExchange
 
         client = options.client()
         async with options.host(client) as host:
-            await KeyExchange(host, client).unlock(manifest, KEY_TIMEOUT)
+            await KeyExchange(host, client).unlock(data.manifest, KEY_TIMEOUT)
 
 
 @app.command()

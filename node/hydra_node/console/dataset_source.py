@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.chain.contracts.client import ChainClient
@@ -13,6 +14,7 @@ from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.progress import waiting_for
 from hydra_node.datasets.dataset import ContentSource, Manifest, load_manifest
 from hydra_node.datasets.errors import KeyMissingError
+from hydra_node.datasets.sharded import Dataset, open_dataset
 from hydra_node.host import read_api_address
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.storage.blockstore.store import BlockStore
@@ -20,6 +22,7 @@ from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.storage.kubo.gateway import Gateway
+from hydra_node.storage.kubo.server import KuboRpcServer
 
 
 @contextlib.asynccontextmanager
@@ -47,8 +50,27 @@ async def local_ipfs(options: NodeOptions, client: ChainClient | None = None) ->
         yield ipfs
 
 
+@contextlib.contextmanager
+def offline_ipfs(options: NodeOptions) -> Iterator[IpfsClient]:
+    """Serve the local block store, without peers, from a thread. The caller can block, and Ctrl-C interrupts it."""
+    server = KuboRpcServer(BlockStore(options.folder / "store"), None)
+    with asyncio.Runner() as runner, contextlib.ExitStack() as stack:
+        runner.run(server.start())
+        stack.callback(lambda: runner.run(server.close()))
+        loop = runner.get_loop()
+        stack.enter_context(ThreadPoolExecutor(1)).submit(loop.run_forever)
+        stack.callback(loop.call_soon_threadsafe, loop.stop)
+        yield stack.enter_context(IpfsClient(server.api))
+
+
+async def fetch_dataset(content: ContentSource, dataset: str) -> Dataset:
+    """Open any dataset by CID. Raises InvalidCidError, MalformedManifestError."""
+    with waiting_for("a peer to provide the dataset"):
+        return await asyncio.to_thread(open_dataset, content, Cid.parse(dataset))
+
+
 async def fetch_manifest(content: ContentSource, dataset: str) -> Manifest:
-    """Fetch a dataset's manifest by CID. Raises InvalidCidError, MalformedManifestError."""
+    """Fetch a campaign dataset's manifest by CID. Raises InvalidCidError, MalformedManifestError."""
     with waiting_for("a peer to provide the dataset"):
         return await asyncio.to_thread(load_manifest, content, Cid.parse(dataset))
 

@@ -81,6 +81,10 @@ class Output:
             table.add_row(*(escape(format_value(name, cell)) for name, cell in zip(columns, row, strict=True)))
         Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
+    def note(self, text: str) -> None:
+        """Print a line of information. In JSON mode it goes to stderr, so that stdout holds only events."""
+        typer.echo(text, err=self.as_json)
+
     def reporter(self) -> Callable[[str, str, dict[str, Any]], None]:
         """Return a progress callback that takes (kind, text, fields)."""
         return lambda kind, text, fields: self.event(kind, text, **fields)

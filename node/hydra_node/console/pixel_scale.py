@@ -6,8 +6,17 @@ from typing import Any
 
 from numpy.typing import NDArray
 
+from hydra_node.console.output import Output
+
+SAMPLE_ROWS = 256
 MIN_PEAK = 0.1
 """If the brightest pixel is below this value, the images were probably scaled twice."""
+
+
+def warn(output: Output, features: NDArray[Any]) -> None:
+    """Suggest `--scale` if the scaled `features` are images outside the usual range."""
+    if warning := check_range(features):
+        output.event("unusual_scale", f"{warning}: set --scale to the maximum pixel value")
 
 
 def check_range(features: NDArray[Any], scale: float = 1.0) -> str:

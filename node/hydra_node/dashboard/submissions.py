@@ -48,6 +48,7 @@ class StoredSubmission:
     sealed: int
     salt: bytes
     commitment: bytes
+    notes: str = ""
 
     @property
     def key(self) -> str:
@@ -100,6 +101,7 @@ class Submissions:
             sealed=int(prepared.sealed),
             salt=salt,
             commitment=commitment,
+            notes="; ".join(prepared.notes).replace(str(path), path.name),
         )
         return await asyncio.to_thread(self._save, stored)
 
@@ -133,6 +135,7 @@ def _row(stored: StoredSubmission, snapshot: Snapshot) -> dict[str, Any]:
         "key": stored.key,
         "campaign": stored.campaign,
         "file": stored.file,
+        "notes": stored.notes,
         "items": stored.item_count,
         "size": stored.size,
         "cid": stored.cid,

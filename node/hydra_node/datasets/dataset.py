@@ -1,4 +1,4 @@
-"""Dataset manifests and in-memory loading.
+"""Manifests of campaign datasets, and in-memory loading.
 
 A manifest is a dag-cbor node that lists accepted items and links to their payloads and to the previous version, so
 pinning it retains the data and its history. A given CID yields the same arrays in the same order on every machine.
@@ -8,7 +8,6 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -20,7 +19,6 @@ from hydra_node.datasets.columns import Column, to_node
 from hydra_node.datasets.errors import KeyMissingError, MalformedManifestError, MalformedSubmissionError
 from hydra_node.datasets.items import Schema
 from hydra_node.datasets.sealing import Keys
-from hydra_node.storage.disk import atomic_write
 from hydra_node.storage.errors import MalformedNodeError
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid, Codec
@@ -116,7 +114,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     def from_node(cls, node: dag.Node) -> "Manifest":
         """Parse and validate a dag-cbor node. Raises MalformedManifestError."""
         if not isinstance(node, dict) or node.get("format") != _FORMAT:
-            raise MalformedManifestError("not a dataset manifest", expected=f'format "{_FORMAT}"')
+            raise MalformedManifestError("not a dataset manifest from a campaign", expected=f'format "{_FORMAT}"')
         fields = {key: value for key, value in node.items() if key != "format"}
         try:
             manifest = msgspec.convert(fields, cls, dec_hook=_decode_cid)
@@ -223,20 +221,6 @@ def load(
         [(entry.submission, index) for entry in manifest.entries for index in entry.accepted], dtype=np.int64
     )
     return Dataset(features, labels, origins.reshape(-1, 2), manifest, cid)
-
-
-def write_npz(client: ContentSource, cid: Cid, path: Path, get_keys: KeyLookup) -> int:
-    """Export a dataset as arrays `X` (unscaled) and `y` for `tables.read_file`, and return the item count."""
-    manifest = load_manifest(client, cid)
-    found = [item for entry in manifest.entries for item in load_entry(client, manifest.schema, entry, get_keys)]
-    raw = np.frombuffer(b"".join(item.features for item in found), items.numpy_dtype(manifest.schema))
-    with atomic_write(path) as file:
-        np.savez(
-            file,
-            X=raw.reshape((len(found), *manifest.schema.shape)),
-            y=np.array([item.label for item in found], dtype=np.int64),
-        )
-    return len(found)
 
 
 def locked_entries(client: ContentSource, manifest: Manifest, get_keys: KeyLookup) -> list[Entry]:

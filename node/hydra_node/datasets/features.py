@@ -29,6 +29,12 @@ def feature_shape(columns: Sequence[Column], *, normalize: bool = True) -> tuple
     return shapes[0] if len(shapes) == 1 else (sum(map(math.prod, shapes)),)
 
 
+def raw_dtype(columns: Sequence[Column]) -> str:
+    """Return "u1" if the features are bytes before normalization, otherwise "f4"."""
+    inputs = with_role(columns, "input")
+    return "u1" if all(column.kind in ("image", "text") or column.dtype == "uint8" for column in inputs) else "f4"
+
+
 def to_features(
     columns: Sequence[Column], rows: Sequence[Row], *, normalize: bool = True
 ) -> tuple[NDArray[np.float32], NDArray[np.int64]]:

@@ -12,7 +12,6 @@ import math
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, NamedTuple, Protocol, cast
 
 import numpy as np
@@ -21,14 +20,8 @@ from numpy.typing import NDArray
 from hydra_node.datasets import merkle
 from hydra_node.datasets.columns import Column, check_columns
 from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
-from hydra_node.datasets.tables import Table, read_file
-from hydra_node.storage.errors import MalformedNodeError, UnreadableFileError
+from hydra_node.storage.errors import MalformedNodeError
 from hydra_node.storage.ipld import dag
-
-__all__ = [
-    "Item", "Payload", "Schema", "SchemaLike", "check", "from_arrays", "from_table", "item_hash", "pack",
-    "read_file", "root", "to_arrays", "unpack",
-]  # fmt: skip
 
 MAX_ITEMS = 100_000
 MAX_PAYLOAD_BYTES = 256 * 1024 * 1024
@@ -256,11 +249,3 @@ def from_arrays(schema: SchemaLike, features: NDArray[Any], labels: NDArray[Any]
     items = tuple(Item(row.tobytes(), int(label)) for row, label in zip(stored, labels, strict=True))
     check(schema, items)
     return items
-
-
-def from_table(schema: SchemaLike, table: Table, path: Path) -> tuple[Item, ...]:
-    """Convert a table read from `path` to items. Raises UnreadableFileError on a schema mismatch."""
-    try:
-        return from_arrays(schema, table.features, table.labels)
-    except MalformedSubmissionError as error:
-        raise UnreadableFileError(f"{path}: {error.what}", expected=error.expected, remedy=error.remedy) from error

@@ -1,90 +1,88 @@
-"""Unscored datasets created from a local file, without a campaign."""
+"""Import and export of datasets, without a campaign."""
 
-import hashlib
-import io
-from collections.abc import Iterator, Sequence
+import json
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
 
-from hydra_node.datasets import items
-from hydra_node.datasets.dataset import HASH_BYTES, Entry, Manifest
-from hydra_node.datasets.errors import MalformedSubmissionError
-from hydra_node.datasets.items import Item, Schema
-from hydra_node.datasets.tables import Table
-from hydra_node.storage.blockstore.batch import Batch
-from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import TooLargeError, UnreadableFileError
-from hydra_node.storage.ipld import dag, unixfs
-from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.datasets import features, sharded
+from hydra_node.datasets.columns import Column, Row
+from hydra_node.datasets.readers import ReadOptions, Report
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
 
-RULE = "unscored"
-_FRAME_BYTES = 16
-"""Upper bound on the encoding overhead per item."""
+_BATCH_BYTES = 4 * 1024 * 1024
+_EXPORT_TYPES = {
+    "text": pa.string(),
+    "messages": pa.list_(pa.struct({"role": pa.string(), "content": pa.string()})),
+    "image": pa.struct({"bytes": pa.binary(), "path": pa.string()}),
+    "number": pa.float64(),
+    "category": pa.int64(),
+    "tokens": pa.list_(pa.int32()),
+}
 
 
-def create(store: BlockStore, schema: Schema, samples: Sequence[Item], owner: str, licence: str) -> Cid:
-    """Store and pin items as a dataset contributed by the address `owner`, and return the manifest CID.
+def create(ipfs: IpfsClient, source: str, options: ReadOptions, *, license_name: str, report: Report) -> Cid:
+    """Stream a file, folder, archive or hub dataset into a pinned dataset and return its CID.
 
-    Raises TooLargeError if the manifest exceeds one block, QuotaExceededError, or MalformedManifestError.
+    Args:
+        ipfs: The node that stores the dataset.
+        source: A path, or `OWNER/NAME[:CONFIG]` on the Hugging Face Hub.
+        options: Overrides for what is otherwise inferred.
+        license_name: License of the data.
+        report: Receives progress and a description of what was read or left out.
+
+    Raises:
+        InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
     """
-    with store.batch() as batch:
-        entries = []
-        for number, part in enumerate(_shards(schema, samples)):
-            payload = unixfs.import_file(io.BytesIO(items.pack(schema, part)), batch.put)
-            entries.append(_entry(payload, number, len(part), owner, licence))
-        manifest = Manifest(schema=schema, licence=licence, rule=RULE, entries=tuple(entries))
-        return _store_manifest(batch, manifest, len(samples))
+    with open_table(source, options, report) as table:
+        columns = table.infer_columns()
+        rows = (row for _, row in table.rows(columns))
+        return sharded.write(ipfs, tuple(columns.values()), rows, license_name=license_name)
 
 
-def read_items(table: Table, path: Path, *, scale: float, classes: int | None) -> tuple[Schema, tuple[Item, ...]]:
-    """Infer the most compact schema for a table read from `path` and return it with the items.
-
-    If `classes` is None, it is inferred from the labels. Raises UnreadableFileError.
-    """
-    try:
-        schema = Schema(
-            "u1" if _fits_uint8(table) else "f4",
-            table.features.shape[1:],
-            scale,
-            max(1, int(table.labels.max()) + 1) if classes is None else classes,
-        )
-    except MalformedSubmissionError as error:
-        raise UnreadableFileError(f"{path}: {error.what}", expected=error.expected) from error
-    return schema, items.from_table(schema, table, path)
+def export_npz(data: sharded.Dataset, path: Path) -> None:
+    """Write unscaled features `X` and class indices `y`, which must fit in memory."""
+    parts = [features.to_features(data.columns, rows, normalize=False) for rows in _batches(data)]
+    x, y = map(np.concatenate, zip(*parts, strict=True))
+    with path.open("wb") as file:
+        np.savez(file, X=x.astype(features.raw_dtype(data.columns), copy=False), y=y)
 
 
-def _fits_uint8(table: Table) -> bool:
-    values = table.features
-    return values.dtype == np.uint8 or bool(((values >= 0) & (values <= 255) & (values == np.rint(values))).all())
+def export_parquet(data: sharded.Dataset, path: Path) -> None:
+    """Stream a dataset to one Parquet file, with images and class names in the Hugging Face layout."""
+    declared: dict[str, Any] = {c.name: {"_type": "ClassLabel", "names": c.names} for c in data.columns if c.names}
+    declared |= {column.name: {"_type": "Image"} for column in data.columns if column.kind == "image"}
+    metadata = {"huggingface": json.dumps({"info": {"features": declared}})}
+    schema = pa.schema({column.name: _export_type(column) for column in data.columns}, metadata)
+    with pq.ParquetWriter(path, schema) as writer:
+        for rows in _batches(data):
+            writer.write_table(
+                pa.table({n: [_export_value(row[n]) for row in rows] for n in schema.names}, schema=schema)
+            )
 
 
-def _shards(schema: Schema, samples: Sequence[Item]) -> Iterator[Sequence[Item]]:
-    """Split items into shards that each fit in one payload."""
-    shard_size = min(items.MAX_ITEMS, items.MAX_PAYLOAD_BYTES // (items.item_bytes(schema) + _FRAME_BYTES))
-    for start in range(0, len(samples), shard_size):
-        yield samples[start : start + shard_size]
+def _batches(data: sharded.Dataset) -> Iterator[list[Row]]:
+    size = min(10_000, 1 + _BATCH_BYTES * len(data) // (1 + data.nbytes))
+    for start in range(0, max(1, len(data)), size):
+        yield data.take(range(len(data))[start : start + size])
 
 
-def _entry(payload: Cid, number: int, count: int, owner: str, licence: str) -> Entry:
-    """Build a shard's entry. Campaign submission IDs start at 2**32, so `number` cannot collide with one."""
-    return Entry(
-        payload=payload,
-        contributor=owner,
-        submission=number,
-        licence_hash=hashlib.sha256(licence.encode()).digest(),
-        consent_hash=bytes(HASH_BYTES),
-        accepted=tuple(range(count)),
-        scores=(0,) * count,
-    )
+def _export_type(column: Column) -> Any:
+    if column.kind != "array":
+        return _EXPORT_TYPES[column.kind]
+    nested = pa.type_for_alias(column.dtype)
+    for _ in column.shape:
+        nested = pa.list_(nested)
+    return nested
 
 
-def _store_manifest(batch: Batch, manifest: Manifest, count: int) -> Cid:
-    data = dag.encode(manifest.to_node())
-    cid = Cid.of(Codec.DAG_CBOR, data)
-    try:
-        batch.put(cid, data)
-    except TooLargeError:
-        raise TooLargeError(f"{count} items do not fit in one manifest", remedy="split the dataset") from None
-    batch.pin(cid)
-    return cid
+def _export_value(value: Any) -> Any:
+    if isinstance(value, bytes):
+        return {"bytes": value}
+    return value.tolist() if isinstance(value, np.ndarray) else value

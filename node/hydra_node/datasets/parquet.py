@@ -4,6 +4,7 @@ Numbers are float64 (NaN if missing), categories int32 (-1 if missing), messages
 little-endian bytes. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
 """
 
+import io
 import math
 import re
 from collections.abc import Sequence
@@ -72,15 +73,17 @@ class Shard:
 
     def __init__(self, columns: Sequence[Column], data: bytes, count: int) -> None:
         try:
-            file = pq.ParquetFile(pa.BufferReader(data), thrift_container_size_limit=MAX_COLUMNS + 1, pre_buffer=False)
+            footer = pq.ParquetFile(pa.BufferReader(data), thrift_container_size_limit=MAX_COLUMNS + 1).metadata
+            if footer.num_row_groups != 1 or not footer.num_rows == count <= MAX_SHARD_ROWS:
+                raise ValueError("wrong number of rows")
+            file = pq.ParquetFile(_CheckedPages(data, count), metadata=footer, pre_buffer=False)
             if not file.schema_arrow.equals(_schema(columns)):
                 raise ValueError("its columns differ from the manifest")
-            _check_pages(file.metadata, data, count)
-            table = file.read(use_threads=False)
+            table = next(file.iter_batches(count, use_threads=False))
             if len(table) != count:
                 raise ValueError("wrong number of rows")
-            self._columns = [(column, _cells(column, table[i].chunk(0))) for i, column in enumerate(columns)]
-        except (ValueError, OSError, IndexError, NotImplementedError) as error:
+            self._columns = [(column, _cells(column, table[i])) for i, column in enumerate(columns)]
+        except (ValueError, OSError, StopIteration, NotImplementedError) as error:
             raise MalformedManifestError(f"invalid dataset shard: {error}") from error
         objects = sum(8 if column.kind in _SCALARS else count + 8 for column in columns)
         self.nbytes: int = table.get_total_buffer_size() + objects * _OBJECT_BYTES
@@ -97,17 +100,25 @@ def _schema(columns: Sequence[Column]) -> Any:
     return pa.schema(pa.field(c.name, _TYPES.get(c.kind, pa.binary()), c.kind not in _SCALARS) for c in columns)
 
 
-def _check_pages(metadata: Any, data: bytes, count: int) -> None:
-    if metadata.num_row_groups != 1 or not (group := metadata.row_group(0)).num_rows == count <= MAX_SHARD_ROWS:
-        raise ValueError("wrong number of rows")
-    total = 0
-    for chunk in map(group.column, range(metadata.num_columns)):
-        header = _PAGE_HEADER.match(data, chunk.data_page_offset)
-        if header is None or chunk.has_dictionary_page or not _varint(header[3]) == chunk.num_values == count:
+class _CheckedPages(io.BytesIO):
+    """A file that validates each column chunk as pyarrow reads it.
+
+    Locating the chunks in advance is unsafe: `RowGroupMetaData.column` aborts the process on some corrupt footers.
+    """
+
+    def __init__(self, data: bytes, count: int) -> None:
+        super().__init__(data)
+        self._count, self._total = count, 0
+
+    def read(self, size: int | None = -1) -> bytes:
+        chunk = super().read(size)
+        header = _PAGE_HEADER.match(chunk)
+        if header is None or header.end() + _varint(header[2]) != len(chunk) or _varint(header[3]) != self._count:
             raise ValueError("a column is not a single plain-encoded page")
-        total += max(_varint(header[1]), _varint(header[2]), count * _OBJECT_BYTES // 8)
-    if total > MAX_SHARD_BYTES:
-        raise ValueError(f"it expands to {total:,} bytes")
+        self._total += max(_varint(header[1]), len(chunk), 8 * self._count)
+        if self._total > MAX_SHARD_BYTES:
+            raise ValueError(f"it expands to more than {MAX_SHARD_BYTES:,} bytes")
+        return chunk
 
 
 def _varint(data: bytes) -> int:

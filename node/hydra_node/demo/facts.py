@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.scores import read_scores
 from hydra_node.chain.contracts.client import ChainClient
@@ -18,7 +20,6 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.record import StepRecord
-from hydra_node.datasets import tables
 from hydra_node.datasets.dataset import load_manifest
 from hydra_node.errors import HydraError
 from hydra_node.storage.errors import ContentNotFoundError
@@ -265,9 +266,9 @@ def final_checkpoints(sources: Sources, segments: Mapping[str, Sequence[SegmentD
 
 def test_samples(ipfs: IpfsClient, spec: TrainingSpec, path: Path) -> Samples:
     """Load the sponsor's private test set, scaled like the job's dataset."""
-    table = tables.read_file(path)
     scale = load_manifest(ipfs, Cid.parse(spec.dataset)).schema.scale
-    return for_spec(spec, table.features / scale, table.labels)
+    with np.load(path) as arrays:
+        return for_spec(spec, arrays["X"] / scale, arrays["y"])
 
 
 def _has_code(rpc: Rpc, address: str) -> bool:

@@ -8,10 +8,12 @@ import pytest
 
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.campaigns.reading import read_items
 from hydra_node.campaigns.revocation import forget_submission
-from hydra_node.campaigns.sponsor import Sponsor, read_reference
+from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.campaigns.submit import Submitter, prepare
 from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets.items import pack
 from hydra_node.host import Host
 from tests.support.validator.validators import HYDRA, TERMS, World, digits_files, eventually, quiet, running_world
 
@@ -29,7 +31,7 @@ async def test_other_unrevealed_submissions_keep_their_keys_and_data(world: Worl
     secrets, events = SecretStore(world.folder / "secrets"), []
     async with Host.start(world.folder / "node") as host:
         sponsor = Sponsor(host, world.client("sponsor"), quiet)
-        reference = await sponsor.add(read_reference(files["reference"], SCHEMA))
+        reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
         policy = CampaignPolicy(
             title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",),
             consent="I agree.", max_items=1000, sealed=True,

@@ -396,7 +396,7 @@ def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_pa
     )
     assert "is open" in output
     asked = hydra("campaign", "create", "--reference", reference(tmp_path), "--reward", "50 HYDRA")
-    assert "pixels range from 0 to 16" in asked.stdout.splitlines()[0] and "--scale" in asked.stdout
+    assert "pixels range from 0 to 16" in asked.stdout.partition("Escrow")[0] and "--scale" in asked.stdout
 
 
 # --- folders, keystores, keys ---------------------------------------------------------------------------------------

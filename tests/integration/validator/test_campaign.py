@@ -16,11 +16,13 @@ import pytest
 from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.campaigns.sponsor import Sponsor, read_reference
+from hydra_node.campaigns.reading import read_items
+from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.campaigns.submit import Submitter, prepare
 from hydra_node.chain.enums import Role, State
 from hydra_node.chain.rpc.clock import wait_until
 from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets.items import pack
 from hydra_node.host import Host
 from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.published import fetch
@@ -88,7 +90,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
             await validator.wait_for("staked")
         sponsor_client = world.client("sponsor")
         sponsor = Sponsor(host, sponsor_client, quiet)
-        reference = await sponsor.add(read_reference(files["reference"], SCHEMA))
+        reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
         policy = CampaignPolicy(
             title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",),
             consent="I agree.", max_items=1000,

@@ -17,12 +17,14 @@ import pytest
 from hydra_node.campaigns.keyring import KeyRing
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.campaigns.reading import read_items
 from hydra_node.campaigns.revocation import forget_submission
-from hydra_node.campaigns.sponsor import Sponsor, read_reference
+from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.campaigns.submit import Submitter, prepare
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import dataset, sealing
 from hydra_node.datasets.errors import KeyMissingError
+from hydra_node.datasets.items import pack
 from hydra_node.host import Host
 from tests.support.validator.validators import HYDRA, TERMS, World, digits_files, eventually, quiet, running_world
 
@@ -44,7 +46,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         for name in ("validator-a", "validator-b"):
             await world.validator(name, bootstrap[0]).wait_for("staked")
         sponsor = Sponsor(host, world.client("sponsor"), quiet)
-        reference = await sponsor.add(read_reference(files["reference"], SCHEMA))
+        reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
         policy = CampaignPolicy(
             title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",),
             consent="I agree.", max_items=1000, sealed=True,

@@ -3,8 +3,12 @@
 import io
 from pathlib import Path
 
+from PIL import Image
+
+from hydra_node.datasets import local, sharded
 from hydra_node.datasets.dataset import Entry
 from hydra_node.datasets.items import Item, Schema
+from hydra_node.datasets.readers import ReadOptions
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld import dag, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
@@ -43,6 +47,35 @@ class Memory:
 
     def get_node(self, cid: Cid) -> dag.Node:
         return dag.decode(self.blocks[cid])
+
+
+def write_files(folder: Path, files: dict[str, str | bytes]) -> Path:
+    """Write `files` and return the path of the only one, or else `folder`."""
+    for name, data in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(data.encode() if isinstance(data, str) else data)
+    return folder / name if len(files) == 1 and "/" not in name else folder
+
+
+def picture(color="red", size=(8, 8), mode="RGB", kind="PNG") -> bytes:
+    Image.new(mode, size, color).save(file := io.BytesIO(), kind)
+    return file.getvalue()
+
+
+def create(source, **options) -> tuple[sharded.Dataset, str]:
+    """Return the dataset created from `source` and the text that was reported."""
+    ipfs, lines = Memory(), []
+    cid = local.create(ipfs, str(source), ReadOptions(**options), license_name="MIT", report=lines.append)
+    return sharded.open_dataset(ipfs, cid), "\n".join(lines)
+
+
+def named_values(data: sharded.Dataset) -> dict[str, list]:
+    """Return the values of the used columns, with categories by name."""
+    return {
+        c.name: [c.names[row[c.name]] if c.names and row[c.name] is not None else row[c.name] for row in data]
+        for c in data.columns
+        if c.role != "unused"
+    }
 
 
 def item_of(n: int) -> Item:

@@ -6,13 +6,14 @@ import hashlib
 from pathlib import Path
 
 import msgspec
+import numpy as np
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.datasets import dataset, items, tables
+from hydra_node.datasets import dataset, items
 from hydra_node.host import Host
 from hydra_node.jobs import registration
 from hydra_node.p2p.identity import Identity
@@ -25,8 +26,8 @@ SCHEMA = items.Schema("u1", (8, 8), 16.0, 10)
 
 
 def publish_dataset(host: Host, file: Path) -> str:
-    table = tables.read_file(file)
-    found = items.from_arrays(SCHEMA, table.features, table.labels)
+    with np.load(file) as arrays:
+        found = items.from_arrays(SCHEMA, arrays["X"], arrays["y"])
     payload = host.ipfs.add(items.pack(SCHEMA, found))
     entry = dataset.Entry(
         payload=payload, contributor="0x" + "00" * 20, submission=1, licence_hash=bytes(32), consent_hash=bytes(32),

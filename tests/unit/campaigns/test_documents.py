@@ -10,10 +10,9 @@ import pytest
 
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, ItemSchema
 from hydra_node.campaigns.scores import InvalidScoresError, read_scores
-from hydra_node.campaigns.sponsor import read_reference
 from hydra_node.campaigns.submit import SubmissionRejectedError, prepare
 from hydra_node.datasets import items
-from hydra_node.storage.errors import UnreadableFileError
+from hydra_node.datasets.errors import InvalidDataError
 
 POLICY = CampaignPolicy(
     title="digits",
@@ -88,17 +87,12 @@ def test_submission_violating_the_policy_is_rejected(tmp_path: Path) -> None:
         prepare(POLICY, save(tmp_path / "many.npz", count=26), "MIT")
     with pytest.raises(SubmissionRejectedError, match="too few to earn a reward"):
         prepare(POLICY, save(tmp_path / "few.npz", count=11), "MIT")
-    with pytest.raises(UnreadableFileError):
+    with pytest.raises(InvalidDataError):
         prepare(POLICY, save(tmp_path / "large.npz", side=3), "MIT")
-    with pytest.raises(UnreadableFileError):
+    with pytest.raises(InvalidDataError):
         prepare(POLICY, save(tmp_path / "label.npz", label=10), "MIT")
-    with pytest.raises(UnreadableFileError):
+    with pytest.raises(InvalidDataError):
         prepare(POLICY, tmp_path / "absent.npz", "MIT")
-
-
-def test_a_reference_is_packed_like_a_submission(tmp_path: Path) -> None:
-    packed = read_reference(save(tmp_path / "r.npz", count=2), POLICY.item_schema)
-    assert len(items.unpack(packed).items) == 2
 
 
 ENTRY = {"id": 3, "contributor": "0x" + "ab" * 20, "fault": "", "buckets": b"\x00\x40\x01", "amount": "12"}

@@ -9,7 +9,7 @@ from torch.utils.data import DataLoader
 
 from hydra_node.datasets import dataset, items
 from hydra_node.datasets.dataset import Manifest
-from hydra_node.datasets.streaming import PREFETCH_COUNT, StreamedDataset
+from hydra_node.datasets.streaming import StreamedDataset
 from hydra_node.storage.errors import ContentNotFoundError
 from tests.support.storage.datasets import SCHEMA, Memory, entry_of, item_of
 
@@ -43,9 +43,9 @@ def cid(content):
     return dataset.save(content, Manifest(schema=SCHEMA, licence="CC0-1.0", rule="r", entries=entries))
 
 
-def test_samples_match_the_loaded_dataset(content, cid, tmp_path):
+def test_samples_match_the_loaded_dataset(content, cid):
     loaded = dataset.load(content, cid)
-    streamed = StreamedDataset(content, cid, tmp_path)
+    streamed = StreamedDataset(content, cid)
     assert len(streamed) == len(loaded) == 2 * PARTS
     order = np.random.default_rng(0).permutation(len(loaded)).tolist()
     for index, (features, label) in zip(order, streamed.__getitems__(order), strict=True):
@@ -56,21 +56,18 @@ def test_samples_match_the_loaded_dataset(content, cid, tmp_path):
         streamed[len(loaded)]
 
 
-def test_submissions_are_fetched_once_with_bounded_prefetch(content, cid, tmp_path):
-    streamed = StreamedDataset(content, cid, tmp_path)
+def test_submissions_are_fetched_once_on_demand(content, cid):
+    streamed = StreamedDataset(content, cid)
     streamed[0], streamed[1]
-    assert 1 <= len(content.read) <= 1 + PREFETCH_COUNT
+    assert len(content.read) == 1
     for _ in range(2):
         for index in range(len(streamed)):
             streamed[index]
     assert len(content.read) == len(set(content.read)) == PARTS
-    again = StreamedDataset(content, cid, tmp_path)
-    assert again[5][1] == streamed[5][1]
-    assert len(content.read) == PARTS
 
 
-def test_failed_fetch_is_retried(content, cid, tmp_path):
-    streamed = StreamedDataset(content, cid, tmp_path)
+def test_failed_fetch_is_retried(content, cid):
+    streamed = StreamedDataset(content, cid)
     first = dataset.load_manifest(content, cid).entries[0].payload
     content.absent.add(first)
     with pytest.raises(ContentNotFoundError):
@@ -79,14 +76,14 @@ def test_failed_fetch_is_retried(content, cid, tmp_path):
     assert streamed[0][1] == 0
 
 
-def test_multi_worker_data_loader(content, cid, tmp_path):
+def test_multi_worker_data_loader(content, cid):
     loaded = dataset.load(content, cid)
-    loader = DataLoader(StreamedDataset(content, cid, tmp_path), batch_size=5, num_workers=2)
+    loader = DataLoader(StreamedDataset(content, cid), batch_size=5, num_workers=2)
     features = torch.cat([batch for batch, _labels in loader])
     assert torch.equal(features, torch.from_numpy(loaded.features))
 
 
-def test_dataset_is_picklable(content, cid, tmp_path):
-    streamed = StreamedDataset(content, cid, tmp_path)
+def test_dataset_is_picklable(content, cid):
+    streamed = StreamedDataset(content, cid)
     streamed[0]
     assert pickle.loads(pickle.dumps(streamed))[3][1] == streamed[3][1]

@@ -176,6 +176,7 @@ export function mine(page, act) {
         { class: "panel", id: each.key },
         h("h3", {}, `${each.file}, for campaign ${each.campaign}`),
         h("p", {}, each.words, each.until ? [", ", until(each.until)] : ""),
+        h("p", { class: "quiet" }, each.notes),
         facts(["items", count(each.items)], ["size", size(each.size)], ["license", each.licence], ["CID", h("code", {}, each.cid)]),
         each.action && h("button", { id: `act-${each.key}`, type: "button", click: () => act(each.key, each.action) }, verbs[each.action]),
       ),

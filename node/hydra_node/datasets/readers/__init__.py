@@ -1,0 +1,38 @@
+"""Readers for users' files, folders, archives and hub datasets. The entry point is `table.open_table`."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+Report = Callable[[str], None]
+"""A callback that receives one line about what was read, converted or left out."""
+
+
+@dataclass(frozen=True)
+class ReadOptions:
+    """How to read a source. Empty values are inferred.
+
+    Attributes:
+        label: Column of class labels.
+        text: Column of input texts, or two comma-separated columns for a pair.
+        image: Column of images or image paths.
+        prompt: Column of prompts, or several comma-separated columns.
+        completion: Column of completions.
+        messages: Column of conversations.
+        drop: Columns to omit.
+        split: Split to read, or "all". The default is "train" if the source has splits.
+        encoding: Encoding of text files.
+        scale: Divisor of numbers and arrays. By default, numbers are standardized and arrays are unchanged.
+        classes: Number of classes, if labels are indices and some do not occur.
+    """
+
+    label: str = ""
+    text: str = ""
+    image: str = ""
+    prompt: str = ""
+    completion: str = ""
+    messages: str = ""
+    drop: tuple[str, ...] = ()
+    split: str = ""
+    encoding: str = ""
+    scale: float | None = None
+    classes: int | None = None

@@ -1,0 +1,115 @@
+"""Size-bounded extraction of untrusted archives and compressed files."""
+
+import bz2
+import gzip
+import lzma
+import stat
+import tarfile
+import tempfile
+import zipfile
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path, PureWindowsPath
+from typing import IO, Any
+
+import pyarrow as pa
+
+from hydra_node.datasets.errors import InvalidDataError
+
+ARCHIVES = (".zip", ".tar", ".tgz")
+CODECS: dict[str, Callable[[Path], Any]] = {
+    ".gz": gzip.open,
+    ".tgz": gzip.open,
+    ".bz2": bz2.open,
+    ".xz": lzma.open,
+    ".zst": pa.input_stream,
+}
+MAX_RATIO = 200
+FREE_BYTES = 64 * 1024 * 1024
+"""Expansion that is allowed at any compression ratio."""
+_FILE_BYTES = 4096
+_ZIP_UTF8 = 0x800
+_ARCHIVE_ERRORS = (zipfile.BadZipFile, tarfile.TarError, zlib.error, lzma.LZMAError)
+
+
+@contextmanager
+def reading(name: str) -> Iterator[None]:
+    """Translate I/O and parser errors to an InvalidDataError that names the file."""
+    try:
+        yield
+    except (OSError, EOFError, ValueError, LookupError, RuntimeError, pa.ArrowException, *_ARCHIVE_ERRORS) as error:
+        raise InvalidDataError(f"{name} cannot be read ({' '.join(str(error).split())})") from error
+
+
+def format_of(path: Path) -> str:
+    """Return the lowercase suffix that precedes any compression suffix."""
+    suffix = path.suffix.lower()
+    return Path(path.stem).suffix.lower() if suffix in CODECS and suffix not in ARCHIVES else suffix
+
+
+class Extractor:
+    """Extracts into `scratch` under one size limit, so that nesting does not multiply it. Use within `reading`."""
+
+    def __init__(self, scratch: Path) -> None:
+        self._scratch = scratch
+        self._left = FREE_BYTES
+
+    def decompress(self, path: Path) -> Path:
+        """Return a decompressed copy of a file, or `path` if it is not compressed."""
+        if not path.is_relative_to(self._scratch):
+            self._left += MAX_RATIO * path.stat().st_size
+        if (codec := CODECS.get(path.suffix.lower())) is None:
+            return path
+        return self._copy(codec(path), Path(tempfile.mkdtemp(dir=self._scratch)), path.stem)
+
+    def extract(self, path: Path) -> Path:
+        """Extract a zip or tar archive and return its directory."""
+        folder = Path(tempfile.mkdtemp(dir=self._scratch))
+        members = _tar_members if format_of(path) in (".tar", ".tgz") else _zip_members
+        for name, file in members(self.decompress(path)):
+            if file is None:
+                raise ValueError(f"{name!r} is a link or device, which could escape the archive")
+            self._copy(file, folder, name)
+        return folder
+
+    def charge(self, size: int) -> None:
+        """Count `size` decompressed bytes against the limit."""
+        self._left -= size
+        if self._left < 0:
+            raise ValueError(f"possible decompression bomb: it expands over {MAX_RATIO} times; pass it uncompressed")
+
+    def _copy(self, source: IO[bytes], folder: Path, name: str) -> Path:
+        with source:
+            member = PureWindowsPath(name)  # accepts both separators
+            if member.anchor or ".." in member.parts:
+                raise ValueError(f"the path {name!r} escapes the archive")
+            self.charge(_FILE_BYTES * len(member.parts))
+            target = folder.joinpath(*member.parts)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            with target.open("xb") as file:
+                while chunk := source.read(1 << 20):
+                    self.charge(len(chunk))
+                    file.write(chunk)
+        return target
+
+
+def _tar_members(path: Path) -> Iterator[tuple[str, IO[bytes] | None]]:
+    with tarfile.open(path, "r:") as archive:
+        for member in archive:
+            if not member.isdir():
+                yield member.name, archive.extractfile(member) if member.isfile() else None
+
+
+def _zip_members(path: Path) -> Iterator[tuple[str, IO[bytes] | None]]:
+    with zipfile.ZipFile(path) as archive:
+        for member in archive.infolist():
+            name = member.filename
+            if not member.flag_bits & _ZIP_UTF8:
+                with suppress(UnicodeError):  # macOS writes UTF-8 without setting the flag
+                    name = name.encode("cp437").decode()
+            if member.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
+                # zipfile does not bound the output of one read for the other methods.
+                raise ValueError("unsupported compression method; extract the archive first")
+            if not name.endswith(("/", "\\")):
+                yield name, None if stat.S_ISLNK(member.external_attr >> 16) else archive.open(member)

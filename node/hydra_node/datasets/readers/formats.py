@@ -1,0 +1,212 @@
+"""Parsers that stream a file as untyped records, each with its location for error messages."""
+
+import codecs
+import csv
+import json
+import re
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow.parquet as pq
+
+from hydra_node.datasets.columns import MAX_ROW_BYTES
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import Report
+
+MAX_CLASSES = 50_000
+MAX_JSON_BYTES = 256 * 1024 * 1024
+TEXT_CHARACTERS = 16_384
+_BUFFER_BYTES = 1024 * 1024
+_BOMS = {"utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)}
+_STRAY_QUOTE = re.compile(r'(?:^|\t)(?!"(?:[^"\t]|"")*+"(?:[\t\r\n]|$))"')
+
+Records = Iterator[tuple[str, dict[str, Any]]]
+
+csv.field_size_limit(MAX_ROW_BYTES)
+
+
+@dataclass
+class Context:
+    """State shared by the files of one source, including the class `names` that they declare by column."""
+
+    report: Report
+    encoding: str
+    names: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    decimal_comma: bool = False
+
+
+@dataclass
+class File:
+    """An uncompressed file at `path` that the user knows as `name`."""
+
+    path: Path
+    name: str
+    context: Context
+
+    def lines(self, newline: str = "") -> Iterator[str]:
+        """Yield lines with their original endings."""
+        with self.path.open(encoding=self.encoding, newline=newline) as file:
+            for line in iter(partial(file.readline, MAX_ROW_BYTES), ""):
+                if len(line) == MAX_ROW_BYTES:
+                    raise ValueError(f"a line exceeds {MAX_ROW_BYTES:,} characters")
+                yield line
+
+    @cached_property
+    def encoding(self) -> str:
+        """The given encoding, or the one that the entire file is consistent with."""
+        with self.path.open("rb") as file:
+            marked = next((name for name, marks in _BOMS.items() if file.peek(4).startswith(marks)), "")
+            if marked or self.context.encoding:
+                return marked or self.context.encoding
+            decoder, line, only_ascii = codecs.getincrementaldecoder("utf-8")(), 1, True
+            try:
+                while chunk := file.read(_BUFFER_BYTES):
+                    only_ascii &= decoder.decode(chunk, final=not file.peek(1)).isascii()
+                    line += chunk.count(b"\n")
+            except UnicodeDecodeError as error:
+                line += chunk.count(b"\n", 0, error.start)
+                # Valid multibyte characters suggest damaged UTF-8, and runs of high bytes a non-Latin script.
+                if not (only_ascii and chunk.decode(errors="ignore").isascii()) or re.search(rb"[\x80-\xff]{4}", chunk):
+                    raise InvalidDataError(
+                        f"{self.name}, line {line}: invalid UTF-8",
+                        remedy="use dataset create --encoding, or convert it",
+                    ) from error
+                self.context.report(f"{self.name}: line {line} is not UTF-8; reading the file as Windows-1252")
+                return "cp1252"
+        return "utf-8-sig"
+
+
+def read_csv(file: File) -> Records:
+    """Read delimited text. Values stay strings, because their type depends on the entire column."""
+    reader = csv.reader(file.lines(), strict=True, **_dialect(file))
+    file.context.decimal_comma |= reader.dialect.delimiter == ";"
+    line = 1
+    try:
+        header = [name.strip() or f"Unnamed: {i}" for i, name in enumerate(next(filter(None, reader), []))]
+        _require_unique(header)
+        line = reader.line_num + 1
+        for values in reader:
+            if any(values):
+                if len(values) != len(header):
+                    raise ValueError(f"{len(values)} fields, but the header has {len(header)}")
+                yield f"{file.name}, line {line}", dict(zip(header, values, strict=True))
+            elif values:
+                file.context.report(f"{file.name}: left out rows whose fields are all empty")
+            line = reader.line_num + 1
+    except (csv.Error, ValueError) as error:
+        raise InvalidDataError(f"{file.name}, line {line}: {error}", remedy="check delimiters and quotes") from error
+
+
+def _dialect(file: File) -> dict[str, Any]:
+    def fit(delimiter: str) -> tuple[bool, bool, int]:
+        sample = csv.reader(islice(file.lines(), 200), delimiter=delimiter)
+        widths = [len(row) for row in islice(filter(None, sample), 20)] or [0]
+        return widths[0] > 1, len(set(widths)) == 1, widths[0]
+
+    delimiter = max("\t,;|" if file.path.suffix.lower() == ".tsv" else ",\t;|", key=fit)
+    # Many TSV files do not escape quotes. Interpreting them would merge rows.
+    literal = (
+        delimiter == "\t"
+        and any('"' in line and _STRAY_QUOTE.search(line) for line in file.lines())
+        and len({line.count("\t") for line in file.lines() if line.strip()}) == 1
+    )
+    return {"delimiter": delimiter, "quoting": csv.QUOTE_NONE if literal else csv.QUOTE_MINIMAL}
+
+
+def _require_unique(names: list[str]) -> None:
+    if repeated := [name for name, count in Counter(names).items() if count > 1]:
+        raise ValueError(f"duplicate column {repeated[0]!r}")
+
+
+def read_jsonl(file: File) -> Records:
+    """Read one JSON object per line."""
+    for number, line in enumerate(file.lines("\n"), 1):
+        if not line.isspace():
+            try:
+                yield _record(f"{file.name}, line {number}", json.loads(line))
+            except json.JSONDecodeError as error:
+                raise InvalidDataError(f"{file.name}, line {number}: invalid JSON ({error.msg})") from error
+
+
+def read_json(file: File) -> Records:
+    """Read an array of objects, which may be wrapped as `{"data": [...]}`, or JSON Lines."""
+    with suppress(ValueError):  # not JSON Lines
+        if len([json.loads(line) for line in islice(filter(str.strip, file.lines("\n")), 2)]) == 2:
+            return read_jsonl(file)
+    if file.path.stat().st_size > MAX_JSON_BYTES:
+        raise InvalidDataError(f"{file.name} is too large for one JSON document", remedy="convert it to JSON Lines")
+    rows = json.loads(file.path.read_text(file.encoding))
+    for key in ("data", "rows", "records", "examples", "items"):
+        if isinstance(rows, dict) and isinstance(rows.get(key), list):
+            file.context.report(f"{file.name}: reading only the field {key!r}")
+            rows = rows[key]
+    return (_record(f"{file.name}, row {i}", row) for i, row in enumerate(rows if type(rows) is list else [rows], 1))
+
+
+def _record(where: str, value: Any) -> tuple[str, dict[str, Any]]:
+    if not isinstance(value, dict):
+        raise InvalidDataError(f"{where}: not a JSON object", expected='such as {"text": "...", "label": "..."}')
+    return where, value
+
+
+def parquet_bytes(path: Path) -> int:
+    """Return the uncompressed size that a Parquet file declares."""
+    metadata = pq.read_metadata(path)
+    return sum(metadata.row_group(i).total_byte_size for i in range(metadata.num_row_groups))
+
+
+def read_parquet(file: File) -> Records:
+    """Read Parquet, replacing Hugging Face `ClassLabel` indices with their names."""
+    with pq.ParquetFile(file.path, buffer_size=_BUFFER_BYTES, pre_buffer=False) as source:
+        _require_unique(source.schema_arrow.names)
+        info = json.loads((source.schema_arrow.metadata or {}).get(b"huggingface", "{}")).get("info", {})
+        classes = {
+            name: dict(enumerate(feature["names"]))
+            for name, feature in info.get("features", {}).items()
+            if isinstance(feature, dict) and feature.get("_type") == "ClassLabel" and name in source.schema_arrow.names
+        }
+        file.context.names |= {name: tuple(names.values()) for name, names in classes.items()}
+        size = min(256, 1 + _BUFFER_BYTES * source.metadata.num_rows // (1 + parquet_bytes(file.path)))
+        batches = source.iter_batches(size, use_threads=False)
+        for number, row in enumerate((row for batch in batches for row in batch.to_pylist()), 1):
+            yield f"{file.name}, row {number}", row | {name: names.get(row[name]) for name, names in classes.items()}
+
+
+def read_npz(file: File) -> Records:
+    """Read an extracted .npz archive, with one column per array. Integer labels `y` are class indices."""
+    arrays = {path.stem: np.asarray(np.load(path, mmap_mode="r")) for path in sorted(file.path.glob("*.npy"))}
+    shapes = {name: array.shape for name, array in arrays.items()}
+    if len({shape[:1] for shape in shapes.values()}) != 1 or not all(shapes.values()):
+        raise InvalidDataError(f"{file.name} has arrays of shapes {shapes}", expected="X (n, ...) and y (n,)")
+    if (y := arrays.get("y")) is not None and y.size == len(y) > 0:
+        arrays["y"] = y.ravel()
+        if y.dtype.kind in "iu" and 0 <= y.min() <= y.max() < MAX_CLASSES:
+            count = max(int(y.max()) + 1, len(file.context.names.get("y", ())))
+            file.context.names["y"] = tuple(map(str, range(count)))
+    for i in range(max(map(len, arrays.values()))):
+        yield f"{file.name}, row {i + 1}", {name: a[i] if a.ndim > 1 else a.item(i) for name, a in arrays.items()}
+
+
+def read_text(file: File) -> Records:
+    """Read running text as passages that end at line breaks and concatenate to the file's exact contents."""
+    with file.path.open(encoding=file.encoding, newline="") as source:
+        while text := source.read(TEXT_CHARACTERS):
+            yield file.name, {"text": text + source.readline(TEXT_CHARACTERS)}
+
+
+TABLES = {
+    ".csv": read_csv,
+    ".tsv": read_csv,
+    ".jsonl": read_jsonl,
+    ".ndjson": read_jsonl,
+    ".json": read_json,
+    ".parquet": read_parquet,
+    ".npz": read_npz,
+}

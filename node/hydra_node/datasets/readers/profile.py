@@ -1,0 +1,153 @@
+"""Type inference from all values of a column, in bounded memory."""
+
+import math
+import re
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+from PIL import ExifTags
+
+from hydra_node.datasets import images
+from hydra_node.datasets.columns import Kind
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers.values import MAX_NAME, MISSING, parse, to_image, to_text
+
+MAX_CATEGORIES = 1000
+_FEW = 20
+_PROSE_BYTES = 20
+_CODE = re.compile(r"0\d+|\d{17,}")
+_THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2},\d{3}")
+_MESSAGE_FIELDS = {"role", "content", "from", "value"}
+
+
+@dataclass
+class Profile:
+    """Statistics of one column.
+
+    Attributes:
+        max_names: `names` stops growing beyond this number of distinct values.
+        counts: Number of values by form, such as "number", "word" or "image".
+        first: Location of the first value of each form.
+        placeholders: Spellings from `MISSING` that occur.
+        sizes: Number of images by `(height, width)`.
+        shape: Shape of the first array.
+        corrupt: Locations of unreadable images, with reasons.
+        longest: Length of the longest text, in UTF-8 bytes.
+        squares: Sum of the numbers' squared deviations from `mean`.
+    """
+
+    max_names: int = MAX_CATEGORIES
+    counts: Counter[str] = field(default_factory=Counter)
+    first: dict[str, str] = field(default_factory=dict)
+    names: set[str] = field(default_factory=set)
+    placeholders: set[str] = field(default_factory=set)
+    sizes: Counter[tuple[int, int]] = field(default_factory=Counter)
+    shape: tuple[int, ...] = ()
+    corrupt: list[str] = field(default_factory=list)
+    longest: int = 0
+    total_bytes: int = 0
+    low: float = math.inf
+    high: float = -math.inf
+    mean: float = 0.0
+    squares: float = 0.0
+
+    def add(self, value: Any, where: str) -> None:
+        """Account for a value. Raises ValueError or TypeError if it is malformed."""
+        if type(value) is str:
+            self._add_scalar(value, where)
+        elif isinstance(value, bytes) or (isinstance(value, dict) and "bytes" in value):
+            self._add_image(to_image(value), where)
+        elif isinstance(value, list | dict | np.ndarray):
+            self._add_nested(value, where)
+        else:
+            self._add_scalar(to_text(value), where)
+
+    @property
+    def kind(self) -> Kind:
+        """The type that fits best. A few words among numbers are errors, which conversion reports."""
+        for kind in ("image", "messages", "array"):
+            if self.counts[kind] > self.counts["nested"]:
+                return kind
+        numbers, words = self.counts["number"], self.counts["word"]
+        stray = words <= (numbers if self.counts["fraction"] else numbers / 10 if len(self.names) > _FEW else 0)
+        if numbers and stray and not self.counts["code"]:
+            return "number"
+        repeats = 0 < len(self.names) <= min(self.max_names, max(_FEW, (numbers + words) / 2))
+        return "category" if repeats and self.longest <= MAX_NAME and not self.is_prose else "text"
+
+    @property
+    def is_prose(self) -> bool:
+        """Whether the values are long and varied."""
+        words = self.counts["word"]
+        varied = len(self.names) > min(words / 2, MAX_CATEGORIES) or self.longest > MAX_NAME
+        return varied and 2 * self.counts["phrase"] > words and self.total_bytes >= _PROSE_BYTES * words
+
+    def _count(self, form: str, where: str) -> None:
+        self.counts[form] += 1
+        self.first.setdefault(form, where)
+
+    def _add_scalar(self, text: str, where: str) -> None:
+        size = len(text.encode())
+        self.longest = max(self.longest, size)
+        name, number = parse(text) if size <= MAX_NAME else (text[:MAX_NAME], None)
+        if name in MISSING:
+            self.placeholders.add(name)
+            return
+        if len(self.names) <= self.max_names:
+            self.names.add(name)
+        if number is not None:
+            self._add_number(number, name, where)
+            return
+        self._count("word", where)
+        self.total_bytes += size
+        self.counts["phrase"] += " " in name or not name.isascii()
+
+    def _add_number(self, number: float, text: str, where: str) -> None:
+        if "," in text:
+            self._count("comma or thousands" if _THOUSANDS.fullmatch(text) else "comma", where)
+        elif "." in text:
+            self._count("point", where)
+        elif _CODE.fullmatch(text):
+            self._count("code", where)
+        if not number.is_integer():
+            self._count("fraction", where)
+        self._count("number", where)
+        if abs(number) < 1e100:  # conversion rejects larger values, with their location
+            self.low, self.high = min(self.low, number), max(self.high, number)
+            delta = number - self.mean  # Welford's algorithm
+            self.mean += delta / self.counts["number"]
+            self.squares += delta * (number - self.mean)
+
+    def _add_image(self, data: bytes, where: str) -> None:
+        self._count("image", where)
+        try:
+            image = images.decode(data)
+        except InvalidDataError as error:
+            self.corrupt.append(f"{where}: {error.what}")
+            return
+        self.sizes[image.height, image.width] += 1
+        if not self.counts["color"] and len({band.tobytes() for band in image.split()}) > 1:
+            self._count("color", where)
+        if ExifTags.IFD.GPSInfo in image.getexif():
+            self._count("location", where)
+
+    def _add_nested(self, value: Any, where: str) -> None:
+        if isinstance(value, list) and value and all(type(v) is dict and v.keys() & {"role", "from"} for v in value):
+            self._count("messages", where)
+            if any(turn.keys() - _MESSAGE_FIELDS for turn in value):
+                self._count("message fields", where)
+            return
+        try:
+            array = np.asarray(value)
+        except ValueError:  # ragged
+            array = np.empty(0)
+        if array.dtype.kind not in "biuf" or not array.size:
+            self._count("nested", where)
+            return
+        self._count("array", where)
+        self.shape = self.shape or array.shape
+        self.low, self.high = min(self.low, float(array.min())), max(self.high, float(array.max()))
+        if array.dtype.kind == "f":
+            self._count("fraction", where)

@@ -1,0 +1,190 @@
+"""Resolution of a file, folder, archive or hub dataset to a repeatable stream of records."""
+
+import os
+import re
+import unicodedata
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pyarrow.parquet as pq
+
+from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, abbreviate
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions, Report, formats
+from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
+from hydra_node.datasets.readers.formats import TABLES, Context, File, Records
+
+_IMAGES = (".jpg", ".jpeg", ".jfif", ".png", ".bmp", ".gif", ".webp", ".tif", ".tiff", ".heic", ".heif", ".avif",
+           ".mpo", ".ppm", ".pgm")  # fmt: skip
+_KINDS = dict.fromkeys(TABLES, "table") | dict.fromkeys(_IMAGES, "image") | {".txt": "text", ".md": "text"}
+_SYSTEM_FILE = re.compile(r"\..*|__MACOSX|Thumbs\.db|desktop\.ini|@eaDir|\$RECYCLE\.BIN|Icon\r", re.I)
+_DOCUMENTATION = re.compile(r"(readme|licen[cs]e|dataset_infos?|dataset_dict|state)\.(md|txt|json)", re.I)
+_SPLIT = re.compile(r"(?<![a-z])(train|test|val|dev)(?:ing|id|idation)?(?![a-z])", re.I)
+_HUB_NAME = re.compile(r"\w[\w.-]*/[\w.-]+(:[\w.-]+)?")
+_PATH_COLUMNS = ("file_name", "filename", "file", "image", "image_path", "path")
+
+
+class Source:
+    """The records of a path or hub dataset. Archives and downloads go to `scratch`. Raises InvalidDataError."""
+
+    def __init__(self, name: str, options: ReadOptions, scratch: Path, report: Report) -> None:
+        self.name, self.context = name, Context(report, options.encoding)
+        self._path_columns = {*_PATH_COLUMNS, options.image} - {*options.drop, options.text, options.label}
+        self._extractor = Extractor(scratch)
+        self._unlisted: set[Path] = set()
+        path, split = Path(name).expanduser(), options.split
+        with reading(name):
+            if not path.exists():
+                if not _HUB_NAME.fullmatch(name) or format_of(path) in (*_KINDS, *ARCHIVES):
+                    raise InvalidDataError(f"{name} does not exist", expected="a path or a hub dataset OWNER/NAME")
+                path, split = download(name, split, scratch / "hub.parquet", report), ""
+            if path.is_file() and format_of(path) in ARCHIVES:
+                path = self._extractor.extract(path)
+            self._is_folder = path.is_dir()
+            self._root = (path if self._is_folder else path.parent).resolve()
+            paths = self._select(list(self._walk(Path())) if self._is_folder else [Path(path.name)], split)
+        self._labels = {} if self._kind == "table" else _folder_labels(paths)
+        self._files = {each: self._open(each) for each in paths}
+
+    def __iter__(self) -> Records:
+        labeled_texts = len(set(self._labels.values()) - {None}) > 1
+        for path, file in self._files.items():
+            label = {"label": self._labels[path]} if self._labels else {}
+            with reading(file.name):
+                if self._kind == "image":
+                    yield file.name, {"image": _read_bytes(file.path), **label}
+                elif self._kind == "table":
+                    for where, record in TABLES[format_of(path)](file):
+                        for column in self._path_columns.intersection(record):
+                            record[column] = self._load_image(record[column], path, f"{where}, column {column!r}")
+                        yield where, record
+                elif labeled_texts:
+                    yield file.name, {"text": _read_bytes(file.path).decode(file.encoding), **label}
+                else:
+                    yield from formats.read_text(file)
+        self._leave_out(self._unlisted, "images that no row refers to")
+
+    def _walk(self, folder: Path) -> Iterator[Path]:
+        for entry in sorted((self._root / folder).iterdir(), key=lambda each: unicodedata.normalize("NFC", each.name)):
+            if _SYSTEM_FILE.fullmatch(entry.name):
+                self.context.report("left out hidden and system files")
+            elif entry.is_file():
+                yield folder / entry.name
+            elif entry.is_symlink() and any(entry.samefile(parent) for parent in entry.parents):
+                raise ValueError(f"{entry} links to a folder that contains it")
+            else:
+                yield from self._walk(folder / entry.name)
+
+    def _select(self, paths: list[Path], split: str) -> list[Path]:
+        """Keep the files of the prevailing kind, or the tables that describe them, in the requested split."""
+        groups: dict[str, list[Path]] = {"table": [], "image": [], "text": []}
+        for path in paths:
+            if format_of(path) in _KINDS and not (self._is_folder and _DOCUMENTATION.fullmatch(path.name)):
+                groups[_KINDS[format_of(path)]].append(path)
+        self._kind = max(groups, key=lambda kind: len(groups[kind]))
+        metadata = [path for path in groups["table"] if path.stem.lower() in ("metadata", "labels", "train", "test")]
+        if metadata and groups["image"]:
+            self._kind, groups["table"] = "table", metadata
+        if not (chosen := groups[self._kind]):
+            raise InvalidDataError(
+                f"{self.name} has no data in a supported format", expected=f"{', '.join(TABLES)}, .txt or images"
+            )
+        self._unlisted = set(groups["image"] if self._kind == "table" else ())
+        self._leave_out(set(paths) - set(chosen) - self._unlisted, f"not {self._kind} data")
+        return self._select_split(chosen, split)
+
+    def _select_split(self, paths: list[Path], split: str) -> list[Path]:
+        by_name = self._kind == "table" or (self._kind == "text" and len(paths) <= 3)
+        splits = {path: _split_of(path, by_name=by_name) for path in paths}
+        found = Counter(filter(None, splits.values()))
+        # A lone "train" folder among other folders is a class.
+        if split == "all" or (not split and len(found) < 2):
+            return paths
+        wanted = _split_of(Path(split or "train"), by_name=True)
+        if wanted not in found:
+            raise InvalidDataError(
+                f"{self.name} has no split {split or 'train'!r}", remedy=f"pass --split {' or '.join([*found, 'all'])}"
+            )
+        self._leave_out([path for path in paths if splits[path] != wanted], f"not in split {wanted!r}; see --split")
+        return [path for path in paths if splits[path] == wanted]
+
+    def _open(self, path: Path) -> File:
+        name = str(self.name / path) if self._is_folder else self.name
+        with reading(name):
+            unpack = self._extractor.extract if format_of(path) == ".npz" else self._extractor.decompress
+            plain = unpack(self._root / path)
+            if format_of(path) == ".parquet":
+                self._extractor.charge(max(0, formats.parquet_bytes(plain) - plain.stat().st_size))
+        return File(plain, name, self.context)
+
+    def _load_image(self, value: Any, table: Path, where: str) -> Any:
+        """Replace an image path, which is relative to `table`, with the file's contents."""
+        if not (isinstance(value, str) and value.lower().endswith(_IMAGES)) or "://" in value:
+            return value
+        name = os.path.normpath(self._root / table.parent / value.replace("\\", "/"))
+        spellings = map(Path, (name, unicodedata.normalize("NFC", name), unicodedata.normalize("NFD", name)))
+        path = next((each for each in spellings if each.is_relative_to(self._root) and each.is_file()), None)
+        if path is None:
+            raise InvalidDataError(
+                f"{where}: there is no image {value!r} in the data's folder", remedy="fix the path or --drop the column"
+            )
+        self._unlisted.discard(path.relative_to(self._root))
+        return _read_bytes(path)
+
+    def _leave_out(self, paths: Iterable[Path], reason: str) -> None:
+        if names := sorted(map(str, paths)):
+            self.context.report(f"left out {len(names):,} file(s) ({reason}): {abbreviate(names, 5)}")
+
+
+def _read_bytes(path: Path) -> bytes:
+    if path.stat().st_size > MAX_ROW_BYTES:
+        raise ValueError(f"{path.name} exceeds {MAX_ROW_BYTES:,} bytes")
+    return path.read_bytes()
+
+
+def _split_of(path: Path, *, by_name: bool) -> str:
+    matches = [_SPLIT.search(path.name) if by_name else None, *map(_SPLIT.fullmatch, path.parent.parts)]
+    return next((match[1].lower() for match in matches if match), "")
+
+
+def _folder_labels(paths: list[Path]) -> dict[Path, str | None]:
+    """Label each file with its top folder, disregarding split folders and wrapper folders."""
+    folders = {path.parent: list(path.parent.parts) for path in paths}
+    if all(any(map(_SPLIT.fullmatch, parts)) for parts in folders.values()):
+        for parts in folders.values():
+            parts.remove(next(filter(_SPLIT.fullmatch, parts)))
+    if not (deepest := max(map(len, folders.values()))):
+        return {}
+    level = min(len(os.path.commonprefix(list(folders.values()))), deepest - 1)  # noqa: RUF071  lists of parts
+    return {path: next(iter(folders[path.parent][level:]), None) for path in paths}
+
+
+def download(name: str, split: str, target: Path, report: Report) -> Path:
+    """Stream a split of the hub dataset `OWNER/NAME[:CONFIG]` to the Parquet file `target`, and return `target`."""
+    import datasets
+    from datasets.table import embed_table_storage
+
+    repository, _, config = name.partition(":")
+    try:
+        builder = datasets.load_dataset_builder(repository, config or None)
+        if builder.name == "csv" and builder.info.features is None:
+            # By default, pandas would turn "NA" into a missing value and "007" into 7.
+            builder.config.converters = dict.fromkeys(range(MAX_COLUMNS), str)
+            builder.config.na_filter = False
+        splits = builder.as_streaming_dataset()
+        wanted = list(splits) if split == "all" or (not split and len(splits) == 1) else [split or "train"]
+        if wanted[0] not in splits:
+            raise ValueError(f"no split {wanted[0]!r}; pass --split {' or '.join(splits)}")
+        report(f"downloading {name}, split {', '.join(wanted)} (available: {', '.join(splits)})")
+        stream = datasets.concatenate_datasets([splits[each] for each in wanted])
+        with pq.ParquetWriter(target, stream.features.arrow_schema, compression="none") as writer:
+            for batch in stream.with_format("arrow").iter(256):
+                writer.write_table(embed_table_storage(datasets.table.table_cast(batch, writer.schema)))
+    except Exception as error:  # `datasets` passes on the errors of its HTTP client, file systems and parsers
+        raise InvalidDataError(
+            f"{name} is not a local path, and loading it from the hub failed ({' '.join(str(error).split())})",
+            expected="a path, OWNER/NAME or OWNER/NAME:CONFIG",
+        ) from error
+    return target

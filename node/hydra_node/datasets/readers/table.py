@@ -1,0 +1,192 @@
+"""Typed reading in two streaming passes: one infers the columns from every value, and one converts the rows."""
+
+import math
+import re
+import tempfile
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import cache, partial
+from itertools import chain
+from pathlib import Path
+from typing import Any
+
+from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions, Report, roles, values
+from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
+from hydra_node.datasets.readers.profile import Profile
+from hydra_node.datasets.readers.sources import Source
+
+MAX_IMAGE_SIDE = 128
+"""Limit on the default size of images for campaigns and built-in models. Datasets keep the original files."""
+_PROGRESS_SECONDS = 10
+_SHOWN = 30
+_NOTES = {
+    "location": "contain GPS coordinates, which datasets keep and campaigns remove",
+    "message fields": "have message fields besides role and content, which are left out",
+}
+
+
+@contextmanager
+def open_table(source: str | Path, options: ReadOptions, report: Report) -> Iterator["Table"]:
+    """Scan a file, folder, archive or hub dataset.
+
+    Args:
+        source: A path, or `OWNER/NAME[:CONFIG]` on the Hugging Face Hub.
+        options: Overrides for what is otherwise inferred.
+        report: Receives progress and a description of what was read or left out.
+
+    Raises:
+        InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
+    """
+    with tempfile.TemporaryDirectory(prefix="hydra-data-") as scratch:
+        # Both passes make the same observations. The cache reports each only once.
+        yield Table(Source(str(source), options, Path(scratch).resolve(), cache(report)), options)
+
+
+class Table:
+    """A scanned source with `count` rows and a profile of each column."""
+
+    def __init__(self, source: Source, options: ReadOptions) -> None:
+        self.name, self.options, self.report = source.name, options, source.context.report
+        self._source = source
+        self.profiles: dict[str, Profile] = {}
+        self.count = 0
+        self._scan()
+        if not self.count:
+            raise InvalidDataError(f"{self.name} has no rows")
+        roles.require_columns(options.drop, self.profiles)
+        self.profiles = {name: each for name, each in self.profiles.items() if name not in options.drop}
+        self._missing = {""}.union(*(each.placeholders for each in self.profiles.values() if each.kind == "number"))
+        self.report(f"read {self.count:,} row(s) from {self.name}")
+
+    def infer_columns(self) -> dict[str, Column]:
+        """Return the typed columns by name, and report them."""
+        try:
+            assigned = roles.assign(self.profiles, self.options)
+        except InvalidDataError as error:
+            raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
+        for name, profile in self.profiles.items():
+            assigned.setdefault(name, ("image" if profile.kind == "image" else "text", "unused"))
+        columns = {name: self._column(name, kind, role) for name, (kind, role) in assigned.items()}
+        plain = [column for column in columns.values() if column.kind == "number" and not column.missing]
+        hidden = {column.name for column in plain[_SHOWN:]}
+        for name, column in columns.items():
+            self.report(f"  and {len(hidden):,} more number columns" if name in hidden else self._describe(column))
+        return columns
+
+    def rows(self, columns: Mapping[str, Column]) -> Iterator[tuple[str, Row]]:
+        """Yield the location and values of each row, given the target column for each source column to read."""
+        for name, column in columns.items():
+            self._check(name, column)
+        converters = [(name, column.name, values.converter(column)) for name, column in columns.items()]
+        for where, record in self._records("converted"):
+            row = {}
+            for name, target, convert in converters:
+                try:
+                    row[target] = convert(record.get(name))
+                except (ValueError, TypeError) as error:
+                    raise _invalid(where, name, error) from error
+            yield where, row
+
+    def _records(self, action: str) -> Records:
+        reported, count = time.monotonic(), 0
+        for count, record in enumerate(self._source, 1):
+            yield record
+            if time.monotonic() - reported > _PROGRESS_SECONDS:
+                self.report(f"{action} {count:,} rows")
+                reported = time.monotonic()
+        if self.count not in (0, count):
+            raise InvalidDataError(f"{self.name} changed while it was being read", remedy="try again")
+        self.count = count
+
+    def _scan(self) -> None:
+        labels = {self.options.label.lower(), *chain(*roles.LABELS)}
+        for where, record in self._records("scanned"):
+            for name, value in record.items():
+                if name not in self.profiles:
+                    if len(self.profiles) == MAX_COLUMNS:
+                        raise InvalidDataError(f"{where}: more than {MAX_COLUMNS:,} columns", remedy="use .npz")
+                    self.profiles[name] = Profile(MAX_CLASSES) if name.lower() in labels else Profile()
+                try:
+                    if name not in self.options.drop:
+                        self.profiles[name].add(value, where)
+                except (ValueError, TypeError) as error:
+                    raise _invalid(where, name, error) from error
+
+    def _check(self, name: str, column: Column) -> None:
+        """Reject problems that only the entire column reveals."""
+        corrupt, first = self.profiles[name].corrupt, self.profiles[name].first
+        if corrupt:
+            raise InvalidDataError(
+                f"{len(corrupt):,} unreadable image(s) in column {name!r}: {'; '.join(corrupt[:_SHOWN])}",
+                remedy="remove or replace them",
+            )
+        comma = first.get("comma") or first.get("comma or thousands")
+        decimal = ("comma" in first or self._source.context.decimal_comma) and "point" not in first
+        if column.kind == "number" and comma and not decimal:
+            raise _invalid(comma, name, "ambiguous comma: use one decimal separator and no thousands separators")
+        if column.kind in ("text", "category") and column.role != "unused":
+            for form in first.keys() & {"nested", "array", "messages", "image"}:
+                raise _invalid(first[form], name, "got a list, object or file instead of a single value")
+
+    def _column(self, name: str, kind: Kind, role: Role) -> Column:
+        profile, scale, column = self.profiles[name], self.options.scale, partial(Column, name, kind, role)
+        if kind == "category":
+            absent = bool(profile.placeholders & self._missing)
+            return column(names=self._categories(name, role), missing=absent and role != "label")
+        if kind == "number":
+            count = profile.counts["number"]
+            mean, scale = (profile.mean, math.sqrt(profile.squares / count) or 1.0) if scale is None else (0.0, scale)
+            return column(mean=mean, scale=scale, missing=count < self.count)
+        if kind == "array":
+            dtype = "uint8" if 0 <= profile.low <= profile.high <= 255 and not profile.counts["fraction"] else "float32"
+            return column(shape=profile.shape, dtype=dtype, scale=1.0 if scale is None else scale)
+        if kind == "image" and profile.sizes:
+            size = profile.sizes.most_common(1)[0][0]
+            shape = tuple(max(1, side * MAX_IMAGE_SIDE // max(*size, MAX_IMAGE_SIDE)) for side in size)
+            return column(shape=(*shape, 3) if profile.counts["color"] else shape)
+        return column(shape=(max(1, profile.longest),) if kind == "text" else ())
+
+    def _categories(self, name: str, role: Role) -> tuple[str, ...]:
+        profile = self.profiles[name]
+        if role == "label" and self.options.classes:
+            return tuple(map(str, range(self.options.classes)))
+        if declared := self._source.context.names.get(name):
+            return tuple(dict.fromkeys(values.parse(each)[0] for each in declared))
+        if profile.kind == "number" and "fraction" in profile.first:
+            raise _invalid(profile.first["fraction"], name, "labels must be names or whole numbers; see --label")
+        if len(profile.names) > profile.max_names or profile.longest > values.MAX_NAME:
+            raise _invalid(self.name, name, "the values are too many or too long to be classes; see --label")
+        # "NA" or "None" is a real category unless the source also uses it for missing numbers.
+        names = profile.names | (profile.placeholders - self._missing)
+        return tuple(sorted(names, key=_natural_order))
+
+    def _describe(self, column: Column) -> str:
+        profile = self.profiles[column.name]
+        counts = profile.counts
+        if column.role == "unused":
+            return f"  {column.name!r}: not used for training"
+        facts = [column.role, column.describe()]
+        if column.kind in ("number", "array"):
+            facts.append(f"from {profile.low:g} to {profile.high:g}")
+        if column.missing:
+            spellings = ", ".join(map(repr, sorted(profile.placeholders & self._missing))) or "absent"
+            facts.append(f"{self.count - counts['number'] - counts['word']:,} missing ({spellings})")
+        if column.kind == "category" and counts["number"] >= counts["word"] > 0:
+            facts.append(f"mixes numbers and words ({profile.first['word']})")
+        if column.kind == "text":
+            facts.append(f"up to {profile.longest:,} bytes" + (", some empty" if "" in profile.placeholders else ""))
+        if column.kind == "image":
+            facts.append(f"{len(profile.sizes):,} size(s), resized to {list(column.shape)} for built-in models")
+        facts += [f"{counts[form]:,} row(s) {note}" for form, note in _NOTES.items() if counts[form]]
+        return f"  {column.name!r}: {', '.join(facts)}"
+
+
+def _natural_order(name: str) -> tuple[list[Any], str]:
+    return [int(part) if i % 2 else part for i, part in enumerate(re.split(r"(^-\d+|\d+)", name))], name
+
+
+def _invalid(where: str, column: str, reason: object) -> InvalidDataError:
+    return InvalidDataError(f"{where}, column {column!r}: {reason}")

@@ -1,0 +1,64 @@
+"""Submissions are matched to the reference set by name, and the accepted dataset keeps names and types."""
+
+import pytest
+
+from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.campaigns.reading import infer_schema, read_items
+from hydra_node.datasets import dataset, images, items, sharded
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from tests.support.storage.datasets import Memory, entry_of, named_values, picture, write_files
+
+TABLE = {"a.csv": "a,b,color,label\n1,20,red,cat\n3,,blue,dog\n"}
+TEXTS = {"a.csv": "text,label\nhello,cat\nbye,dog\n"}
+
+
+def accepted(folder, reference, submission):
+    with open_table(write_files(folder / "reference", reference), ReadOptions(), print) as table:
+        schema = ItemSchema(**infer_schema(table))
+    found = read_items(write_files(folder / "submission", submission), schema, report=print)
+    ipfs = Memory()
+    entry = entry_of(ipfs.add(items.pack(schema, found)), 1, tuple(range(len(found))))
+    manifest = dataset.Manifest(
+        schema=items.Schema.of(schema), columns=schema.typed_columns(), licence="", rule="", entries=(entry,)
+    )
+    return named_values(sharded.open_dataset(ipfs, dataset.save(ipfs, manifest)))
+
+
+def test_columns_and_classes_are_matched_by_name(tmp_path, capsys):
+    found = accepted(tmp_path, TABLE, {"b.csv": "label,b,A,color,extra\ndog,20,1,red,x\ndog,,3,,x\n"})
+    assert found == {"a": [1, 3], "b": [20, None], "color": ["red", None], "label": ["dog", "dog"]}
+    assert "does not collect: extra" in capsys.readouterr().out
+
+
+def test_texts_stay_texts(tmp_path):
+    found = accepted(tmp_path, TEXTS, {"b.jsonl": '{"sentence": "né là", "class": "dog"}'})
+    assert found == {"text": ["né là"], "label": ["dog"]}
+
+
+def test_images_are_resized_and_stay_images(tmp_path, capsys):
+    reference = {"cat/a.png": picture(size=(8, 6)), "dog/a.png": picture(size=(8, 6))}
+    found = accepted(tmp_path, reference, {"dog/a.png": picture("blue", (40, 30))})
+    image = images.decode(found["image"][0])
+    assert (image.size, image.getpixel((0, 0)), found["label"]) == ((8, 6), (0, 0, 255), ["dog"])
+    assert "resized 1 image(s) to the campaign's 8 x 6" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("reference", "submission", "reason"),
+    [
+        (TABLE, "a,b,color,label\n1,2,red,cow\n", "line 2, column 'label': 'cow' is not one of cat, dog"),
+        (TABLE, "a,b,color,label\n,2,red,cat\n", "line 2, column 'a': the value is missing"),
+        (TABLE, "a,c,color,label\n1,2,red,cat\n", "no column 'b'"),
+        (TEXTS, "text,label\nfar too long,cat\n", "line 2, column 'text': the text has 12 bytes"),
+    ],
+)
+def test_mismatches_are_rejected(tmp_path, reference, submission, reason):
+    with pytest.raises(InvalidDataError, match=reason):
+        accepted(tmp_path, reference, {"b.csv": submission})
+
+
+def test_columns_must_match_the_item_shape():
+    with pytest.raises(ValueError, match="do not match"):
+        ItemSchema(dtype="u1", shape=(2,), scale=1, classes=2, columns=({"name": "a", "kind": "number"},))

@@ -1,0 +1,230 @@
+"""Inputs as people have them are read with the right values, or rejected with their location."""
+
+import base64
+import bz2
+import gzip
+import io
+import json
+import lzma
+import tarfile
+import zipfile
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from PIL import Image
+
+from hydra_node.datasets import images
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.features import to_features
+from hydra_node.datasets.readers import archives, sources
+from tests.support.storage.datasets import create, named_values, picture, write_files
+
+
+def encoded(save) -> bytes:
+    save(file := io.BytesIO())
+    return file.getvalue()
+
+
+def npz(**arrays) -> bytes:
+    return encoded(lambda file: np.savez_compressed(file, **arrays))
+
+
+def zipped(files) -> bytes:
+    with zipfile.ZipFile(file := io.BytesIO(), "w", zipfile.ZIP_DEFLATED) as archive:
+        for name, data in files.items():
+            archive.writestr(name, data)
+    return file.getvalue()
+
+
+def tarred(files, kind=tarfile.REGTYPE) -> bytes:
+    with tarfile.open(fileobj=(file := io.BytesIO()), mode="w:gz") as archive:
+        for name, data in files.items():
+            member = tarfile.TarInfo(name)
+            member.size, member.type = len(data), kind
+            archive.addfile(member, io.BytesIO(data))
+    return file.getvalue()
+
+
+CSV = b"a,label\n1.5,0\n3,1\n"
+A = {"a": [1.5, 3], "label": ["0", "1"]}
+CHAT = [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}]
+RED, BLUE = picture(), picture("blue")
+PETS = {"image": [RED, BLUE], "label": ["cat", "dog"]}
+RED_HEIC = base64.b64decode(
+    "AAAAHGZ0eXBoZWljAAAAAG1pZjFoZWljbWlhZgAAAVZtZXRhAAAAAAAAACFoZGxyAAAAAAAAAABwaWN0AAAAAAAAAAAAAAAAAAAAACJpbG9jAAAA"
+    "AERAAAEAAQAAAAABegABAAAAAAAAAB8AAAAjaWluZgAAAAAAAQAAABVpbmZlAgAAAAABAABodmMxAAAAAA5waXRtAAAAAAABAAAA1mlwcnAAAAC3"
+    "aXBjbwAAAHhodmNDAQNwAAAAkAAAAAAAHvAA/P34+AAADwNgAAEAGEABDAH//wNwAAADAJAAAAMAAAMAHroCQGEAAQArQgEBA3AAAAMAkAAAAwAA"
+    "AwAeoCCBBZbqSSmubgIaDAgAAAMAyAAAAwAIQGIAAQAHRAHBcrAiQAAAABNjb2xybmNseAABAA0ABoAAAAAUaXNwZQAAAAAAAABAAAAAQAAAABBw"
+    "aXhpAAAAAAMICAgAAAAXaXBtYQAAAAAAAAABAAEEgQIDBAAAACdtZGF0AAAAGygBrwY4Wvz9N/md7///yvXeh/vYOKrxCY/X4A=="
+)
+VALID: dict[str, tuple] = {
+    "bom.csv": ("\ufefflabel,a,b\n0,1.5,2\n1,3,4\n", A | {"b": [2, 4]}),
+    "semicolon.csv": ("a;b;label\r\n1,5;2;0\r\n3;1.004,5;1\r\n;;\r\n", A | {"b": [2, 1004.5]}),
+    "string_labels.csv": ("a,label\n1,cat\n2,dog\n", {"a": [1, 2], "label": ["cat", "dog"]}),
+    "missing_value.csv": ("a,b,label\n1.5,,0\n3,5,1\n", A | {"b": [None, 5]}),
+    "categories.csv": ("a,colour,label\n1.5,red,0\n3,blue,1\n", A | {"colour": ["red", "blue"]}),
+    "quoted_newline.csv": ('text\n"one,\ntwo"\nthree\n', {"text": ["one,\ntwo", "three"]}),
+    "zeros.csv": (",a,zip,label\n0,1.5,007,0\n1,3,7,1.0\n", A | {"zip": ["007", "7"]}),
+    "real_na.csv": ("text,label\nNA,None\nnull,NA\n", {"text": ["NA", "null"], "label": ["None", "NA"]}),
+    "missing_na.csv": ("a,b,sex,label\n1.5,NA,NA,0\n3,1,f,1\n", A | {"b": [None, 1], "sex": [None, "f"]}),
+    "late_float.csv": ("a,y\n" + "1,x\n" * 2000 + "1.5,x\n", {"a": [1] * 2000 + [1.5], "y": ["x"] * 2001}),
+    "windows.csv": ("text\ncafé €\n".encode("cp1252"), {"text": ["café €"]}),
+    "utf16.csv": (CSV.decode().replace(",", "\t").encode("utf-16"), A),
+    "unescaped.tsv": ('text\ty\n"a\t0\nb"\t1\n', {"text": ['"a', 'b"'], "y": ["0", "1"]}),
+    "escaped.tsv": ('text\ty\n"a\nb"\t0\n"c ""d"""\t1\n', {"text": ["a\nb", 'c "d"'], "y": ["0", "1"]}),
+    "table.parquet": (encoded(lambda file: pq.write_table(pa.table({"a": [1.5, 3], "label": [0, 1]}), file)), A),
+    "table.csv.gz": (gzip.compress(CSV), A),
+    "table.csv.bz2": (bz2.compress(CSV), A),
+    "table.csv.xz": (lzma.compress(CSV), A),
+    "table.csv.zst": (pa.compress(CSV, "zstd", asbytes=True), A),
+    "array.json": ('[\n{"a": 1.5, "label": 0},\n{"a": 3, "label": "1", "b": 2}]', A | {"b": [None, 2]}),
+    "lines.json": ('{"a": 1.5, "label": 0}\n{"a": 3, "label": 1}', A),
+    "u2028.jsonl": ('{"text":"a\u2028b"}\n\n{"text":"c"}\n', {"text": ["a\u2028b", "c"]}),
+    "chat.jsonl": (json.dumps({"messages": CHAT}), {"messages": [CHAT]}),
+    "sharegpt.jsonl": ('{"conversations": [{"from": "human", "value": "Hi"}]}', {"conversations": [CHAT[:1]]}),
+    "shards.zip": (zipped({"train-0.csv": "a,label\n1.5,0", "train-1.csv": "label,a\n1,3", "test.csv": CSV}), A),
+    "texts.zip": (zipped({"neg/a.txt": "no", "pos/a.txt": "yes"}), {"text": ["no", "yes"], "label": ["neg", "pos"]}),
+    "named_classes.tgz": (tarred({"./pets/dog/a.png": BLUE, "./pets/cat/2020/a.png": RED}), PETS),
+    "splits.tar.gz": (tarred({"train/cat/a.png": RED, "train/dog/a.png": BLUE, "test/cat/a.png": RED}), PETS),
+    "vehicles.zip": (zipped({"cafe\u0301\\a.png": RED, "train\\a.PNG": BLUE}), PETS | {"label": ["café", "train"]}),
+    "metadata.zip": (zipped({"metadata.csv": "file_name,label\na.png,cat\nb.png,dog", "a.png": RED, "b.png": BLUE}),
+                     {"file_name": [RED, BLUE], "label": ["cat", "dog"]}),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("name", VALID)
+def test_values(tmp_path, name):
+    content, expected = VALID[name]
+    assert named_values(create(write_files(tmp_path, {name: content}))[0]) == expected
+
+
+INVALID: dict[str, tuple] = {
+    "missing_label.csv": ("a,label\n1,0\n2,\n3,1\n", "line 3, column 'label': the row has no label"),
+    "na_label.csv": ("a,label\n1,0\n2,NA\n", "line 3, column 'label': the row has no label"),
+    "late_word.csv": ("a,label\n" + "1.5,0\n" * 2000 + "oops,1\n", "line 2002, column 'a': 'oops'"),
+    "infinite.csv": ("a,label\n1,0\ninf,1\n", "line 3, column 'a'"),
+    "thousands.csv": ('a,label\n"1,234",0\n', "line 2, column 'a': ambiguous"),
+    "regression.csv": ("a,label\n1,0.5\n", "line 2, column 'label'.*whole numbers"),
+    "ragged.csv": ('text,label\n"a\nb",0\nc,d,1\n', "line 4: 3 fields"),
+    "open_quote.csv": ('label,text\n0,"a\n1,b\n', "line 2"),
+    "duplicate.csv": ("a,a,label\n1,2,0\n", "duplicate column 'a'"),
+    "damaged.csv": ("text\né\n".encode() + b"\xff\n", "line 3: invalid UTF-8"),
+    "cyrillic.csv": ("text\nпривет\n".encode("cp1251"), "--encoding"),
+    "empty.csv": ("", "no rows"),
+    "unlabeled.csv": ("a,b\n1,2\n", "--label"),
+    "two_labels.csv": ("text,topic,sentiment\na,b,c\n", "--label"),
+    "broken.jsonl": ('{"text": "a"}\n{"text\n', "line 2: invalid JSON"),
+    "surrogate.jsonl": ('{"text": "\\ud83d"}', "line 1, column 'text'"),
+    "multilabel.jsonl": ('{"text": "a", "labels": [1, 2]}', "line 1, column 'labels'"),
+    "no_content.jsonl": ('{"messages": [{"role": "user"}]}', "line 1, column 'messages': message 1"),
+    "truncated.csv.gz": (gzip.compress(CSV)[:-6], "cannot be read"),
+    "corrupt.parquet": ("PAR1", "cannot be read"),
+    "sheet.xlsx": ("x", "supported format"),
+    "pickle.npz": (npz(X=np.array([[print]]), y=[0]), "objects"),
+    "lengths.npz": (npz(X=np.eye(2), y=[0]), "shapes"),
+    "nan.npz": (npz(X=[[0], [np.nan]], y=[0, 1]), "row 2, column 'X'.*not finite"),
+    "bomb.npz": (npz(X=np.zeros((1000, 500)), y=np.zeros(1000)), "bomb"),
+    "bomb.csv.gz": (gzip.compress(bytes(4_000_000)), "bomb"),
+    "nested_bomb.zip": (zipped({"a.csv.gz": gzip.compress(bytes(4_000_000))}), "bomb"),
+    "escape.zip": (zipped({"../a.csv": CSV}), "escapes"),
+    "absolute.tgz": (tarred({"/a.csv": CSV}), "escapes"),
+    "link.tgz": (tarred({"a.csv": b""}, tarfile.SYMTYPE), "link"),
+    "corrupt.zip": (zipped({"cat/a.png": RED[:45], "cat/b.png": RED, "dog/c.jpg": b""}), "cat/a.png.*dog/c.jpg"),
+    "stray.zip": (zipped({"cat/a.png": RED, "b.png": RED}), "b.png.*no label"),
+}
+
+
+@pytest.mark.parametrize("name", INVALID)
+def test_errors_name_the_location(tmp_path, monkeypatch, name):
+    monkeypatch.setattr(archives, "FREE_BYTES", 100_000)
+    content, reason = INVALID[name]
+    with pytest.raises(InvalidDataError, match=f"{name}.*{reason}"):
+        create(write_files(tmp_path, {name: content}))
+
+
+@pytest.mark.parametrize(
+    ("header", "options", "expected"),
+    [
+        ("question,answer", {}, "prompt completion"),
+        ("instruction,input,output,text,category", {}, "prompt prompt completion unused unused"),
+        ("id,premise,hypothesis,Label", {}, "unused input input label"),
+        ("votes,class,tweet", {}, "unused label input"),
+        ("a,b,c", {"text": "a,b", "label": "c"}, "input input label"),
+        ("a,b,c", {"prompt": "b", "completion": "a", "drop": ("c",)}, "completion prompt dropped"),
+    ],
+)
+def test_roles(tmp_path, header, options, expected):
+    data, _ = create(write_files(tmp_path, {"a.csv": f"{header}\n{header}"}), **options)
+    roles = {column.name: column.role for column in data.columns}
+    assert [roles.get(name, "dropped") for name in header.split(",")] == expected.split()
+
+
+def test_plain_text_is_lossless(tmp_path):
+    text = " a\r\n\n\né\rNA\n" * 5000 + "x" * 50_000
+    assert "".join(named_values(create(write_files(tmp_path, {"a.txt": text}))[0])["text"]) == text
+
+
+def test_tabular_features_are_standardized_and_mark_missing_values(tmp_path):
+    data, _ = create(write_files(tmp_path, {"a.csv": "a,b,label\n10,x,10\n30,y,9\n,,9\n"}))
+    np.testing.assert_equal(
+        to_features(data.columns, list(data)), ([[-1, 0, 1, 0], [1, 0, 0, 1], [0, 1, 0, 0]], [1, 0, 0])
+    )
+
+
+def test_image_modes_and_sizes(tmp_path):
+    cases = {
+        "a_gray_first.png": (picture(76, mode="L"), [76] * 3),
+        "b_other_size.png": (picture(size=(12, 8)), [255, 0, 0]),
+        "c_cmyk.jpg": (picture((0, 255, 255, 0), mode="CMYK", kind="JPEG"), [255, 0, 0]),
+        "d_transparent.png": (picture((0, 0, 0, 0), mode="RGBA"), [255] * 3),
+        "e_opaque.png": (picture((0, 0, 0, 255), mode="RGBA"), [0] * 3),
+        "f_16_bit.png": (picture(100 * 257, mode="I;16"), [100] * 3),
+        "g.HEIC": (RED_HEIC, [255, 0, 0]),
+    }
+    data, _ = create(write_files(tmp_path, {f"0/{name}": content for name, (content, _) in cases.items()}))
+    pixels, _ = to_features(data.columns, list(data))
+    assert pixels.shape == (7, 3, 8, 8)
+    np.testing.assert_allclose(pixels[:, :, 0, 0] * 255, [color for _, color in cases.values()], atol=2)
+
+
+def test_exif_orientation_is_applied():
+    image, exif = Image.new("RGB", (32, 32)), Image.Exif()
+    image.paste("white", (0, 0, 16, 32))
+    exif[0x0112] = 6
+    pixels = np.asarray(images.decode(encoded(lambda file: image.save(file, "JPEG", exif=exif))))
+    assert (pixels[4, 28, 0], pixels[28, 4, 0]) == (255, 0)
+
+
+def test_pixel_bomb_is_rejected():
+    with pytest.raises(InvalidDataError, match="exceeds"):
+        images.decode(b"P5 50000 50000 255 ")
+
+
+def test_files_that_are_left_out_are_reported(tmp_path):
+    junk = (".DS_Store", "cat/._a.png", ".ipynb_checkpoints/a.png", "__MACOSX/cat/a.png", "dog/Thumbs.db", "dog/a.mov")
+    data, report = create(write_files(tmp_path, {"cat/a.png": RED, "dog/a.png": BLUE} | dict.fromkeys(junk, RED)))
+    assert (named_values(data), data.columns[1].names) == (PETS, ("cat", "dog"))
+    assert "dog/a.mov" in report and "system files" in report
+
+
+def test_image_paths_cannot_leave_the_folder(tmp_path):
+    write_files(tmp_path, {"private.png": RED, "data/metadata.csv": "file_name,label\n../private.png,cat"})
+    with pytest.raises(InvalidDataError, match="line 2, column 'file_name'"):
+        create(tmp_path / "data")
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({"train/cat/a.png": RED, "train/dog/a.png": BLUE, "test/cat/a.png": RED}, PETS),
+        ({"train.csv": CSV, "test.csv": CSV}, A),
+        ({"train.csv": "text\nNA\nNone\n", "test.csv": "text\na\n"}, {"text": ["NA", "None"]}),
+        ({"data/train.jsonl": json.dumps({"messages": CHAT})}, {"messages": [CHAT]}),
+    ],
+)
+def test_hub_repository_layouts(tmp_path, monkeypatch, files, expected):
+    monkeypatch.setattr("datasets.config.HF_DATASETS_CACHE", tmp_path / "cache")
+    repository = write_files(tmp_path / "repository", files)
+    assert named_values(create(sources.download(str(repository), "", tmp_path / "a.parquet", print))[0]) == expected
