@@ -69,6 +69,7 @@ nav:
           - reference/api/storage.md
           - reference/api/chain.md
       - reference/configuration.md
+      - reference/data-formats.md
       - reference/training.md
       - Contracts: reference/contracts.md
       - Gas costs: reference/gas.md

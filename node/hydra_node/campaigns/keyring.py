@@ -54,7 +54,7 @@ class KeyRing:
         return KeyRecord(payload, job, msgspec.msgpack.decode(keys, type=Keys), root)
 
     def get_keys(self, payload: Cid) -> Keys | None:
-        """Return the payload's keys, if any. Pass this method to `dataset.load`."""
+        """Return the payload's keys, if any. Pass this method to `open_dataset`."""
         entry = self.get(payload)
         return entry.keys if entry else None
 

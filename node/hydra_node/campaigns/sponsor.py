@@ -137,7 +137,9 @@ class Sponsor:
             await exchange.unlock(manifest, KEY_TIMEOUT)
             get_keys = exchange.ring.get_keys
         # Loading fetches every payload, so this node can provide the entire dataset.
-        count = len(await asyncio.to_thread(partial(dataset.load, self._host.ipfs, cid, get_keys=get_keys)))
+        count = 0
+        for entry in manifest.entries:
+            count += len(await asyncio.to_thread(dataset.load_entry, self._host.ipfs, manifest.schema, entry, get_keys))
         fields = {"campaign": campaign, "cid": str(cid), "items": count}
         self._report("dataset", f"dataset {cid}: {pluralize(count, 'item')}", fields)
         return cid

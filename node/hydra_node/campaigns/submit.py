@@ -9,9 +9,9 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from hydra_node.campaigns.claims import claim_job, evidence_of
 from hydra_node.campaigns.keyring import KeyRecord, KeyRing
@@ -34,6 +34,9 @@ from hydra_node.host import Host
 from hydra_node.storage.errors import StorageError
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid
+
+if TYPE_CHECKING:
+    from hydra_node.datasets.readers.table import Table
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
 GRACE_SECONDS = 60.0
@@ -91,22 +94,30 @@ async def fetch_policy(client: ChainClient, host: Host, history: EventStore, cam
     return CampaignPolicy.from_bytes(data, digest=bytes(opened[0].args["specHash"]))
 
 
-def prepare(policy: CampaignPolicy, path: Path, licence: str, options: ReadOptions | None = None) -> PreparedSubmission:
-    """Read and pack the items of a file. Raises SubmissionRejectedError or StorageError."""
-    from hydra_node.campaigns.reading import read_items
+def prepare(policy: CampaignPolicy, path: Path, licence: str) -> PreparedSubmission:
+    """Read and pack a file, folder or archive. Raises SubmissionRejectedError or InvalidDataError."""
+    from hydra_node.datasets.readers.table import open_table
+
+    notes: list[str] = []
+    with open_table(path, ReadOptions(), notes.append) as table:
+        return replace(prepare_table(policy, table, licence), notes=tuple(notes))
+
+
+def prepare_table(policy: CampaignPolicy, table: Table, licence: str) -> PreparedSubmission:
+    """Pack the rows of a table as the campaign's items. Raises SubmissionRejectedError or InvalidDataError."""
+    from hydra_node.campaigns.reading import to_items
 
     if licence not in policy.licences:
         raise SubmissionRejectedError(
             f"the campaign does not accept the license {licence!r}", expected=f"one of {', '.join(policy.licences)}"
         )
     schema = items.Schema.of(policy.item_schema)
-    notes: list[str] = []
-    found = read_items(path, policy.item_schema, options, notes.append)
+    found = to_items(table, policy.item_schema)
     if len(found) > policy.max_items:
-        raise SubmissionRejectedError(f"{path} has {len(found)} items", expected=f"at most {policy.max_items}")
+        raise SubmissionRejectedError(f"{table.name} has {len(found)} items", expected=f"at most {policy.max_items}")
     if len(found) < MIN_ITEMS:
         raise SubmissionRejectedError(
-            f"{path} has {len(found)} items, too few to earn a reward",
+            f"{table.name} has {len(found)} items, too few to earn a reward",
             expected=f"at least {MIN_ITEMS} valid items (20 or more recommended)",
             remedy="collect more items and submit them together",
         )
@@ -118,7 +129,6 @@ def prepare(policy: CampaignPolicy, path: Path, licence: str, options: ReadOptio
         licence_hash=hashlib.sha256(licence.encode()).digest(),
         consent_hash=hashlib.sha256(policy.consent.encode()).digest(),
         sealed=policy.sealed,
-        notes=tuple(notes),
     )
 
 

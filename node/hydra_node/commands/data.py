@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -37,7 +38,6 @@ from hydra_node.console.options import (
     wallet_address,
 )
 from hydra_node.console.output import Output
-from hydra_node.console.progress import waiting_for
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.projection import Projection
@@ -77,23 +77,22 @@ def submit(
 
     Example: hydra-node data submit --campaign 1 --file my-digits.npz --licence CC0-1.0
     """
-    from hydra_node.campaigns.submit import Submitter, prepare
+    from hydra_node.campaigns.submit import Submitter, prepare_table
     from hydra_node.datasets.readers import ReadOptions
+    from hydra_node.datasets.readers.table import open_table
 
     options = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
     )
     read_options = ReadOptions(label=label, text=text, image=image, split=split)
-    client = options.client()
     output = Output(as_json)
 
     async def main() -> None:
         async with options.host(client) as host:
             submitter = Submitter(host, client, options.secrets(), campaign, output.reporter())
             policy = await submitter.policy()
-            with waiting_for(f"{file} to be read"):
-                prepared = await asyncio.to_thread(prepare, policy, file, licence, read_options)
-            output.note("\n".join(prepared.notes))
+            prepared = await asyncio.to_thread(prepare_table, policy, table, licence)
+            extracted.close()
             bond = client.submissions.campaign(campaign).terms.bond
             sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
             question = (
@@ -116,7 +115,10 @@ def submit(
                 output.event("claimed", text, job=campaign, amount_wei=paid)
             output.event("done", "", submission=submission)
 
-    session.run(main())
+    with contextlib.ExitStack() as extracted:
+        table = extracted.enter_context(open_table(file, read_options, output.note))
+        client = options.client()
+        session.run(main())
 
 
 @app.command()

@@ -1,18 +1,14 @@
-"""Manifests of campaign datasets, and in-memory loading.
+"""Manifests of campaign datasets.
 
 A manifest is a dag-cbor node that lists accepted items and links to their payloads and to the previous version, so
-pinning it retains the data and its history. A given CID yields the same arrays in the same order on every machine.
+pinning it retains the data and its history. A given CID yields the same rows in the same order on every machine.
 """
 
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
-from functools import cached_property
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 import msgspec
-import numpy as np
-from numpy.typing import NDArray
 
 from hydra_node.datasets import items, sealing
 from hydra_node.datasets.columns import Column, to_node
@@ -124,54 +120,6 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return manifest
 
 
-class Origin(NamedTuple):
-    """The provenance of a sample: submission ID and item index within its payload."""
-
-    submission: int
-    item: int
-
-
-@dataclass(frozen=True)
-class Dataset:
-    """An in-memory dataset, with samples in manifest order.
-
-    Attributes:
-        features: float32 array of shape `(n, *schema.shape)`, divided by `schema.scale`.
-        labels: int64 array of shape `(n,)`.
-        origins: int64 array of shape `(n, 2)` with each sample's submission ID and item index.
-    """
-
-    features: NDArray[np.float32]
-    labels: NDArray[np.int64]
-    origins: NDArray[np.int64]
-    manifest: Manifest
-    cid: Cid | None = field(default=None)
-
-    def __len__(self) -> int:
-        return len(self.labels)
-
-    def origin_of(self, index: int) -> Origin:
-        """Return the submission ID and item index of sample `index`."""
-        submission, item = self.origins[index].tolist()
-        return Origin(submission, item)
-
-    def index_of(self, submission: int, item: int) -> int:
-        """Return the sample index of an item.
-
-        Args:
-            submission: Submission ID.
-            item: Index of the item within the submission's payload.
-
-        Raises:
-            KeyError: The item is not in the dataset.
-        """
-        return self._positions[Origin(submission, item)]
-
-    @cached_property
-    def _positions(self) -> dict[Origin, int]:
-        return {Origin(submission, item): i for i, (submission, item) in enumerate(self.origins.tolist())}
-
-
 def save(client: NodeStore, manifest: Manifest) -> Cid:
     """Store and recursively pin a manifest and return its CID. Raises MalformedManifestError or TooLargeError."""
     return client.put_node(manifest.to_node())
@@ -194,35 +142,6 @@ def fetch_node(client: ContentSource, cid: Cid) -> dag.Node:
         raise MalformedManifestError(f"{cid}: {error.what}") from error
 
 
-def load(
-    client: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys, max_payload: int = items.MAX_PAYLOAD_BYTES
-) -> Dataset:
-    """Load a dataset into memory.
-
-    Args:
-        client: An `IpfsClient` or `Gateway`. Its errors propagate.
-        cid: CID of the manifest.
-        get_keys: Key lookup for sealed payloads.
-        max_payload: Maximum size of each payload, in bytes.
-
-    Returns:
-        The accepted items of all submissions, in manifest order.
-
-    Raises:
-        MalformedManifestError: The manifest is invalid or inconsistent with its payloads.
-        MalformedSubmissionError: A payload is invalid.
-        KeyMissingError: No key is available for a sealed item.
-        WrongKeyError: Decryption failed.
-    """
-    manifest = load_manifest(client, cid)
-    parts = [load_entry(client, manifest.schema, entry, get_keys, max_payload) for entry in manifest.entries]
-    features, labels = items.to_arrays(manifest.schema, [item for part in parts for item in part])
-    origins = np.array(
-        [(entry.submission, index) for entry in manifest.entries for index in entry.accepted], dtype=np.int64
-    )
-    return Dataset(features, labels, origins.reshape(-1, 2), manifest, cid)
-
-
 def locked_entries(client: ContentSource, manifest: Manifest, get_keys: KeyLookup) -> list[Entry]:
     """Return the sealed entries whose keys are missing."""
     return [
@@ -232,11 +151,16 @@ def locked_entries(client: ContentSource, manifest: Manifest, get_keys: KeyLooku
     ]
 
 
-def load_entry(
-    client: ContentSource, schema: Schema, entry: Entry, get_keys: KeyLookup, max_payload: int = items.MAX_PAYLOAD_BYTES
-) -> Sequence[items.Item]:
-    """Return the accepted items of one submission. Raises the same errors as `load`."""
-    data = client.cat(entry.payload, max_payload)
+def load_entry(client: ContentSource, schema: Schema, entry: Entry, get_keys: KeyLookup) -> Sequence[items.Item]:
+    """Return the accepted items of one submission.
+
+    Raises:
+        MalformedManifestError: The entry is inconsistent with its payload.
+        MalformedSubmissionError: The payload is invalid.
+        KeyMissingError: No key is available for a sealed item.
+        WrongKeyError: Decryption failed.
+    """
+    data = client.cat(entry.payload, items.MAX_PAYLOAD_BYTES)
     if sealing.is_sealed(data):
         sealed = sealing.unpack(data, schema=schema)
         _check_count(entry, len(sealed.boxes))

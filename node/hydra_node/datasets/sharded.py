@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from hydra_node.datasets.parquet import Shard
 
 CACHE_BYTES = 256 * 1024 * 1024
+MAX_TAKE_BYTES = 4 * 1024**3
 SHARD_BYTES = 240 * 1024
 PARTITION_SHARDS = 256
 _COLUMN_BYTES = 2048
@@ -84,17 +85,33 @@ class Dataset(ABC):
         Raises:
             IndexError: An index is not in `range(len(self))`.
             MalformedManifestError: The data contradicts the manifest.
+            InvalidDataError: The rows exceed `MAX_TAKE_BYTES`.
             StorageError: The data cannot be fetched.
         """
         wanted = np.asarray(indices, np.int64).tolist()
         ascending = sorted(set(wanted))
         if ascending and not 0 <= ascending[0] <= ascending[-1] < len(self):
             raise IndexError(f"index out of range for a dataset of {len(self)} rows")
-        rows = dict(zip(ascending, self._read(ascending), strict=True))
+        sized = [column.name for column in self.columns if column.kind not in ("number", "category")]
+        rows, total = {}, 0
+        for index, row in zip(ascending, self._read(ascending), strict=True):
+            rows[index] = row
+            for name in sized:
+                total += _size(row[name])
+            if total > MAX_TAKE_BYTES:
+                raise InvalidDataError(
+                    f"{len(rows)} rows exceed {MAX_TAKE_BYTES:,} bytes", remedy="use smaller batches"
+                )
         return [rows[index] for index in wanted]
 
     @abstractmethod
     def _read(self, ascending: Iterable[int]) -> Iterator[Row]: ...
+
+
+def _size(value: Any) -> int:
+    if isinstance(value, np.ndarray):
+        return value.nbytes
+    return len(value if isinstance(value, bytes) else str(value))
 
 
 def open_dataset(ipfs: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys) -> Dataset:
@@ -222,6 +239,12 @@ class CampaignDataset(Dataset):
         self._lock = threading.Lock()
         self._spool = tempfile.TemporaryFile()  # noqa: SIM115
         weakref.finalize(self, self._spool.close)
+
+    def origin_of(self, index: int) -> tuple[int, int]:
+        """Return the submission ID of a row and the item's index within that submission."""
+        number = bisect_right(self._starts, index) - 1
+        entry = self.manifest.entries[number]
+        return entry.submission, entry.accepted[index - self._starts[number]]
 
     def _read(self, ascending: Iterable[int]) -> Iterator[Row]:
         dtype = items.numpy_dtype(self.manifest.schema)

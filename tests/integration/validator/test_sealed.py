@@ -26,6 +26,7 @@ from hydra_node.datasets import dataset, sealing
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.items import pack
 from hydra_node.host import Host
+from tests.support.storage.datasets import load
 from tests.support.validator.validators import HYDRA, TERMS, World, digits_files, eventually, quiet, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
@@ -69,11 +70,11 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         ring = KeyRing(SecretStore(host.directory / "keys"))
         keys = ring.get_keys(entry.payload)
         assert keys is not None and not keys.master and set(keys.items) == set(entry.accepted)
-        data = await asyncio.to_thread(partial(dataset.load, host.ipfs, cid, get_keys=ring.get_keys))
+        data = await asyncio.to_thread(partial(load, host.ipfs, cid, get_keys=ring.get_keys))
         with np.load(files["honest"]) as arrays:
-            assert (data.features * 16 == arrays["X"][data.origins[:, 1]]).all()
+            assert (data.features * 16 == arrays["X"][list(entry.accepted)]).all()
         with pytest.raises(KeyMissingError):
-            await asyncio.to_thread(dataset.load, host.ipfs, cid)
+            await asyncio.to_thread(load, host.ipfs, cid)
 
         async with Host.start(world.folder / "stranger" / "node", bootstrap=bootstrap) as other:
             exchange = KeyExchange(other, world.client("stranger"))

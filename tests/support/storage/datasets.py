@@ -5,7 +5,7 @@ from pathlib import Path
 
 from PIL import Image
 
-from hydra_node.datasets import local, sharded
+from hydra_node.datasets import features, local, sharded
 from hydra_node.datasets.dataset import Entry
 from hydra_node.datasets.items import Item, Schema
 from hydra_node.datasets.readers import ReadOptions
@@ -13,6 +13,7 @@ from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld import dag, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
 from hydra_node.storage.ipld.filesystem import import_tree
+from hydra_node.training.data.samples import Samples
 
 SCHEMA = Schema("u1", (2, 2), 16, 10)
 
@@ -67,6 +68,12 @@ def create(source, **options) -> tuple[sharded.Dataset, str]:
     ipfs, lines = Memory(), []
     cid = local.create(ipfs, str(source), ReadOptions(**options), license_name="MIT", report=lines.append)
     return sharded.open_dataset(ipfs, cid), "\n".join(lines)
+
+
+def load(content, cid: Cid, **options) -> Samples:
+    """Return all of a dataset's features and labels."""
+    data = sharded.open_dataset(content, cid, **options)
+    return Samples(*features.to_features(data.columns, list(data)))
 
 
 def named_values(data: sharded.Dataset) -> dict[str, list]:

@@ -3,12 +3,13 @@ import numpy as np
 import pytest
 
 from hydra_node.datasets import dataset, items
-from hydra_node.datasets.dataset import Manifest, Origin
+from hydra_node.datasets.dataset import Manifest
 from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
 from hydra_node.datasets.items import Schema
+from hydra_node.datasets.sharded import CampaignDataset
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld import dag
-from tests.support.storage.datasets import SCHEMA, Memory, entry_of, item_of
+from tests.support.storage.datasets import SCHEMA, Memory, entry_of, item_of, load
 
 
 @pytest.fixture
@@ -25,7 +26,7 @@ def manifest(memory):
 
 
 def test_samples_come_in_manifest_order(memory, manifest):
-    loaded = dataset.load(memory, dataset.save(memory, manifest))
+    loaded = load(memory, dataset.save(memory, manifest))
     expected = [5, 7, 1, 3]
     np.testing.assert_array_equal(
         loaded.features, np.array([np.full((2, 2), n / 16, dtype=np.float32) for n in expected])
@@ -33,10 +34,8 @@ def test_samples_come_in_manifest_order(memory, manifest):
     assert loaded.features.dtype == np.float32
     np.testing.assert_array_equal(loaded.labels, expected)
     assert len(loaded) == len(manifest) == 4
-    assert [loaded.origin_of(i) for i in range(4)] == [Origin(9, 1), Origin(9, 3), Origin(4, 0), Origin(4, 2)]
-    assert [loaded.index_of(*loaded.origin_of(i)) for i in range(4)] == [0, 1, 2, 3]
-    with pytest.raises(KeyError):
-        loaded.index_of(4, 1)
+    opened = CampaignDataset(memory, dataset.save(memory, manifest), manifest, dataset.no_keys)
+    assert [opened.origin_of(i) for i in range(4)] == [(9, 1), (9, 3), (4, 0), (4, 2)]
 
 
 def test_manifest_links_its_payloads_and_previous_version(memory, manifest):
@@ -49,9 +48,8 @@ def test_manifest_links_its_payloads_and_previous_version(memory, manifest):
 
 def test_an_empty_dataset_loads(memory, manifest):
     empty = msgspec.structs.replace(manifest, entries=())
-    loaded = dataset.load(memory, dataset.save(memory, empty))
+    loaded = load(memory, dataset.save(memory, empty))
     assert loaded.features.shape == (0, 2, 2)
-    assert loaded.origins.shape == (0, 2)
 
 
 @pytest.mark.parametrize(
@@ -108,25 +106,25 @@ def test_duplicate_submission_is_rejected(manifest):
 def test_an_accepted_item_that_does_not_exist_is_rejected(memory, manifest):
     beyond = entry_of(manifest.entries[1].payload, 4, (0, 3))
     with pytest.raises(MalformedManifestError, match="no item 3"):
-        dataset.load(memory, dataset.save(memory, msgspec.structs.replace(manifest, entries=(beyond,))))
+        load(memory, dataset.save(memory, msgspec.structs.replace(manifest, entries=(beyond,))))
 
 
 def test_a_payload_of_another_schema_is_rejected(memory, manifest):
     other = memory.add(items.pack(Schema("u1", (4,), 16, 10), [item_of(1), item_of(2), item_of(3)]))
     with pytest.raises(MalformedSubmissionError):
-        dataset.load(memory, dataset.save(memory, msgspec.structs.replace(manifest, entries=(entry_of(other, 1),))))
+        load(memory, dataset.save(memory, msgspec.structs.replace(manifest, entries=(entry_of(other, 1),))))
 
 
 def test_missing_payload_raises(memory, manifest):
     del memory.blocks[manifest.entries[0].payload]
     with pytest.raises(ContentNotFoundError, match=str(manifest.entries[0].payload)):
-        dataset.load(memory, dataset.save(memory, manifest))
+        load(memory, dataset.save(memory, manifest))
 
 
 def test_non_manifest_node_is_rejected(memory):
     for node in ([], "text", {"format": 1}):
         with pytest.raises(MalformedManifestError):
-            dataset.load(memory, memory.put_node(node))
+            load(memory, memory.put_node(node))
 
 
 def test_file_cid_is_rejected(memory):

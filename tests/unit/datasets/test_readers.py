@@ -88,6 +88,8 @@ VALID: dict[str, tuple] = {
     "texts.zip": (zipped({"neg/a.txt": "no", "pos/a.txt": "yes"}), {"text": ["no", "yes"], "label": ["neg", "pos"]}),
     "named_classes.tgz": (tarred({"./pets/dog/a.png": BLUE, "./pets/cat/2020/a.png": RED}), PETS),
     "splits.tar.gz": (tarred({"train/cat/a.png": RED, "train/dog/a.png": BLUE, "test/cat/a.png": RED}), PETS),
+    "sets.zip": (zipped({"train_set/cat/a.png": RED, "train_set/dog/a.png": BLUE, "test_set/cat/a.png": RED}), PETS),
+    "sidecars.zip": (zipped({"cat/a.png": RED, "dog/b.png": BLUE, "cat/a.png.json": "{}", "dog/b.json": "{}"}), PETS),
     "vehicles.zip": (zipped({"cafe\u0301\\a.png": RED, "train\\a.PNG": BLUE}), PETS | {"label": ["café", "train"]}),
     "metadata.zip": (zipped({"metadata.csv": "file_name,label\na.png,cat\nb.png,dog", "a.png": RED, "b.png": BLUE}),
                      {"file_name": [RED, BLUE], "label": ["cat", "dog"]}),

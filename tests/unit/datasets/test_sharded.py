@@ -10,7 +10,7 @@ import pytest
 
 from hydra_node.datasets import parquet, sharded
 from hydra_node.datasets.columns import Column
-from hydra_node.datasets.errors import MalformedManifestError
+from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Codec
 from tests.support.storage.datasets import Memory
@@ -99,10 +99,16 @@ def test_decompression_and_dictionary_bombs_are_rejected(monkeypatch):
         parquet.Shard(COLUMNS[:1], dictionary.getvalue(), 100)
 
 
-def test_corrupt_shards_raise_no_other_error(trials=2000):
+def test_batches_are_bounded(ipfs, monkeypatch):
+    monkeypatch.setattr(sharded, "MAX_TAKE_BYTES", 10_000)
+    with pytest.raises(InvalidDataError, match="rows exceed"):
+        sharded.open_dataset(ipfs, sharded.write(ipfs, COLUMNS, ROWS, license_name="")).take(range(300))
+
+
+def test_corrupt_shards_raise_no_other_error():
     valid = parquet.encode(COLUMNS, [[parquet.to_cell(c, row[c.name]) for c in COLUMNS] for row in ROWS[:3]])
     rng = random.Random(0)
-    for _ in range(trials):
+    for _ in range(5000):
         data = bytearray(valid)
         data[rng.randrange(len(data))] = rng.randrange(rng.choice([8, 256]))
         with contextlib.suppress(MalformedManifestError):

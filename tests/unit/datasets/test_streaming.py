@@ -1,4 +1,4 @@
-"""`StreamedDataset` matches `dataset.load` and fetches each submission once, on demand."""
+"""`StreamedDataset` matches `open_dataset` and fetches each submission once, on demand."""
 
 import pickle
 
@@ -11,7 +11,7 @@ from hydra_node.datasets import dataset, items
 from hydra_node.datasets.dataset import Manifest
 from hydra_node.datasets.streaming import StreamedDataset
 from hydra_node.storage.errors import ContentNotFoundError
-from tests.support.storage.datasets import SCHEMA, Memory, entry_of, item_of
+from tests.support.storage.datasets import SCHEMA, Memory, entry_of, item_of, load
 
 PARTS = 8
 
@@ -44,7 +44,7 @@ def cid(content):
 
 
 def test_samples_match_the_loaded_dataset(content, cid):
-    loaded = dataset.load(content, cid)
+    loaded = load(content, cid)
     streamed = StreamedDataset(content, cid)
     assert len(streamed) == len(loaded) == 2 * PARTS
     order = np.random.default_rng(0).permutation(len(loaded)).tolist()
@@ -77,7 +77,7 @@ def test_failed_fetch_is_retried(content, cid):
 
 
 def test_multi_worker_data_loader(content, cid):
-    loaded = dataset.load(content, cid)
+    loaded = load(content, cid)
     loader = DataLoader(StreamedDataset(content, cid), batch_size=5, num_workers=2)
     features = torch.cat([batch for batch, _labels in loader])
     assert torch.equal(features, torch.from_numpy(loaded.features))

@@ -94,6 +94,7 @@ class Profile:
         name, number = parse(text) if size <= MAX_NAME else (text[:MAX_NAME], None)
         if name in MISSING:
             self.placeholders.add(name)
+            self.counts["placeholder"] += bool(name)
             return
         if len(self.names) <= self.max_names:
             self.names.add(name)

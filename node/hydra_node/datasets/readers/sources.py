@@ -22,6 +22,7 @@ _KINDS = dict.fromkeys(TABLES, "table") | dict.fromkeys(_IMAGES, "image") | {".t
 _SYSTEM_FILE = re.compile(r"\..*|__MACOSX|Thumbs\.db|desktop\.ini|@eaDir|\$RECYCLE\.BIN|Icon\r", re.I)
 _DOCUMENTATION = re.compile(r"(readme|licen[cs]e|dataset_infos?|dataset_dict|state)\.(md|txt|json)", re.I)
 _SPLIT = re.compile(r"(?<![a-z])(train|test|val|dev)(?:ing|id|idation)?(?![a-z])", re.I)
+_METADATA = re.compile(r"(metadata|labels|train|test)\.(csv|tsv|jsonl|parquet)", re.I)
 _HUB_NAME = re.compile(r"\w[\w.-]*/[\w.-]+(:[\w.-]+)?")
 _PATH_COLUMNS = ("file_name", "filename", "file", "image", "image_path", "path")
 
@@ -45,7 +46,7 @@ class Source:
             self._is_folder = path.is_dir()
             self._root = (path if self._is_folder else path.parent).resolve()
             paths = self._select(list(self._walk(Path())) if self._is_folder else [Path(path.name)], split)
-        self._labels = {} if self._kind == "table" else _folder_labels(paths)
+        self._labels = {} if self._kind == "table" else _folder_labels(paths, report)
         self._files = {each: self._open(each) for each in paths}
 
     def __iter__(self) -> Records:
@@ -80,11 +81,13 @@ class Source:
     def _select(self, paths: list[Path], split: str) -> list[Path]:
         """Keep the files of the prevailing kind, or the tables that describe them, in the requested split."""
         groups: dict[str, list[Path]] = {"table": [], "image": [], "text": []}
+        photos = {name for path in paths if format_of(path) in _IMAGES for name in (path.name, path.stem)}
         for path in paths:
-            if format_of(path) in _KINDS and not (self._is_folder and _DOCUMENTATION.fullmatch(path.name)):
+            sidecar = format_of(path) in (".json", ".txt") and not photos.isdisjoint((path.stem, Path(path.stem).stem))
+            if format_of(path) in _KINDS and not (sidecar or (self._is_folder and _DOCUMENTATION.fullmatch(path.name))):
                 groups[_KINDS[format_of(path)]].append(path)
         self._kind = max(groups, key=lambda kind: len(groups[kind]))
-        metadata = [path for path in groups["table"] if path.stem.lower() in ("metadata", "labels", "train", "test")]
+        metadata = [path for path in groups["table"] if _METADATA.match(path.name)]
         if metadata and groups["image"]:
             self._kind, groups["table"] = "table", metadata
         if not (chosen := groups[self._kind]):
@@ -145,19 +148,26 @@ def _read_bytes(path: Path) -> bytes:
 
 
 def _split_of(path: Path, *, by_name: bool) -> str:
-    matches = [_SPLIT.search(path.name) if by_name else None, *map(_SPLIT.fullmatch, path.parent.parts)]
-    return next((match[1].lower() for match in matches if match), "")
+    match = (by_name and _SPLIT.search(path.name)) or _SPLIT.search(_split_folder(path.parent))
+    return match[1].lower() if match else ""
 
 
-def _folder_labels(paths: list[Path]) -> dict[Path, str | None]:
+def _split_folder(folder: Path) -> str:
+    """Return the part that names a split, such as "train" or, above the class folder, "training_set"."""
+    return next(filter(_SPLIT.fullmatch, folder.parts), "") or next(filter(_SPLIT.search, folder.parts[-2::-1]), "")
+
+
+def _folder_labels(paths: list[Path], report: Report) -> dict[Path, str | None]:
     """Label each file with its top folder, disregarding split folders and wrapper folders."""
     folders = {path.parent: list(path.parent.parts) for path in paths}
-    if all(any(map(_SPLIT.fullmatch, parts)) for parts in folders.values()):
-        for parts in folders.values():
-            parts.remove(next(filter(_SPLIT.fullmatch, parts)))
+    if all(map(_split_folder, folders)):
+        for folder, parts in folders.items():
+            parts.remove(_split_folder(folder))
     if not (deepest := max(map(len, folders.values()))):
         return {}
     level = min(len(os.path.commonprefix(list(folders.values()))), deepest - 1)  # noqa: RUF071  lists of parts
+    if level < deepest - 1:
+        report("files in nested folders are labeled with their top folder")
     return {path: next(iter(folders[path.parent][level:]), None) for path in paths}
 
 

@@ -128,7 +128,7 @@ class Table:
         if column.kind == "number" and comma and not decimal:
             raise _invalid(comma, name, "ambiguous comma: use one decimal separator and no thousands separators")
         if column.kind in ("text", "category") and column.role != "unused":
-            for form in first.keys() & {"nested", "array", "messages", "image"}:
+            for form in sorted(first.keys() & {"nested", "array", "messages", "image"}):
                 raise _invalid(first[form], name, "got a list, object or file instead of a single value")
 
     def _column(self, name: str, kind: Kind, role: Role) -> Column:
@@ -177,7 +177,8 @@ class Table:
         if column.kind == "category" and counts["number"] >= counts["word"] > 0:
             facts.append(f"mixes numbers and words ({profile.first['word']})")
         if column.kind == "text":
-            facts.append(f"up to {profile.longest:,} bytes" + (", some empty" if "" in profile.placeholders else ""))
+            empty = self.count - counts["number"] - counts["word"] - counts["placeholder"]
+            facts.append(f"up to {profile.longest:,} bytes" + (f", {empty:,} empty" if empty else ""))
         if column.kind == "image":
             facts.append(f"{len(profile.sizes):,} size(s), resized to {list(column.shape)} for built-in models")
         facts += [f"{counts[form]:,} row(s) {note}" for form, note in _NOTES.items() if counts[form]]
