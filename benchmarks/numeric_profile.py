@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from hydra_validator.audit.fp64_reference import ExactModel
 from sklearn.datasets import load_digits
 
 from benchmarks.support import result
@@ -30,7 +31,6 @@ from hydra_node.training.engine import compute
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.registry import load_task
-from hydra_validator.audit.fp64_reference import ExactModel
 from hydra_validator.audit.replay import distance
 
 METRIC = "relative_error"

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
 
 from hydra_node.console import session
 from hydra_node.console.node_options import NodeOptions
@@ -14,6 +17,7 @@ from hydra_node.console.output import Labeled, Output
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
+    from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.chain.enums import Kind
     from hydra_node.host import Host
@@ -23,6 +27,9 @@ FETCH_TIMEOUT = 8.0
 UNAVAILABLE = "unavailable (no provider)"
 NOUN = {"CAMPAIGN": "campaign", "TRAINING": "job"}
 ESCROW_COLUMNS = ("state", "deposited_wei", "paid_wei", "refunded_wei", "sponsor")
+SettledTimeout = Annotated[
+    float | None, typer.Option("--timeout", min=1, help="Seconds to wait for settlement. Default: no limit.")
+]
 
 
 class NoSuchJobError(HydraError):
@@ -64,6 +71,17 @@ def require_job(client: ChainClient, number: int, kind: Kind) -> dict[str, Any]:
         "refundable_at": job.exit_time,
         "spec_hash": job.spec_hash.hex(),
     }
+
+
+async def serve_until_settled(
+    sponsor: Sponsor, output: Output, number: int, wallet: str, timeout: float | None
+) -> None:
+    """Wait for a training job's settlement, then refund its unspent escrow."""
+    text = f"keep this running until the job is settled; for progress, run: hydra-node job show {number}"
+    output.event("keep_running", text, job=number)
+    with output.if_interrupted(f"resume with: hydra-node job wait {number} --wallet {wallet}", job=number):
+        await sponsor.wait_for_settlement(number, timeout or math.inf)
+        await sponsor.refund(number)
 
 
 def refund_job(client: ChainClient, number: int, kind: Kind, as_json: bool) -> None:

@@ -127,7 +127,7 @@ def reject_conflicts(context: typer.Context, option: str, *parameters: str) -> N
     for name in parameters:
         source = context.get_parameter_source(name)
         if source is not None and source.name == "COMMANDLINE":
-            given = f"--{name.replace('_', '-')}"
+            given = next(each.opts[0] for each in context.command.params if each.name == name)
             raise InvalidOptionError(f"{given} cannot be used with {option}", remedy=f"remove {given} or {option}")
 
 

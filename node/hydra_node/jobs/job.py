@@ -94,6 +94,13 @@ def model_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
     return [StoredFile(ipfs, entry.name, entry.cid, entry.size) for entry in entries]
 
 
+def input_bytes(ipfs: IpfsClient, spec: TrainingSpec) -> int:
+    """Return the size of a job's dataset and initial weights, without downloading them."""
+    from hydra_node.datasets.sharded import open_dataset
+
+    return open_dataset(ipfs, Cid.parse(spec.dataset)).nbytes + sum(file.size for file in model_files(ipfs, spec))
+
+
 def open_task(ipfs: IpfsClient, spec: TrainingSpec) -> Task:
     """Return the spec's task, which reads its initial weights from the block store."""
     from hydra_node.training.tasks.registry import load_task

@@ -12,17 +12,19 @@ from hydra_node.chain.rewards.tree import RewardTree, claim_when_active
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs import registration
-from hydra_node.jobs.job import InvalidJobError, Job, end_events, load
+from hydra_node.jobs.job import Job, end_events, input_bytes, load, load_spec
+from hydra_node.jobs.planning.estimate import check_disk
 from hydra_node.logs import bind_context
 from hydra_node.storage.errors import StorageError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.trainer.availability import Availability
 from hydra_node.trainer.posting import Reporter
-from hydra_node.trainer.rpc_retry import POLL_SECONDS, retry_rpc
+from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
-from hydra_node.training.config.spec import InvalidSpecError
-from hydra_node.training.data.samples import InvalidSamplesError
+from hydra_node.training.config.spec import describe_model
 from hydra_node.training.engine import profiler
+from hydra_node.training.engine.calibration import check_calibration
+from hydra_node.training.engine.compute import single_threaded
 from hydra_node.training.engine.workload import StepReport, WorkerOptions
 
 JOB_RETRY_SECONDS = 20.0  # before retrying a job that failed to load
@@ -111,12 +113,11 @@ class Trainer:
             BannedError: The trainer failed an audit.
             HydraError: An unrecoverable chain, storage or collective error.
         """
-        await self._prepare()
-        # Load before joining, so that an unavailable job does not lock the stake.
+        # Check the job before staking, so that nothing is locked for a job that this machine cannot run.
         job = await self._find_job()
         job_id = job.job_id
         bind_context(job=job_id)
-        await self._benchmark(job)
+        await self._prepare()
         await asyncio.to_thread(registration.join, self._client, self._host.identity, job_id)
         fields = {"job": job_id, "steps": job.spec.steps, "rate_wei": job.terms.rate_per_sample}
         if self._folder(job_id).exists():
@@ -171,27 +172,44 @@ class Trainer:
         for job_id in await asyncio.to_thread(registration.open_jobs, self._client, self._host.identity):
             if self._retry_at.get(job_id, 0) > time.monotonic():
                 continue
+            started = time.monotonic()
             try:
                 return await self._load(job_id)
-            except (StorageError, InvalidJobError, InvalidSpecError, InvalidSamplesError) as error:
-                self._retry_at[job_id] = time.monotonic() + JOB_RETRY_SECONDS
+            except CHAIN_OUTAGES:
+                raise
+            except HydraError as error:
+                # Checking a large model is expensive, so it takes at most a tenth of the time.
+                spent = 0.0 if isinstance(error, StorageError) else time.monotonic() - started
+                self._retry_at[job_id] = time.monotonic() + max(JOB_RETRY_SECONDS, 10 * spent)
                 self._report("passed_over", f"skipping job {job_id}: {error}", {"job": job_id})
         return None
 
     async def _load(self, job_id: int) -> Job:
-        return await asyncio.to_thread(load, self._client, self._host.ipfs, job_id)
+        """Fetch a job and check that this machine has the memory, disk space and arithmetic for it."""
+        spec, _ = await asyncio.to_thread(load_spec, self._client, self._host.ipfs, job_id)
+        profiler.check_memory(spec, self._options.worker.memory_limit)
+        if not self._folder(job_id).exists():
+            size = await asyncio.to_thread(input_bytes, self._host.ipfs, spec)
+            check_disk(spec, size, self._host.directory)
+            text = f"job {job_id}: fetching {size / 1e6:,.1f} MB for {describe_model(spec)}"
+            self._report("fetching", text, {"job": job_id, "bytes": size})
+        job = await asyncio.to_thread(load, self._client, self._host.ipfs, job_id)
+        await self._benchmark(job)
+        return job
 
     async def _benchmark(self, job: Job) -> None:
         """Report throughput, and fail before the stake is locked if this machine cannot run the job."""
 
         def measure() -> profiler.Profile:
+            single_threaded()
             worker = self._options.worker
             model = profiler.build_model_within_memory(job.task, job.samples, worker.device, worker.memory_limit)
+            check_calibration(model, job.samples)
             return profiler.measure(model, job.spec, job.samples)
 
         speed = await asyncio.to_thread(measure)
         self._samples_per_s = speed.samples_per_s
-        text = f"job {job.job_id}: {speed.samples_per_s:.0f} samples/s, micro-batch size {speed.micro_batch_size}"
+        text = f"job {job.job_id}: {speed.samples_per_s:,.1f} samples/s, micro-batch size {speed.micro_batch_size}"
         fields = {"samples_per_s": round(speed.samples_per_s, 1), "at_once": speed.micro_batch_size}
         self._report("benchmark", text, fields)
 

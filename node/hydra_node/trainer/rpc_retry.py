@@ -9,6 +9,7 @@ from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.trainer.posting import Reporter
 
 POLL_SECONDS = 1.0
+CHAIN_OUTAGES = (RpcUnavailableError, RpcError, ChainUnsettledError)
 T = TypeVar("T")
 
 
@@ -17,6 +18,6 @@ async def retry_rpc(call: Callable[[], Awaitable[T]], report: Reporter) -> T:
     while True:
         try:
             return await call()
-        except (RpcUnavailableError, RpcError, ChainUnsettledError) as error:
+        except CHAIN_OUTAGES as error:
             report("chain_unavailable", f"chain unavailable: {error}", {})
         await asyncio.sleep(POLL_SECONDS)

@@ -9,7 +9,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, ValidationError, model_validator
 
 from hydra_node.errors import HydraError, first_validation_error
-from hydra_node.training.config.model_config import Fraction, FrozenConfig, ModelSpec, Size
+from hydra_node.training.config.model_config import Fraction, FrozenConfig, ModelSpec, PretrainedSpec, Size
 
 MAX_SPEC_BYTES = 64 * 1024
 MAX_EPOCHS = 100_000
@@ -90,13 +90,15 @@ MIN_TOLERANCE = {"fp32": Tolerance(accept=1e-4, reject=1e-3), "bf16": Tolerance(
 class Provenance(FrozenConfig):
     """The sponsor's statement of where a job's inputs came from, for the model card. It does not affect training.
 
-    `dataset` is the CID of the data before preprocessing, and `model` a hub name, a folder name or an earlier job.
+    `dataset` is the CID of the data before preprocessing, `model` a hub or folder name, and `job` the earlier job whose
+    result this one starts from, if any.
     """
 
     model: _Line = ""
     revision: _Line = ""
     model_license: _Line = ""
     dataset: _Line = ""
+    job: int = Field(default=0, ge=0)
 
 
 class TrainingSpec(FrozenConfig):
@@ -283,6 +285,16 @@ def parameter_count(spec: TrainingSpec) -> int:
 def total_parameter_count(spec: TrainingSpec) -> int:
     """Return the number of trainable and frozen parameters of the spec's model."""
     return parameter_count(spec) + getattr(spec.model, "frozen", 0)
+
+
+def describe_model(spec: TrainingSpec) -> str:
+    """Return one line on what a job trains."""
+    model = spec.model
+    if not isinstance(model, PretrainedSpec):
+        return f"{model.family}, {parameter_count(spec):,} parameters"
+    method = f"LoRA rank {model.lora}" if model.lora else "head only" if model.head_only else "full fine-tuning"
+    trained = f"{model.size:,} of {total_parameter_count(spec):,} parameters trained"
+    return f"{spec.provenance.model} ({model.task}, {method}, {trained})"
 
 
 def _to_spec_error(error: ValidationError) -> InvalidSpecError:

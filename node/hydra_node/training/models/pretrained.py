@@ -160,13 +160,14 @@ def select_trainable(model: Any, lora: int, head_only: bool, seed: int) -> nn.Mo
     return result
 
 
-def _add_lora(model: nn.Module, backbone: set[nn.Parameter], rank: int, seed: int) -> nn.Module:
+def _add_lora(model: Any, backbone: set[nn.Parameter], rank: int, seed: int) -> nn.Module:
     import peft
 
+    output = model.get_output_embeddings()  # may be tied to the backbone's embeddings
     layers = {
         name: layer
         for name, layer in model.named_modules()
-        if isinstance(layer, nn.Linear | Conv1D) and layer.weight in backbone
+        if isinstance(layer, nn.Linear | Conv1D) and layer.weight in backbone and layer is not output
     }
     if not layers:
         raise UnsupportedModelError("the model has no linear layers for LoRA", remedy="omit --lora, or use --head-only")

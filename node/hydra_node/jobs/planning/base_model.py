@@ -1,0 +1,101 @@
+"""Download of a pretrained model and its conversion to a job's initial weights."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import huggingface_hub
+import torch
+import transformers
+from torch import nn
+
+from hydra_node.jobs.planning.options import Note
+from hydra_node.training.config.model_config import TaskName
+from hydra_node.training.models.pretrained import UnsupportedModelError, architecture, library_errors, parse_config
+
+_HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "model*.safetensors", "README.md")
+
+
+def locate(source: str, note: Note) -> tuple[Path, dict[str, str]]:
+    """Return the folder of a model and its provenance fields.
+
+    Args:
+        source: A folder, or a Hugging Face Hub name with an optional `@revision`, which is downloaded.
+        note: Receives progress messages.
+
+    Raises:
+        UnsupportedModelError: The model does not exist or has no safetensors weights.
+    """
+    if (folder := Path(source).expanduser()).exists():
+        origin = {"model": folder.resolve().name}
+    else:
+        name, _, revision = source.partition("@")
+        note(f"fetching {source} from the Hugging Face Hub")
+        remedy = "check the name and the connection; a gated model needs: hf auth login"
+        with library_errors(f"find {source!r} as a folder or on the Hugging Face Hub", remedy):
+            folder = Path(
+                huggingface_hub.snapshot_download(
+                    name, revision=revision or None, allow_patterns=list(_HUB_FILES), ignore_patterns=["*/*"]
+                )
+            )
+        origin = {"model": name, "revision": folder.name}
+    if (folder / "adapter_config.json").exists():
+        raise UnsupportedModelError(f"{source} is an adapter", remedy="merge it with peft's merge_and_unload() first")
+    if not (folder / "config.json").is_file() or not any(folder.glob("*.safetensors")):
+        raise UnsupportedModelError(
+            f"{source} is not a transformers model in safetensors format",
+            expected="a folder with config.json and model.safetensors (pickled weights can run code)",
+            remedy="load it with from_pretrained() if you trust it, and pass the output of save_pretrained()",
+        )
+    if (card := folder / "README.md").is_file():
+        with library_errors(f"read the license in {card}"):
+            origin["model_license"] = str((huggingface_hub.metadata_load(card) or {}).get("license", ""))
+    return folder, origin
+
+
+def load(folder: Path, task: TaskName, labels: Sequence[str], seed: int, note: Note) -> Any:
+    """Load a model in its stored precision, with a head for the task.
+
+    A classifier keeps its head if it already knows every name in `labels`, and otherwise gets a new one.
+
+    Raises:
+        UnsupportedModelError: The architecture does not support the task, or backbone weights are missing.
+    """
+    config = parse_config((folder / "config.json").read_bytes())
+    model_class = architecture(task, config)
+    encoder = type(config) in transformers.MODEL_FOR_MASKED_LM_MAPPING and not getattr(config, "is_decoder", False)
+    if config.is_encoder_decoder or (task == "causal-lm" and encoder):
+        raise UnsupportedModelError(
+            f"{config.model_type} is an {'encoder-decoder' if config.is_encoder_decoder else 'encoder'} model",
+            expected=f"a decoder-only{'' if task == 'causal-lm' else ' or encoder-only'} model for the task {task}",
+            remedy="choose another --model; to classify, name the column with --label",
+        )
+    new_head = not set(labels) <= set(config.id2label.values())
+    if new_head:
+        config.id2label = dict(enumerate(labels))
+    if labels:
+        config.label2id = {name: index for index, name in config.id2label.items()}
+        config.problem_type = "single_label_classification"
+        note(f"{'new' if new_head else 'existing'} classification head with {config.num_labels:,} classes")
+    with library_errors(f"load the weights in {folder}"), torch.random.fork_rng(devices=[]):
+        torch.default_generator.manual_seed(seed)
+        model, info = model_class.from_pretrained(
+            folder, config=config, use_safetensors=True, ignore_mismatched_sizes=True, output_loading_info=True
+        )
+        if new_head:
+            # A head for other classes may happen to have the right shape.
+            output = [layer for layer in model.modules() if isinstance(layer, nn.Linear)][-1]
+            for parameter in output.parameters():
+                nn.init.normal_(parameter, std=0.02 if parameter.dim() > 1 else 0.0)
+    fresh = {*info["missing_keys"], *(key[0] for key in info["mismatched_keys"])}
+    backbone = f"{model.base_model_prefix}." if labels else ""
+    if lost := sorted(name for name in fresh if name.startswith(backbone) and ".pooler." not in name):
+        raise UnsupportedModelError(f"{len(lost)} weights are missing or have the wrong shape, such as {lost[0]}")
+    return model
+
+
+def untie_head(model: Any) -> None:
+    """Give a language model's output layer its own weights, so that it can be trained without the embeddings."""
+    head = model.get_output_embeddings()
+    head.weight = nn.Parameter(head.weight.detach().clone())
+    model.config.tie_word_embeddings = False

@@ -1,0 +1,158 @@
+"""Drafting and calibration of a job's spec. All functions block."""
+
+import math
+import tempfile
+from collections import deque
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from pydantic import TypeAdapter
+
+from hydra_node.datasets import sharded
+from hydra_node.datasets.features import feature_shape
+from hydra_node.jobs import export
+from hydra_node.jobs.job import input_bytes, open_samples, open_task, pin_inputs
+from hydra_node.jobs.planning.options import (
+    FROM_SCRATCH,
+    InvalidRequestError,
+    Note,
+    TrainingOptions,
+    class_names,
+    schedule,
+    validation_size,
+)
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.model_config import ModelSpec, PluginSpec, PretrainedSpec
+from hydra_node.training.config.spec import TrainingSpec, make, parameter_count
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.samples import Samples, SampleSource
+from hydra_node.training.engine import calibration, profiler
+from hydra_node.training.engine.compute import single_threaded
+from hydra_node.training.tasks.registry import load_task
+
+BUILTIN_MODELS = ("mlp", "cnn", "resnet")
+_RANDOM_READ_COST = 50  # relative to reading a row in order
+
+
+class Plan(NamedTuple):
+    """A job that is ready to open.
+
+    Attributes:
+        spec: The calibrated spec.
+        train: Number of training samples.
+        validation: Number of validation samples.
+        examples: A few training samples.
+        samples_per_s: Throughput of one core of this machine.
+        input_bytes: Size of the initial weights and the dataset.
+    """
+
+    spec: TrainingSpec
+    train: int
+    validation: int
+    examples: Samples
+    samples_per_s: float
+    input_bytes: int
+
+
+def draft(
+    ipfs: IpfsClient, model: str | export.TrainedModel, dataset: Cid, options: TrainingOptions, note: Note
+) -> TrainingSpec:
+    """Infer the task and hyperparameters, store the job's inputs and return its uncalibrated spec.
+
+    Args:
+        ipfs: The sponsor's node.
+        model: One of BUILTIN_MODELS, a folder, a hub name, or the result of an earlier job.
+        dataset: CID of the data.
+        options: The sponsor's choices.
+        note: Receives progress, decisions and changes to the data.
+
+    Raises:
+        InvalidRequestError: The model, the data and the options do not fit together.
+        UnsupportedModelError: A pretrained model cannot be loaded.
+    """
+    data = sharded.open_dataset(ipfs, dataset)
+    if isinstance(model, export.TrainedModel):
+        return _continue(ipfs, model, data, options, note)
+    if model in BUILTIN_MODELS:
+        family: ModelSpec = TypeAdapter(ModelSpec).validate_python({"family": model})
+        shape, classes = feature_shape(data.columns), len(class_names(data.columns))
+        return _draft_builtin(data, options, model=family, shape=shape, classes=classes)
+    from hydra_node.jobs.planning import finetuning
+
+    return finetuning.draft(ipfs, model, data, options, note)
+
+
+def _continue(
+    ipfs: IpfsClient, earlier: export.TrainedModel, data: sharded.Dataset, options: TrainingOptions, note: Note
+) -> TrainingSpec:
+    old = earlier.spec
+    with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
+        export.write_weights(ipfs, earlier, Path(folder))
+        if isinstance(old.model, PretrainedSpec):
+            spec = draft(ipfs, folder, data.cid, options, note)
+        elif data.columns != sharded.open_dataset(ipfs, Cid.parse(old.dataset)).columns:
+            raise InvalidRequestError(
+                f"the data's columns, classes or normalization differ from those of job {earlier.job_id}",
+                remedy=f"compare with: hydra-node dataset show {old.dataset}",
+            )
+        else:
+            same = {"model": old.model, "shape": old.shape, "classes": old.classes, "scale": old.scale}
+            spec = _draft_builtin(data, options, weights=str(ipfs.add(Path(folder))), **same)
+    origin = old.provenance.model_copy(update={"dataset": str(data.cid), "job": earlier.job_id})
+    return spec.model_copy(update={"provenance": origin})
+
+
+def _draft_builtin(data: sharded.Dataset, options: TrainingOptions, **fields: Any) -> TrainingSpec:
+    if any((options.task, options.lora, options.head_only, options.max_length, options.image_size)):
+        raise InvalidRequestError("--task, --lora, --head-only, --max-length and --image-size need a pretrained model")
+    try:
+        fields["model"].check_shape(fields["shape"])
+    except ValueError as error:
+        raise InvalidRequestError(str(error), remedy="use --model mlp") from None
+    size = fields["model"].parameter_count(fields["shape"], fields["classes"])
+    held_out = validation_size(options, FROM_SCRATCH, len(data))
+    return make(dataset=str(data.cid), **fields, **schedule(options, FROM_SCRATCH, len(data), held_out, size))
+
+
+def finalize(ipfs: IpfsClient, spec: TrainingSpec) -> Plan:
+    """Run a drafted job's model as a trainer would, calibrate its audit tolerance and pin its inputs.
+
+    Raises:
+        UnauditableJobError: Audits could not tell honest gradients from false ones.
+        InvalidSamplesError: The data does not match the spec.
+        InsufficientMemoryError: The model does not fit on this machine.
+    """
+    single_threaded()
+    if isinstance(spec.model, PluginSpec) and not spec.weights:
+        spec = _store_plugin_weights(ipfs, spec)
+    task = open_task(ipfs, spec)
+    samples = open_samples(ipfs, task)
+    train, validation = samples.split(spec)
+    pin_inputs(ipfs, spec)
+    _check_samples(spec, samples, train)
+    model = profiler.build_model_within_memory(task, train, "cpu", None, vectors=0)
+    spec = spec.model_copy(update={"tolerance": calibration.calibrate(model, train)})
+    speed = profiler.measure(model, spec, train).samples_per_s
+    return Plan(spec, len(train), len(validation), train.draw_first(spec, 32), speed, input_bytes(ipfs, spec))
+
+
+def _check_samples(spec: TrainingSpec, samples: SampleSource, train: SampleSource) -> None:
+    """Collate every sample that the job will train on, so that an invalid one cannot stop it halfway."""
+    count, size = spec.steps * spec.global_batch, max(1, min(4096, (1 << 22) // math.prod(spec.shape)))
+    if count * _RANDOM_READ_COST >= len(samples):
+        deque(samples.batches(size), maxlen=0)
+        return
+    for start in range(0, count, size):
+        train.draw(Sampler(spec.seed, len(train)), [(start, min(start + size, count))])
+
+
+def _store_plugin_weights(ipfs: IpfsClient, spec: TrainingSpec) -> TrainingSpec:
+    """Publish the weights that a plug-in builds here, since they may differ on other machines."""
+    task = load_task(spec)
+    module = task.build()
+    frozen = sum(tensor.numel() for tensor in module.state_dict().values()) - parameter_count(spec)
+    with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
+        task.export(module, Path(folder))
+        weights = str(ipfs.add(Path(folder)))
+    return spec.model_copy(update={"weights": weights, "model": spec.model.model_copy(update={"frozen": frozen})})

@@ -1,0 +1,278 @@
+"""Tokenization and image resizing, done once by the sponsor.
+
+Trainers and auditors read the resulting integers, so their gradients do not depend on the versions of tokenizers and
+image codecs or on chat templates that print the date, and invalid rows are found before anything is escrowed.
+"""
+
+import os
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import transformers
+from PIL import Image
+
+from hydra_node.datasets import images
+from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
+from hydra_node.jobs.planning.options import InvalidRequestError, Note, TrainingOptions
+from hydra_node.training.config.model_config import TaskName
+from hydra_node.training.data.samples import IGNORE_INDEX
+from hydra_node.training.models.pretrained import library_errors
+
+DEFAULT_MAX_LENGTH = 1024
+PLAIN_CHAT_TEMPLATE = (
+    "{{ bos_token or '' }}{% for message in messages %}{{ message.role | capitalize }}:\n{{ message.content }}"
+    "{{ eos_token if message.role == 'assistant' else '\n' }}{% endfor %}"
+    "{{ 'Assistant:\n' if add_generation_prompt }}"
+)
+"""For training a base model, which has no chat template, on conversations."""
+
+
+class Preprocessor(ABC):
+    """Converts source rows to the rows that a task trains on.
+
+    Attributes:
+        processor: The tokenizer or image processor, to be saved with the model.
+        columns: The output columns.
+        shape: The shape of the largest sample so far.
+        changes: The number of rows that were truncated or skipped, by description.
+    """
+
+    processor: Any
+    columns: list[Column]
+    shape: tuple[int, ...] = (1,)
+
+    def __init__(
+        self, folder: Path, model: Any, source: Sequence[Column], options: TrainingOptions, note: Note
+    ) -> None:
+        self.changes: Counter[str] = Counter()
+        self._model = model
+        self._source = source
+        self._note = note
+        with library_errors(f"load the tokenizer or image processor in {folder}"):
+            self._load(folder, options)
+
+    @abstractmethod
+    def encode(self, row: Row) -> Iterator[Row]:
+        """Yield the samples of one source row."""
+
+    @abstractmethod
+    def settings(self) -> dict[str, Any]:
+        """Return the fields of `PretrainedSpec` that describe the samples encoded so far."""
+
+    @abstractmethod
+    def _load(self, folder: Path, options: TrainingOptions) -> None: ...
+
+    def _select(self, kinds: tuple[str, ...], limit: int = 1) -> list[str]:
+        """Return the names of the input columns of the given kinds, and report the others as ignored."""
+        inputs = with_role(self._source, "input")
+        names = [column.name for column in inputs if column.kind in kinds]
+        if not 1 <= len(names) <= limit:
+            raise InvalidRequestError(
+                f"the data has {len(names)} {kinds[0]} inputs among {abbreviate([c.name for c in self._source])}",
+                expected="one" if limit == 1 else "one or a pair",
+                remedy=f"name the column with --{kinds[0]}; for tables and arrays, use --model mlp",
+            )
+        if others := [column.name for column in inputs if column.name not in names]:
+            self._note(f"columns that this model does not read: {abbreviate(others)}")
+        return names
+
+    def _label_column(self) -> Column:
+        config = self._model.config
+        # A model may use one name for several classes, so the names stay in its config.
+        return Column("label", "category", "label", names=tuple(map(str, range(config.num_labels))))
+
+    def _label(self, row: Row) -> int:
+        [column] = with_role(self._source, "label")
+        return int(self._model.config.label2id[column.names[_value(row, column.name)]])
+
+
+class _TextPreprocessor(Preprocessor):
+    def _load(self, folder: Path, options: TrainingOptions) -> None:
+        config = self._model.config
+        self.processor = tokenizer = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
+        if len(tokenizer) <= len(tokenizer.all_special_ids):
+            raise InvalidRequestError(f"{folder} has no tokenizer", remedy="add it with tokenizer.save_pretrained()")
+        if tokenizer.pad_token is None:
+            tokenizer.pad_token = tokenizer.eos_token
+        limit = min(tokenizer.model_max_length, max(0, getattr(config, "max_position_embeddings", 0)) or 1 << 24)
+        self._max_length = options.max_length or min(limit, DEFAULT_MAX_LENGTH)
+        if self._max_length > limit:
+            raise InvalidRequestError(f"--max-length {self._max_length} is too long", expected=f"at most {limit}")
+        self._truncated = f"truncated to {self._max_length} tokens (see --max-length)"
+
+    def settings(self) -> dict[str, Any]:
+        return {"vocabulary": self._model.get_input_embeddings().num_embeddings}
+
+    def _tokens(self, ids: Sequence[int]) -> Any:
+        self.shape = max(self.shape, (len(ids),))
+        return np.array(ids, np.int32)
+
+
+class TextClassificationPreprocessor(_TextPreprocessor):
+    """Tokenizes a text or a pair of texts."""
+
+    def _load(self, folder: Path, options: TrainingOptions) -> None:
+        self._inputs = self._select(("text",), limit=2)
+        super()._load(folder, options)
+        # Decoders classify the last token before the padding.
+        self._model.config.pad_token_id = self.processor.pad_token_id
+        self._segments = 1 + max(self.processor(*["a"] * len(self._inputs)).get("token_type_ids", [0]))
+        self.columns = [Column("input", "tokens"), self._label_column()]
+        if self._segments > 1:
+            self.columns.append(Column("segment", "tokens"))
+
+    def encode(self, row: Row) -> Iterator[Row]:
+        texts = [row[name] or "" for name in self._inputs]
+        encoded = self.processor(*texts)
+        if not any(texts) or not encoded["input_ids"]:
+            self.changes["skipped because the text is empty"] += 1
+            return
+        if len(encoded["input_ids"]) > self._max_length:
+            self.changes[self._truncated] += 1
+            encoded = self.processor(*texts, truncation=True, max_length=self._max_length)
+        segment = {"segment": self._tokens(encoded["token_type_ids"])} if self._segments > 1 else {}
+        yield {"input": self._tokens(encoded["input_ids"]), "label": self._label(row), **segment}
+
+    def settings(self) -> dict[str, Any]:
+        return super().settings() | {"segments": self._segments}
+
+
+class LanguageModelingPreprocessor(_TextPreprocessor):
+    """Tokenizes plain text, prompts with completions, or conversations. Only the responses are targets."""
+
+    def _load(self, folder: Path, options: TrainingOptions) -> None:
+        pair = [column.name for role in ("prompt", "completion") for column in with_role(self._source, role)]
+        self._inputs = pair or self._select(("text", "messages"))
+        super()._load(folder, options)
+        self._samples = self._targets = 0
+        self.columns = [Column("input", "tokens"), Column("label", "tokens", "label")]
+        chat = any(column.kind == "messages" and column.name in self._inputs for column in self._source)
+        if chat and not self.processor.chat_template:
+            self._note("the model has no chat template; using a plain one, which is exported with the model")
+            self.processor.chat_template = PLAIN_CHAT_TEMPLATE
+        if chat or pair:
+            layout = "the chat template" if self.processor.chat_template else "a newline (unless they have whitespace)"
+            self._note(f"prompts and responses are joined by {layout}; only responses count toward the loss")
+
+    def encode(self, row: Row) -> Iterator[Row]:
+        *prompts, last = (row[name] or "" for name in self._inputs)
+        if not last:
+            self.changes["skipped because the text or response is empty"] += 1
+        elif isinstance(last, str) and not prompts:
+            yield from self._plain(last)
+        elif self.processor.chat_template:
+            yield from self._conversation([*_messages("user", prompts), *_messages("assistant", [last])])
+        else:
+            prompt = "\n\n".join(filter(None, prompts))
+            prompt += "" if prompt[-1:].isspace() or last[:1].isspace() else "\n"
+            text = prompt + last + (self.processor.eos_token or "")
+            yield from self._masked(text, [(len(prompt), len(text))], special_tokens=True)
+
+    def settings(self) -> dict[str, Any]:
+        return super().settings() | {"targets_per_sample": round(self._targets / self._samples, 2)}
+
+    def _plain(self, text: str) -> Iterator[Row]:
+        ids = self.processor(text + (self.processor.eos_token or ""))["input_ids"]
+        # Windows overlap by one token, so that every token but the first is a target exactly once.
+        for start in range(0, len(ids) - 1, self._max_length - 1):
+            window = ids[start : start + self._max_length]
+            yield self._sample(window, window)
+
+    def _conversation(self, messages: list[dict[str, str]]) -> Iterator[Row]:
+        def render(count: int, **more: bool) -> str:
+            return str(self.processor.apply_chat_template(messages[:count], tokenize=False, **more))
+
+        turns = [index for index, message in enumerate(messages) if index and message["role"] == "assistant"]
+        if not turns:
+            self.changes["skipped because no assistant message follows a prompt"] += 1
+            return
+        whole, spans = render(turns[-1] + 1), []
+        for turn in turns:
+            text = render(turn + 1)
+            span = len(os.path.commonprefix([render(turn, add_generation_prompt=True), text])), len(text)  # noqa: RUF071
+            if whole.startswith(text):
+                spans.append(span)
+            else:
+                # Some templates rewrite earlier turns, such as by removing their reasoning.
+                yield from self._masked(text, [span], special_tokens=False)
+        yield from self._masked(whole, spans, special_tokens=False)
+
+    def _masked(self, text: str, spans: list[tuple[int, int]], *, special_tokens: bool) -> Iterator[Row]:
+        """Yield a sample whose targets are the tokens that overlap the character ranges `spans`."""
+        encoded = self.processor(text, add_special_tokens=special_tokens, return_offsets_mapping=True)
+        ids = encoded["input_ids"][: self._max_length]
+        labels = [
+            token if any(begin < stop and start < end for start, stop in spans) else IGNORE_INDEX
+            for token, (begin, end) in zip(ids, encoded["offset_mapping"], strict=False)
+        ]
+        if max(labels[1:], default=IGNORE_INDEX) == IGNORE_INDEX:
+            self.changes[f"skipped because the prompt fills all {self._max_length} tokens (see --max-length)"] += 1
+            return
+        if len(ids) < len(encoded["input_ids"]):
+            self.changes[self._truncated] += 1
+        yield self._sample(ids, labels)
+
+    def _sample(self, ids: list[int], labels: list[int]) -> Row:
+        self._samples += 1
+        self._targets += len(labels) - 1 - labels[1:].count(IGNORE_INDEX)
+        return {"input": self._tokens(ids), "label": self._tokens(labels)}
+
+
+class ImagePreprocessor(Preprocessor):
+    """Resizes and crops images as the model's processor does. Trainers apply its normalization."""
+
+    def _load(self, folder: Path, options: TrainingOptions) -> None:
+        [self._input] = self._select(("image",))
+        load = transformers.AutoImageProcessor.from_pretrained
+        self.processor = load(folder, trust_remote_code=False, backend="pil")
+        probe = Image.radial_gradient("L").convert("RGB")
+        if options.image_size:
+            factor, fields = options.image_size / self._pixels(probe).shape[-1], self.processor.to_dict()
+            sizes = {
+                name: {side: round(pixels * factor) for side, pixels in dict(fields[name]).items() if pixels}
+                for name in ("size", "crop_size")
+                if fields.get(name)
+            }
+            self.processor = load(folder, trust_remote_code=False, backend="pil", **sizes)
+        pixels = self._pixels(probe)
+        self.shape = pixels.shape
+        # Processors normalize in various ways, but all are affine in each channel.
+        normalized = np.asarray(self.processor(probe)["pixel_values"][0], np.float64)
+        fits = [np.polyfit(after.ravel(), before.ravel(), 1) for after, before in zip(normalized, pixels, strict=True)]
+        self._std, self._mean = np.round(fits, 4).T.tolist()
+        self.columns = [Column("input", "array", shape=self.shape, dtype="uint8"), self._label_column()]
+        self._note(f"images are resized and cropped to {self.shape[2]} x {self.shape[1]} pixels (see --image-size)")
+
+    def encode(self, row: Row) -> Iterator[Row]:
+        yield {"input": self._pixels(images.decode(_value(row, self._input))), "label": self._label(row)}
+
+    def settings(self) -> dict[str, Any]:
+        return {"pixel_mean": self._mean, "pixel_std": self._std}
+
+    def _pixels(self, image: Image.Image) -> Any:
+        pixels = self.processor(image, do_rescale=False, do_normalize=False)["pixel_values"][0]
+        return np.rint(np.asarray(pixels, np.float32)).clip(0, 255).astype(np.uint8)
+
+
+PREPROCESSORS: dict[TaskName, type[Preprocessor]] = {
+    "causal-lm": LanguageModelingPreprocessor,
+    "text-classification": TextClassificationPreprocessor,
+    "image-classification": ImagePreprocessor,
+}
+
+
+def _messages(role: str, values: Sequence[Any]) -> list[dict[str, str]]:
+    """Return the conversations among `values`, followed by one message with the texts among them."""
+    messages = [message for value in values if isinstance(value, list) for message in value]
+    texts = [value for value in values if isinstance(value, str)]
+    return messages + ([{"role": role, "content": "\n\n".join(filter(None, texts))}] if texts else [])
+
+
+def _value(row: Row, column: str) -> Any:
+    if row[column] is None:
+        raise InvalidRequestError(f"column {column!r} has no value")
+    return row[column]

@@ -1,0 +1,44 @@
+"""Tiny randomly initialized transformers models, saved as the hub would serve them."""
+
+from pathlib import Path
+
+import torch
+import transformers
+from tokenizers import Tokenizer, decoders, models, pre_tokenizers
+
+CHAT_TEMPLATE = (
+    "{% for m in messages %}<{{ m.role }}>{{ m.content }}</s>{% endfor %}{{ '<assistant>' if add_generation_prompt }}"
+)
+_ENCODER = {"hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2, "intermediate_size": 32}
+
+
+def save_model(kind: str, folder: Path) -> Path:
+    """Save a `bert`, `llama` (bfloat16, with a chat template), `gpt2`, `vit` or `resnet` model."""
+    torch.manual_seed(0)
+    text = {"vocab_size": 257, "max_position_embeddings": 96, "bos_token_id": 256, "eos_token_id": 256}
+    settings = {
+        "bert": _ENCODER | text | {"initializer_range": 0.3},
+        "llama": _ENCODER | text | {"tie_word_embeddings": True},
+        "gpt2": {"n_embd": 16, "n_layer": 1, "n_head": 2} | text,
+        "vit": _ENCODER | {"image_size": 16, "patch_size": 8},
+        "resnet": {"embedding_size": 8, "hidden_sizes": [16], "depths": [1]},
+    }[kind]
+    auto = transformers.AutoModelForCausalLM if kind in ("llama", "gpt2") else transformers.AutoModel
+    model = auto.from_config(transformers.AutoConfig.for_model(kind, **settings))
+    model.to(torch.bfloat16 if kind == "llama" else torch.float32).save_pretrained(folder)
+    _processor(kind).save_pretrained(folder)
+    (folder / "README.md").write_text("---\nlicense: mit\n---\n")
+    return folder
+
+
+def _processor(kind: str):
+    if kind in ("vit", "resnet"):
+        return transformers.ViTImageProcessorPil(size={"height": 16, "width": 16}, image_mean=[0.4, 0.5, 0.6])
+    if kind == "bert":
+        words = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", "good", "bad", "very", "film"]
+        return transformers.BertTokenizer(vocab={word: index for index, word in enumerate(words)})
+    alphabet = sorted(pre_tokenizers.ByteLevel.alphabet())
+    tokenizer = Tokenizer(models.BPE({letter: index for index, letter in enumerate(alphabet)}, []))
+    tokenizer.pre_tokenizer, tokenizer.decoder = pre_tokenizers.ByteLevel(add_prefix_space=False), decoders.ByteLevel()
+    template = CHAT_TEMPLATE if kind == "llama" else None
+    return transformers.PreTrainedTokenizerFast(tokenizer_object=tokenizer, eos_token="</s>", chat_template=template)
