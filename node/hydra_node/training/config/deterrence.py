@@ -1,17 +1,29 @@
 """Conditions under which cheating is unprofitable (see docs/explanation/threat-model.md).
 
-Each contribution is audited independently with probability q. A cheater gains g per forged contribution until one is
+Each contribution is audited with probability q or more. A cheater gains g per forged contribution until one is
 audited, then loses the penalty P and all unsettled rewards. However often it cheats, it is paid for at most (1 - q) / q
 forged contributions in expectation, so cheating is unprofitable if P > g (1 - q) / q.
+
+A cheater can avoid P by withholding a drawn contribution, but then forfeits the whole pay period. Every post is
+followed by k = 2 draws over the W samples of its period so far. Forging x samples in that post thus leaves an expected
+pay of at most W (1 - x / W)^k < W - x: less than for not claiming them, however the trainer cuts or times its posts.
 """
 
 import math
 
 from hydra_node.errors import HydraError
 
+PERIOD_DRAWS = 2
+AUDITS_PER_PERIOD = 8  # expected at the audit rate; longer periods amortize the extra draws but delay pay
+
 
 class InsufficientDeterrenceError(HydraError):
     """The job's terms make cheating profitable in expectation."""
+
+
+def period_steps(rate: float) -> int:
+    """Return the number of posted steps after which a trainer's pay period closes."""
+    return max(1, round(AUDITS_PER_PERIOD * (1 - rate) / max(rate, 1e-9))) if rate else 1
 
 
 def required_rate(gain: float, penalty: float) -> float:
