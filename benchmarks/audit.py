@@ -43,11 +43,17 @@ from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.engine import compute
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.state import TrainState
-from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, to_segment_entry
+from hydra_node.training.journal.journal import (
+    JournalEntry,
+    JournalView,
+    SegmentDocument,
+    to_segment_entry,
+    vectors_per_file,
+)
 from hydra_node.training.tasks.registry import load_task
+from hydra_validator.audit.downloads import Downloads
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.spool import Spool
-from hydra_validator.audit.windows import Window
 
 SWARM = b"benchmark"
 PEERS = 4
@@ -77,8 +83,10 @@ class Job:
             entries = [entries[place] for entries in steps]
             bared = tuple(to_segment_entry(entry) for entry in entries)
             last = self._state.step - 1
-            results = str(ipfs.add(entry.result for entry in entries))
-            contributions = str(ipfs.add(entry.contribution for entry in entries))
+            count = vectors_per_file(len(entries[0].result))
+            files = [entries[at : at + count] for at in range(0, len(entries), count)]
+            results = tuple(str(ipfs.add(entry.result for entry in file)) for file in files)
+            contributions = tuple(str(ipfs.add(entry.contribution for entry in file)) for file in files)
             document = SegmentDocument(1, "1", peer, first, last, self._views, bared, results, contributions)
             data = msgspec.msgpack.encode(document, order="deterministic")
             facts = {"trainer": peer, "firstStep": first, "lastStep": last, "cid": str(ipfs.add(data))}
@@ -136,20 +144,21 @@ async def measure(spec: TrainingSpec, data: Samples) -> list[float]:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         trainers = await stack.enter_async_context(Host.start(folder / "trainers"))
         auditor = await stack.enter_async_context(Host.start(folder / "auditor", bootstrap=[str(trainers.address)]))
-        spool = stack.enter_context(Spool(parameter_count(spec)))
-        evidence = Evidence(
-            jobs.Job(1, load_task(spec), terms, data, data), SWARM, spool, auditor.ipfs, lambda *_: None, seed=seed_of
+        downloads = await stack.enter_async_context(
+            Downloads(auditor.ipfs, Spool(parameter_count(spec)), "audit", float, lambda *_: None)
         )
-        rounds: list[Window] = []
+        evidence = Evidence(
+            jobs.Job(1, load_task(spec), terms, data, data), SWARM, downloads, lambda *_: None, seed=seed_of
+        )
+        posted: list[Event] = []
         for number in range(spec.steps // spec.round_steps):
             before, posts = job.seconds, await asyncio.to_thread(job.posts, trainers.ipfs)
-            rounds.append(Window(number, 1, tuple(posts)))
+            posted += posts
             began = time.process_time()
-            await evidence.prefetch(posts)
-            missing = await evidence.fetch(rounds, {peer: peer for peer in job.peers})
+            await evidence.fetch(posted, {peer: peer for peer in job.peers})
             found = await evidence.judge()
             ratios.append((time.process_time() - began) / (job.seconds - before))
-            assert not missing and not found.offences and found.replay.steps == (number + 1) * spec.round_steps
+            assert not found.missing and not found.offences and found.replay.steps == (number + 1) * spec.round_steps
     return ratios
 
 

@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from hydra_node.console.output import Output
     from hydra_validator.watch import Report
 
+DeviceOption = Annotated[str, typer.Option("--device", help="Device for audits: auto, cpu, cuda, cuda:N or mps.")]
+
 app = typer.Typer(
     no_args_is_help=True,
     add_completion=True,
@@ -51,6 +53,7 @@ def run(
     ray: Annotated[
         str, typer.Option("--ray", metavar="ADDRESS", help='Score on this Ray cluster, such as "auto". Requires ray.')
     ] = "",
+    device: DeviceOption = "cpu",
     adversary: Annotated[str, typer.Option("--adversary", hidden=True, help="Attack to run (devnets only).")] = "",
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -76,6 +79,7 @@ def run(
     from hydra_node.console.options import positive_amount, require_tokens
     from hydra_node.console.output import Output
 
+    device = _resolve(device)
     wei = positive_amount(stake) if stake else 0
     node = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, announce=announce
@@ -90,7 +94,7 @@ def run(
     from hydra_validator.validator import Validator, ValidatorOptions
 
     validator_class = session.load_adversary("validator", adversary) if adversary else Validator
-    options, report = ValidatorOptions(wei, frozenset(campaign), ray), _reporter(Output(as_json))
+    options, report = ValidatorOptions(wei, frozenset(campaign), ray, device), _reporter(Output(as_json))
 
     async def main() -> None:
         async with node.host(client) as host:
@@ -183,6 +187,7 @@ def verify(
     dispute: Annotated[
         bool, typer.Option("--dispute", help="Dispute an invalid settlement, posting a bond from --wallet.")
     ] = False,
+    device: DeviceOption = "cpu",
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
@@ -213,7 +218,7 @@ def verify(
 
     async def main() -> None:
         async with ephemeral_host(bootstrap, client) as host:
-            found = await audit.verify(client, host.ipfs, job, _reporter(output))
+            found = await audit.verify(client, host.ipfs, job, _reporter(output), _resolve(device))
             if dispute and not found.holds and not found.missing:
                 evidence = str(await asyncio.to_thread(host.ipfs.put_node, dict(found.document)))
                 number = await asyncio.to_thread(actions.dispute, client, job, found.attested_root, evidence)
@@ -231,10 +236,21 @@ def verify(
             "missing": found.missing,
         }
         output.details("settlement", facts)
+        if not found.holds and found.missing:
+            output.event("inconclusive", "could not check: evidence is missing; peers delete it when appeals end")
         if not found.holds:
             raise typer.Exit(1)
 
     session.run(main())
+
+
+def _resolve(device: str) -> str:
+    """Validate a device name, without importing torch for the default."""
+    if device == "cpu":
+        return device
+    from hydra_node.training.engine.compute import resolve_device
+
+    return resolve_device(device)
 
 
 def _reporter(output: Output) -> Report:

@@ -74,7 +74,7 @@ class Juror:
             if now >= dispute.vote_end or dispute.voted == dispute.jurors:
                 await asyncio.to_thread(disputes.resolve, dispute_id)
             elif self._must_vote(dispute_id):
-                holds = await self._holds(job_id)
+                holds = await self._check(job_id, dispute.vote_end - now)
                 if holds is None and self._watch.now < dispute.vote_end - VOTE_MARGIN_SECONDS:
                     return
                 uphold = holds is not False
@@ -82,6 +82,15 @@ class Juror:
                 shown = "not disproved" if holds is None else "valid" if holds else "invalid"
                 fields = {"job": job_id, "dispute": dispute_id, "uphold": uphold}
                 self._report("voted", f"job {job_id}: the disputed result is {shown}", fields)
+
+    async def _check(self, job_id: int, seconds_left: int) -> bool | None:
+        """Recompute a result. A local error or a slow transfer must not cost this juror its vote, and so its stake."""
+        try:
+            async with asyncio.timeout(seconds_left - min(VOTE_MARGIN_SECONDS, seconds_left / 4)):
+                return await self._holds(job_id)
+        except Exception as error:  # noqa: BLE001  reported, and retried while time remains
+            self._report("dispute_failed", f"job {job_id}: could not check the result: {error!r}", {"job": job_id})
+            return None
 
     def _must_vote(self, dispute_id: int) -> bool:
         """Return whether this validator is on the latest jury and has not voted yet."""

@@ -30,11 +30,13 @@ class ValidatorOptions:
         stake: Target total stake in wei; 0 leaves the stake unchanged.
         campaigns: IDs of the campaigns to score; empty means all.
         cluster: Address of the Ray cluster to score on; empty uses the local CPU cores.
+        device: Torch device on which audits recompute gradients.
     """
 
     stake: int = 0
     campaigns: frozenset[int] = frozenset()
     cluster: str = ""
+    device: str = "cpu"
 
 
 class Validator:
@@ -69,7 +71,7 @@ class Validator:
             campaigns=options.campaigns,
             cluster=options.cluster,
         )
-        self._audit = AuditAgent(self._watch, host.ipfs, report, self._audit_class)
+        self._audit = AuditAgent(self._watch, host, report, self._audit_class, options.device)
         self._juror = Juror(self._watch, self._verify_result, report)
 
     async def run(self) -> None:
@@ -92,7 +94,7 @@ class Validator:
         """Return whether a job's latest result is reproducible, or None if the data is unavailable."""
         if self._watch.first("CampaignOpened", "SubmissionRegistry", jobId=job_id):
             return await self._scoring.holds(job_id)
-        found = await verify(self._client, self._ipfs, job_id, self._report)
+        found = await verify(self._client, self._ipfs, job_id, self._report, self._options.device)
         return True if found.holds else None if found.missing else False
 
     def _stake(self) -> None:

@@ -33,8 +33,10 @@ class Watch:
         """Poll the chain until canceled, retrying during RPC outages."""
         while True:
             try:
+                # Read the time first, so that the history holds every event up to `now`.
+                now = await asyncio.to_thread(chain_time, self.client.rpc)
                 await asyncio.to_thread(self._history.refresh)
-                self.now = await asyncio.to_thread(chain_time, self.client.rpc)
+                self.now = now
             except (RpcUnavailableError, RpcError) as error:
                 self._report("chain_unavailable", str(error), {})
             async with self._updated:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import NO_ROOT, InvalidRewardsError, RewardTree, claim_when_active
+from hydra_node.jobs.settlements import backed_cids, settled_rounds
 from hydra_node.storage.errors import StorageError
 from hydra_node.storage.ipld.cid import Cid
 
@@ -27,7 +28,8 @@ def evidence_of(history: EventStore, tallied: Event) -> str:
 def latest_evidence(history: EventStore) -> dict[int, str]:
     """Return the evidence CID of the latest published reward root, by job ID."""
     scored = {int(event.args["jobId"]): evidence_of(history, event) for event in history.find("Tallied")}
-    trained = {int(event.args["jobId"]): str(event.args["evidenceCid"]) for event in history.find("RoundSettled")}
+    rounds = {job: settled_rounds(history, job) for job in {e.args["jobId"] for e in history.find("RoundSettled")}}
+    trained = {job: backed_cids(history, events[-1])[0][0] for job, events in rounds.items() if events}
     return scored | trained
 
 

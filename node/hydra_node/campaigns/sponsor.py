@@ -27,6 +27,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.datasets import dataset, items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
+from hydra_node.jobs.settlements import wait_until_final
 from hydra_node.storage.ipld.cid import Cid
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
@@ -144,14 +145,19 @@ class Sponsor:
         self._report("dataset", f"dataset {cid}: {pluralize(count, 'item')}", fields)
         return cid
 
-    async def wait_for_settlement(self, job: int, timeout: float) -> None:
-        """Wait up to `timeout` seconds for a training job to enter its challenge period or be refunded."""
-        wanted = (State.CHALLENGE, State.REFUNDED)
-        event = await self._history.wait_for(
-            lambda h: [e for e in h.find("StateChanged", jobId=job) if e.args["state"] in wanted],
-            f"the settlement of job {job}",
-            timeout,
-        )
+    async def wait_for_settlement(self, job: int, timeout: float | None = None) -> None:
+        """Wait until a training job is settled beyond appeal, refunded or expired.
+
+        Raises:
+            NotSeenOnChainError: The optional `timeout`, in seconds, passed first.
+        """
+        try:
+            async with asyncio.timeout(timeout):
+                await wait_until_final(self._client, job)
+        except TimeoutError:
+            remedy = f"keep waiting with: {self._client.command(f'job wait {job}')}"
+            raise NotSeenOnChainError(f"job {job} was not settled in {timeout:.0f} s", remedy=remedy) from None
+        event = self._history.find("StateChanged", jobId=job)[-1]
         phase = await asyncio.to_thread(current_phase, self._client, job)
         fields = {"job": job, "state": State(event.args["state"]).name}
         self._report("job_settled", f"{display_name(Kind.TRAINING, job)}: {phase}", fields)

@@ -122,7 +122,8 @@ def stake_and_train(
             with TrainingScreen(output) as screen:
                 screen.report("trainer_started", f"peer {host.peer_id} at {host.address}", {"peer": str(host.peer_id)})
                 outcome = await Trainer(host, client, options, screen.report).run()
-            output.event("done", "", job=outcome.job_id, steps=outcome.steps, claimed_wei=outcome.claimed)
+            samples = {"samples": outcome.samples, "samples_paid": outcome.samples_paid}
+            output.event("done", "", job=outcome.job_id, steps=outcome.steps, claimed_wei=outcome.claimed, **samples)
 
     with process_group():
         session.run(main())

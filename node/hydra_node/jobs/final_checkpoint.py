@@ -1,15 +1,19 @@
-"""Retrieve a finished job's model: the checkpoint that its trainers posted with their last segment."""
+"""Retrieve a finished job's model: the checkpoint at which the validators' replay arrived."""
 
 import asyncio
+import logging
 from collections import Counter
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
 from hydra_node.errors import HydraError
+from hydra_node.jobs import settlements
 from hydra_node.storage.errors import StorageError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.journal.journal import MAX_SEGMENT, InvalidJournalError, read_segment
+
+_log = logging.getLogger(__name__)
 
 
 class NoModelError(HydraError):
@@ -17,12 +21,21 @@ class NoModelError(HydraError):
 
 
 async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Cid:
-    """Return the CID of the checkpoint that a majority of the posting trainers agree on.
+    """Return the CID of the audited model, which validators serve. Raises NoModelError, StorageError.
 
-    Honest trainers end with identical bytes. Banned trainers are ignored. Raises NoModelError, StorageError.
+    Until the job is settled, warn and return the checkpoint that most of its unbanned trainers posted.
     """
     history = client.history
     await asyncio.to_thread(history.refresh)
+    if (rounds := settlements.settled_rounds(history, job_id)) and rounds[-1].args["last"]:
+        backed = settlements.documents(history, ipfs, rounds[-1])
+        if model := await asyncio.to_thread(settlements.majority, backed, lambda document: document.model):
+            return Cid.parse(model)
+        raise NoModelError(
+            f"found no audited model of job {job_id}",
+            expected="a job that completed all its steps, and an online validator",
+            remedy=f"see: hydra-node job show {job_id}",
+        )
     # Fetch each trainer's last record concurrently, because requests to offline trainers are slow to time out.
     last = {str(event.args["trainer"]): event for event in history.find("RecordPosted", jobId=job_id)}
     found = await asyncio.gather(
@@ -38,6 +51,7 @@ async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -
     cid, votes = Counter(cids).most_common(1)[0]
     if 2 * votes <= len(cids):
         raise NoModelError(f"no majority among the {len(set(cids))} different models posted for job {job_id}")
+    _log.warning("job %d is not settled yet, so its model has not been audited", job_id)
     return Cid.parse(cid)
 
 

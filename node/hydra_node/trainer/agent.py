@@ -8,17 +8,17 @@ from pathlib import Path
 
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rewards.tree import RewardTree, claim_when_active
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.rewards.tree import claim_when_active
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.jobs import registration
-from hydra_node.jobs.job import Job, end_events, input_bytes, load, load_spec
+from hydra_node.jobs import registration, settlements
+from hydra_node.jobs.job import Job, input_bytes, load, load_spec
 from hydra_node.jobs.planning.estimate import check_disk
 from hydra_node.logs import bind_context
 from hydra_node.storage.errors import StorageError
-from hydra_node.storage.ipld.cid import Cid
 from hydra_node.trainer.availability import Availability
-from hydra_node.trainer.posting import Reporter
+from hydra_node.trainer.posting import Reporter, discard_evidence
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
 from hydra_node.training.config.spec import describe_model
@@ -50,7 +50,6 @@ class TrainerOptions:
         availability: When this machine may train.
         claim: Whether to claim the reward after settlement.
         job_timeout: Maximum wait for a job to open, in seconds.
-        settlement_timeout: Maximum wait for settlement after training, in seconds.
     """
 
     folder: Path
@@ -60,16 +59,17 @@ class TrainerOptions:
     availability: Availability = field(default_factory=Availability)
     claim: bool = True
     job_timeout: float = 86_400.0
-    settlement_timeout: float = 86_400.0
 
 
 @dataclass(frozen=True, slots=True)
 class TrainerResult:
-    """The result of `Trainer.run`; `claimed` is in wei."""
+    """The result of `Trainer.run`; `claimed` is in wei, and the sample counts are those of the last settlement."""
 
     job_id: int
     steps: int
     claimed: int
+    samples: int
+    samples_paid: int
 
 
 class Trainer:
@@ -97,6 +97,8 @@ class Trainer:
         self._report = report
         self._on_step = on_step
         self._history = client.history
+        self._banned = False
+        self._explained: Event | None = None
         self._retry_at: dict[int, float] = {}
         self._samples_per_s = float("inf")
 
@@ -126,19 +128,18 @@ class Trainer:
             minimum = pluralize(job.spec.min_trainers, "trainer")
             text = f"joined job {job_id} as {self._host.peer_id}; training starts with at least {minimum}"
         self._report("joined", text, fields)
+        following = asyncio.create_task(self._follow_settlements(job_id), name="settlements")
         try:
-            steps, banned = await self._train_when_allowed(job)
-            claimed = await self._settle_and_claim(job_id)
+            steps = await self._train_when_allowed(job)
+            await self._await_settlement(job_id)
         except asyncio.CancelledError:
             text = f"to resume, rerun this command with --job {job_id} before the job ends"
             self._report("interrupted", text, {"job": job_id})
             raise
-        if banned:
-            raise BannedError(
-                f"{self._client.address} was banned from job {job_id}: validators found invalid gradients",
-                remedy="withdraw the remaining stake after the job ends: " + self._client.command("unstake"),
-            )
-        return TrainerResult(job_id, steps, claimed)
+        finally:
+            following.cancel()
+            await asyncio.wait([following])
+        return await retry_rpc(lambda: self._conclude(job_id, steps), self._report)
 
     async def _prepare(self) -> None:
         client = self._client
@@ -213,7 +214,7 @@ class Trainer:
         fields = {"samples_per_s": round(speed.samples_per_s, 1), "at_once": speed.micro_batch_size}
         self._report("benchmark", text, fields)
 
-    async def _train_when_allowed(self, job: Job) -> tuple[int, bool]:
+    async def _train_when_allowed(self, job: Job) -> int:
         """Train while the machine is available, leaving the swarm during pauses."""
         availability = self._options.availability
         while True:
@@ -235,8 +236,8 @@ class Trainer:
     def _folder(self, job_id: int) -> Path:
         return self._options.folder / f"job-{job_id}"
 
-    async def _train(self, job: Job) -> tuple[int, bool]:
-        """Train until the last step, the end of the job or a ban; return (steps applied, banned)."""
+    async def _train(self, job: Job) -> int:
+        """Train until the last step, the end of the job or a ban; return the number of steps applied."""
         options, client, folder = self._options, self._client, self._folder(job.job_id)
         session = TrainingSession(
             self._host,
@@ -249,35 +250,67 @@ class Trainer:
             on_step=self._on_step,
         )
         with session:
-            steps = await session.run()
-        banned = await retry_rpc(
-            lambda: asyncio.to_thread(client.training.is_banned, job.job_id, client.address), self._report
-        )
-        if banned:
-            self._report("banned", f"banned from job {job.job_id}", {"job": job.job_id})
-        return steps, banned
+            return await session.run()
 
-    async def _settle_and_claim(self, job_id: int) -> int:
-        """Keep serving blocks until the job is settled, then claim; return the amount paid, in wei."""
+    async def _follow_settlements(self, job_id: int) -> None:
+        """Explain each new settlement and delete the contributions that it shows to be undrawn, until canceled."""
+        seen: list[Event] = []
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            latest = self._history.find("RoundSettled", jobId=job_id, final=True)[-1:]
+            if latest == seen or not latest:
+                continue
+            try:
+                await self._explain(latest[0])
+                await asyncio.to_thread(self._discard_undrawn, job_id, latest[0])
+            except (HydraError, OSError) as error:
+                self._report("settlement_unavailable", f"job {job_id}: {error}", {"job": job_id})
+            seen = latest
+
+    def _discard_undrawn(self, job_id: int, settled: Event) -> None:
+        backed = settlements.documents(self._history, self._host.ipfs, settled)
+        if undrawn := settlements.majority(backed, lambda document: document.statement(self._client.address).undrawn):
+            discard_evidence(self._host.store, job_id, undrawn)
+
+    async def _explain(self, settled: Event) -> settlements.SettlementDocument:
+        job_id, number, last = (settled.args[name] for name in ("jobId", "round", "last"))
+        if not self._banned and self._history.find("TrainerBanned", jobId=job_id, trainer=self._client.address):
+            self._banned = True
+            self._report("banned", f"banned from job {job_id}", {"job": job_id})
+        document = await asyncio.to_thread(settlements.read, self._history, self._host.ipfs, settled)
+        mine = document.statement(self._client.address)
+        if settled != self._explained:
+            self._explained = settled
+            fields = {"job": job_id, "round": number, "last": last, **mine.summary()}
+            self._report("round_settled", f"job {job_id}, round {number}: {mine.explain(last=last)}", fields)
+        return document
+
+    async def _await_settlement(self, job_id: int) -> None:
+        """Keep serving evidence until appeals end or the job expires."""
         text = (
             f"job {job_id}: waiting for the settlement; keep this process running so that validators can fetch your"
             f" work. Check progress with: hydra-node job show {job_id}"
         )
         self._report("awaiting_settlement", text, {"job": job_id})
-        deadline = time.monotonic() + self._options.settlement_timeout
-        await retry_rpc(
-            lambda: self._history.wait_for(
-                lambda history: end_events(history, job_id),
-                f"the settlement of job {job_id}",
-                deadline - time.monotonic(),
-            ),
-            self._report,
-        )
-        client, rounds = self._client, self._history.find("RoundSettled", jobId=job_id)
-        if not self._options.claim or not rounds:
-            return 0
-        document = await asyncio.to_thread(self._host.ipfs.get_node, Cid.parse(str(rounds[-1].args["evidenceCid"])))
-        tree = RewardTree.from_document(job_id, document, bytes(rounds[-1].args["root"]))
-        paid = await retry_rpc(lambda: claim_when_active(client, tree), self._report)
-        self._report("claimed", f"{format_hydra(paid)} claimed", {"job": job_id, "amount_wei": paid})
-        return paid
+        await retry_rpc(lambda: settlements.wait_until_final(self._client, job_id), self._report)
+
+    async def _conclude(self, job_id: int, steps: int) -> TrainerResult:
+        """Report the outcome, claim the reward and free the disk space."""
+        client, rounds = self._client, settlements.settled_rounds(self._history, job_id)
+        mine, paid = settlements.TrainerStatement(client.address), 0
+        if not (rounds and rounds[-1].args["last"]):
+            text = f"job {job_id} expired before validators settled all of it; the rest is unpaid, but no stake is lost"
+            self._report("job_expired", text, {"job": job_id})
+        if rounds:
+            document = await self._explain(rounds[-1])
+            mine = document.statement(client.address)
+            if self._options.claim:
+                paid = await claim_when_active(client, document.tree(rounds[-1]))
+                self._report("claimed", f"{format_hydra(paid)} claimed", {"job": job_id, "amount_wei": paid})
+        await asyncio.to_thread(discard_evidence, self._host.store, job_id)
+        if self._banned:
+            raise BannedError(
+                f"{client.address} was banned from job {job_id} and slashed: it {mine.offence or 'failed an audit'}",
+                remedy="check this machine's hardware; withdraw the remaining stake with: " + client.command("unstake"),
+            )
+        return TrainerResult(job_id, steps, paid, mine.samples, mine.samples_paid)

@@ -1,14 +1,16 @@
 """Background publication of the journal: each round's segment goes to the block store and its digest on chain."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any, NamedTuple
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Literal, NamedTuple
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
+from hydra_node.storage.blockstore import tags
+from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.journal.journal import Journal, Posted
+from hydra_node.training.journal.journal import FILE_BYTES, Journal, Posted
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
 
@@ -107,22 +109,33 @@ class SegmentPoster:
                 return await _run_to_completion(asyncio.to_thread(self._post, first, last, checkpoint))
             except PostRefusedError:
                 raise
-            except HydraError as error:
+            except (HydraError, OSError, MemoryError) as error:
                 self._report("post_delayed", f"steps {first} to {last} not posted yet: {error}", {"first": first})
             await asyncio.sleep(backoff)
             backoff = min(2 * backoff, _MAX_BACKOFF)
 
+    def _store(self, first: int, last: int, kind: Literal["result", "contribution"]) -> tuple[str, ...]:
+        """Store a segment's vector files under tags that `discard_evidence` recognizes, and return their CIDs."""
+        cids = []
+        for file in self._journal.files(first, last, kind):
+            chunks = (
+                vector[at : at + FILE_BYTES] for vector in file.values() for at in range(0, len(vector), FILE_BYTES)
+            )
+            cid = self._ipfs.add(chunks, pin=False)
+            self._ipfs.put_node(tags.node(f"journal/{self._info.job_id}/{kind}/{','.join(map(str, file))}", cid))
+            cids.append(str(cid))
+        return tuple(cids)
+
     def _post(self, first: int, last: int, checkpoint: str) -> None:
         job_id = self._info.job_id
         # Store the files first, so that they are available as soon as the record appears on chain.
-        sent = any(self._journal.contributions(first, last))
         segment = self._journal.segment(
             first,
             last,
             job=str(job_id),
             peer=self._info.peer,
-            results=str(self._ipfs.add(self._journal.results(first, last))),
-            contributions=str(self._ipfs.add(self._journal.contributions(first, last))) if sent else "",
+            results=self._store(first, last, "result"),
+            contributions=self._store(first, last, "contribution"),
             checkpoint=checkpoint,
         )
         cid = str(self._ipfs.add(segment.document))
@@ -138,6 +151,14 @@ class SegmentPoster:
         self._journal.mark_posted(Posted(first, last, segment.digest, cid))
         fields = {"first": first, "last": last, "cid": cid, "digest": segment.digest.hex()}
         self._report("record_posted", f"steps {first} to {last} posted", fields)
+
+
+def discard_evidence(store: BlockStore, job_id: int, undrawn: Iterable[int] | None = None) -> int:
+    """Delete a job's posted vectors, or only the contributions to `undrawn` steps, and return the bytes freed."""
+    if undrawn is None:
+        return tags.discard(store, lambda name: name.startswith(f"journal/{job_id}/"))
+    prefix, steps = f"journal/{job_id}/contribution/", set(map(str, undrawn))
+    return tags.discard(store, lambda name: name.startswith(prefix) and steps >= set(name[len(prefix) :].split(",")))
 
 
 async def _run_to_completion(work: Coroutine[Any, Any, None]) -> None:

@@ -14,8 +14,8 @@ from hydra_node.p2p.exchange.blocks import PROTOCOL, PROVIDER_PREFIX, BlockExcha
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.connection import Handler
 from hydra_node.p2p.transport.frames import Message
+from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.fetching import FetchingReader
-from hydra_node.storage.blockstore.pins import PinMode
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld import unixfs
@@ -187,19 +187,15 @@ async def test_pinned_file_outlives_its_publisher(tmp_path: Path) -> None:
             assert await asyncio.to_thread(c.ipfs.cat, file) == FILE
 
 
-async def test_partial_pin_fetches_and_retains_only_its_range(tmp_path: Path) -> None:
-    start, stop = unixfs.CHUNK_BYTES * 2 - 5, unixfs.CHUNK_BYTES * 3 + 5
-    async with Host.start(tmp_path / "b") as b:
-        async with Host.start(tmp_path / "a", bootstrap=[str(b.address)]) as a:
-            file = await asyncio.to_thread(a.ipfs.add, FILE)
-            assert await asyncio.to_thread(b.ipfs.pin_range, file, range(start, stop)) == FILE[start:stop]
-            assert await asyncio.to_thread(b.ipfs.pin_range, file, range(len(FILE), len(FILE) + 1)) == b""
-            await asyncio.to_thread(a.ipfs.pin_range, file, range(1))
-            assert a.store.pins()[file] is PinMode.RECURSIVE, "a partial pin must not downgrade a recursive pin"
-        assert b.store.gc() == []
-        assert [b.store.has(cid) for cid in b.store.walk(file)].count(True) == 1 + 3
-        async with Host.start(tmp_path / "c", bootstrap=[str(b.address)]) as c:
-            assert await asyncio.to_thread(c.ipfs.pin_range, file, range(start, stop)) == FILE[start:stop]
+async def test_tagged_file_is_provided_until_its_last_tag_is_discarded(tmp_path: Path) -> None:
+    async with Host.start(tmp_path / "a") as a, Host.start(tmp_path / "b", bootstrap=[str(a.address)]) as b:
+        file = await asyncio.to_thread(a.ipfs.add, FILE, pin=False)
+        for name in ("job 1", "job 2"):
+            await asyncio.to_thread(a.ipfs.put_node, tags.node(name, file))
+        tags.discard(a.store, "job 1".__eq__)
+        assert await asyncio.to_thread(b.ipfs.cat, file) == FILE
+        tags.discard(a.store, "job 2".__eq__)
+        assert a.store.usage().blocks == 0
 
 
 async def test_a_host_keeps_its_identity_and_blocks(tmp_path: Path) -> None:

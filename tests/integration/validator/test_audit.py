@@ -17,9 +17,11 @@ from hydra_node.campaigns.claims import claim_everything
 from hydra_node.chain.enums import Role, State
 from hydra_node.chain.rpc.clock import chain_time, wait_until
 from hydra_node.host import Host
+from hydra_node.jobs.final_checkpoint import final_checkpoint
 from hydra_node.jobs.job import load, swarm_id
 from hydra_node.p2p.identity import Identity
 from hydra_node.training.config.spec import make
+from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_validator.audit.verify import verify
 from tests.support.chain.projection_check import assert_projection_matches_contracts
 from tests.support.validator.audited_job import FEE, RATE, open_job, post, publish_dataset, register_trainer
@@ -112,6 +114,10 @@ async def test_honest_trainers_are_paid_and_the_cheat_is_banned(world: World) ->
         again = await verify(sponsor, host.ipfs, job_id, quiet)
         assert again.holds and again.missing == 0, "the root is reproducible from public data"
         assert list(again.offences) == [cheat]
+
+        model = await asyncio.to_thread(host.ipfs.cat, await final_checkpoint(sponsor, host.ipfs, job_id))
+        assert np.array_equal(read_checkpoint(job.task, model), swarm.state.parameters), "validators serve the model"
+        await validators[0].wait_for("evidence_deleted")
 
         paid = [(await claim_everything(client, host.ipfs)).amounts for client in clients]
         # Eight samples a step from each of three, then twelve from each of two.

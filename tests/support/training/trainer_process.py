@@ -48,7 +48,6 @@ async def main(options: dict[str, Any]) -> None:
         worker=WorkerOptions(options.get("cpu_limit", 1.0), adversary),
         availability=FakeAvailability(folder=folder),
         job_timeout=120,
-        settlement_timeout=280,
     )
     async with Host.start(folder, bootstrap=options["bootstrap"]) as host:
         outcome = await Trainer(host, client, trainer, report).run()

@@ -64,8 +64,8 @@ def register_trainer(client: ChainClient, identity: Identity, job_id: int) -> No
 
 def post(client: ChainClient, host: Host, posted: Posted, job_id: int) -> None:
     segment = msgspec.structs.replace(posted.document, job=str(job_id))
-    assert str(host.ipfs.add(posted.files.results)) == segment.results
-    assert str(host.ipfs.add(posted.files.contributions)) == segment.contributions
+    assert str(host.ipfs.add(posted.files.results)) in segment.results
+    assert str(host.ipfs.add(posted.files.contributions)) in segment.contributions
     document = msgspec.msgpack.encode(segment, order="deterministic")
     cid = str(host.ipfs.add(document))
     client.training.post_record(job_id, segment.first, segment.last, hashlib.sha256(document).digest(), cid)

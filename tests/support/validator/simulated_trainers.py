@@ -131,8 +131,10 @@ class VirtualSwarm:
         for peer, trainer in self.trainers.items():
             files = files_of(trainer.journal.entries(first, last))
             if files.results and peer not in self.banned:
-                sent = "contributions" if files.contributions else ""
-                posted = trainer.journal.segment(first, last, job="7", peer=peer, results="results", contributions=sent)
+                sent = ("contributions",) if files.contributions else ()
+                posted = trainer.journal.segment(
+                    first, last, job="7", peer=peer, results=("results",), contributions=sent
+                )
                 yield read_segment(posted.document, posted.digest), files
 
     def _feed(self, peer: str, event: Event) -> None:

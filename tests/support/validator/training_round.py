@@ -167,8 +167,8 @@ class Swarm:
             last=self.job.steps - 1 if last is None else last,
             views=tuple(self.views),
             entries=tuple(to_segment_entry(entry) for entry in entries),
-            results=str(cid_of(files.results)),
-            contributions=str(cid_of(files.contributions)) if files.contributions else "",
+            results=(str(cid_of(files.results)),),
+            contributions=(str(cid_of(files.contributions)),) if files.contributions else (),
         )
         return Posted(document, files)
 

@@ -36,7 +36,7 @@ class Store:
 def posted(store: Store, trainer: str, number: int, *, model: str = "", served: bool = True) -> Any:
     first = number * STEPS
     document = msgspec.msgpack.encode(
-        SegmentDocument(1, "job", trainer, first, first + STEPS - 1, (), (), "", "", model), order="deterministic"
+        SegmentDocument(1, "job", trainer, first, first + STEPS - 1, (), (), (), (), model), order="deterministic"
     )
     cid = str(cid_of(document))
     if served:
@@ -46,7 +46,7 @@ def posted(store: Store, trainer: str, number: int, *, model: str = "", served: 
 
 def chain(events: list[Any], banned: str = "") -> Any:
     return SimpleNamespace(
-        history=SimpleNamespace(refresh=lambda: None, find=lambda *_, **__: events),
+        history=SimpleNamespace(refresh=lambda: None, find=lambda name, **_: events if name == "RecordPosted" else []),
         training=SimpleNamespace(is_banned=lambda _job, trainer: trainer == banned),
     )
 

@@ -13,7 +13,7 @@ from hydra_node.jobs import registration
 from hydra_node.trainer.agent import Trainer, TrainerOptions
 
 
-@pytest.mark.parametrize("stopped_in", ["_train", "_settle_and_claim"])
+@pytest.mark.parametrize("stopped_in", ["_train", "_await_settlement"])
 async def test_resume_hint_names_the_job(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, stopped_in: str) -> None:
     """With `--job auto` a newer job could be taken instead."""
     reported: dict[str, str] = {}
@@ -28,8 +28,8 @@ async def test_resume_hint_names_the_job(monkeypatch: pytest.MonkeyPatch, tmp_pa
     async def found(*_: Any) -> Any:
         return job
 
-    async def trained(*_: Any) -> tuple[int, bool]:
-        return 9, False
+    async def trained(*_: Any) -> int:
+        return 9
 
     async def work(*_: Any) -> None:
         busy.set()

@@ -1,18 +1,21 @@
 """Segments are stored and posted exactly once, despite failures and restarts."""
 
 import asyncio
+import os
 import tracemalloc
 from collections.abc import Iterable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.errors import HydraError
+from hydra_node.host import Host
 from hydra_node.storage.ipld.unixfs import FileWriter, cid_of
-from hydra_node.trainer.posting import JournalInfo, PostRefusedError, SegmentPoster
-from hydra_node.training.journal.journal import Journal, JournalEntry, read_segment
+from hydra_node.trainer.posting import JournalInfo, PostRefusedError, SegmentPoster, discard_evidence
+from hydra_node.training.journal.journal import FILE_BYTES, Journal, JournalEntry, read_segment
 
 INFO = JournalInfo(7, "12D3", 12, 4)
 
@@ -26,11 +29,14 @@ class FakeBackend:
         self.posts: list[tuple[int, int, bytes, str]] = []
         self.training = self
 
-    def add(self, content: bytes | Iterable[memoryview]) -> Any:
+    def add(self, content: bytes | Iterable[memoryview], *, pin: bool = True) -> Any:
         content = content if isinstance(content, bytes) else b"".join(content)
         cid = cid_of(content)
         self.stored[str(cid)] = content
         return cid
+
+    def put_node(self, node: Any) -> None:
+        assert str(node["file"]) in self.stored
 
     def post_record(self, job_id: int, first: int, last: int, digest: bytes, cid: str, *, key: str) -> None:
         assert job_id == 7
@@ -38,9 +44,7 @@ class FakeBackend:
         if self.failures:
             raise self.failures.pop(0)
         document = read_segment(self.stored[cid], digest)
-        assert {document.results, document.contributions} - {""} <= set(self.stored), (
-            "posted before its files were stored"
-        )
+        assert {*document.results, *document.contributions} <= set(self.stored), "posted before its files were stored"
         self.posts.append((first, last, digest, cid))
 
 
@@ -81,8 +85,8 @@ async def test_each_completed_round_is_posted_once(tmp_path: Path) -> None:
     segments = [read_segment(backend.stored[cid], digest) for _, _, digest, cid in backend.posts]
     assert [entry.step for segment in segments for entry in segment.entries] == list(range(12))
     assert [segment.checkpoint for segment in segments] == ["", "", "bafymodel"]
-    assert [backend.stored[segment.results] for segment in segments] == [b"result" * 4] * 3
-    assert [backend.stored[segment.contributions] for segment in segments] == [b"sent" * 4] * 3
+    assert [backend.stored[segment.results[0]] for segment in segments] == [b"result" * 4] * 3
+    assert [backend.stored[segment.contributions[0]] for segment in segments] == [b"sent" * 4] * 3
 
 
 async def test_idle_trainer_posts_no_contributions(tmp_path: Path) -> None:
@@ -91,14 +95,14 @@ async def test_idle_trainer_posts_no_contributions(tmp_path: Path) -> None:
         journal.append(JournalEntry(0, b"record", b"", b"", b"result", bytes(32), bytes(32)))
         await poster(backend, journal).finish("")
     (_, _, digest, cid) = backend.posts[0]
-    assert read_segment(backend.stored[cid], digest).contributions == ""
+    assert read_segment(backend.stored[cid], digest).contributions == ()
     assert set(backend.stored.values()) == {b"result", backend.stored[cid]}
 
 
 class DiscardingBackend(FakeBackend):
     """Discards the content of streamed files."""
 
-    def add(self, content: bytes | Iterable[memoryview]) -> Any:
+    def add(self, content: bytes | Iterable[memoryview], *, pin: bool = True) -> Any:
         if isinstance(content, bytes):
             return super().add(content)
         writer = FileWriter(lambda cid, block: None)
@@ -186,3 +190,19 @@ async def test_banned_trainer_raises_post_refused(tmp_path: Path) -> None:
         with pytest.raises(PostRefusedError, match="steps 0 to 3"):
             await poster(backend, journal).finish("")
         assert journal.unposted(4) == [(0, 3)]
+
+
+async def test_disk_space_is_freed_as_evidence_becomes_unnecessary(tmp_path: Path) -> None:
+    chain: Any = SimpleNamespace(training=SimpleNamespace(post_record=lambda *_, **__: None))
+    async with Host.start(tmp_path / "host") as host:
+        with Journal(tmp_path / "journal") as journal:
+            for step in range(4):
+                result = os.urandom(FILE_BYTES)
+                sent = os.urandom(FILE_BYTES) if step else result  # a sole contribution equals the result
+                journal.append(JournalEntry(step, b"record", b"", sent, result, bytes(32), bytes(32)))
+            await SegmentPoster(host.ipfs, chain, journal, INFO, lambda *_: None).finish("")
+        assert (tmp_path / "journal").stat().st_size < 2000
+        assert discard_evidence(host.store, INFO.job_id + 1) == 0
+        assert discard_evidence(host.store, INFO.job_id, [0, 1, 3]) // FILE_BYTES == 2
+        assert discard_evidence(host.store, INFO.job_id) // FILE_BYTES == 5
+        assert host.store.usage().blocks == 1, "only the segment document remains"

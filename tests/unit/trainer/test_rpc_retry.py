@@ -69,11 +69,11 @@ class History(EventStore):
         self._read = True
 
     def find(self, name: str, contract: str = "", *, final: bool = False, **args: Any) -> list[Event]:
-        settled = Event("JobEscrow", name, {**args, "state": State.CHALLENGE}, 1, bytes(32), bytes(32), 0, 0, 0)
+        settled = Event("JobEscrow", name, {**args, "state": State.SETTLED}, 1, bytes(32), bytes(32), 0, 0, 0)
         return [settled] if self._read else []
 
 
-def stored(data: bytes | Iterable[bytes]) -> Cid:
+def stored(data: bytes | Iterable[bytes], **_: Any) -> Cid:
     """Return the CID of bytes or of a stream of chunks."""
     return cid_of(data if isinstance(data, bytes) else b"".join(data))
 
@@ -83,7 +83,8 @@ def report_to(reported: list[tuple[str, str]]) -> Reporter:
 
 
 def make_trainer(folder: Path, reported: list[tuple[str, str]], history: History) -> Trainer:
-    stub: Any = SimpleNamespace(history=history, deployment=SimpleNamespace(address=lambda _name: "0x"))
+    rpc = SimpleNamespace(w3=SimpleNamespace(eth=SimpleNamespace(get_block=lambda _: {"timestamp": 0})))
+    stub: Any = SimpleNamespace(history=history, rpc=rpc, deployment=SimpleNamespace(address=lambda _name: "0x"))
     options = TrainerOptions(folder, claim=False)
     return Trainer(stub, stub, options, report_to(reported))
 
@@ -93,7 +94,7 @@ def test_last_steps_are_posted_after_an_outage(tmp_path: Path) -> None:
 
     async def post() -> list[tuple[int, int]]:
         chain = Chain()
-        client: Any = SimpleNamespace(training=chain, add=stored)
+        client: Any = SimpleNamespace(training=chain, add=stored, put_node=lambda _: None)
         with Journal(tmp_path / "journal") as journal:
             journal.append(JournalEntry(0, b"record", b"", b"", b"result", bytes(32), bytes(32)))
             poster = SegmentPoster(client, client, journal, JournalInfo(7, "12D3", 1, 4), report_to(reported))
@@ -109,9 +110,9 @@ def test_last_steps_are_posted_after_an_outage(tmp_path: Path) -> None:
 def test_settlement_wait_survives_an_outage(tmp_path: Path) -> None:
     reported: list[tuple[str, str]] = []
 
-    async def wait() -> int:
-        return await make_trainer(tmp_path, reported, History(Chain()))._settle_and_claim(7)
+    async def wait() -> None:
+        await make_trainer(tmp_path, reported, History(Chain()))._await_settlement(7)
 
     with asyncio.Runner(loop_factory=FastLoop) as runner:
-        assert runner.run(wait()) == 0
+        runner.run(wait())
     assert {kind for kind, _ in reported} == {"awaiting_settlement", "chain_unavailable"}

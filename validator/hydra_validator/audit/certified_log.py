@@ -1,14 +1,16 @@
-"""What trainers posted, put together: the log of committed steps as its certificates prove it, and the contributions.
+"""Reconstruct a job's certified log from untrusted segments, and draw the contributions to audit.
 
-Everything here comes from strangers. A record counts when the one before it is in the log, its certificate holds and
-only trainers of the job are its members; a result when it hashes to the record's digest, whoever posted it; a
-contribution when its sender signed for its digest and posted its bytes. Nobody's segment speaks for another.
+A record counts if it extends the log, has a valid certificate and lists only the job's trainers. A result counts if it
+matches the record's digest, whoever provided it. A contribution counts if its sender signed and posted it.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
+from itertools import takewhile
 from typing import NamedTuple
 
 from hydra_node.collective.errors import CollectiveError, InvalidRecordError
@@ -22,41 +24,45 @@ from hydra_node.collective.tensor.sharding import layout
 from hydra_node.p2p.identity import verify
 from hydra_node.training.journal.journal import SegmentDocument, SegmentEntry
 from hydra_validator.audit.replay import Shown, Step
+from hydra_validator.audit.sampling import period_draws
 from hydra_validator.audit.spool import Spool
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
-    """What belongs at one place of a segment's file: the vector with this digest, in this step.
-
-    Without a digest nothing there is of use: the entry was refused.
-    """
-
-    step: int
-    digest: bytes
-
-
-@dataclass(frozen=True, slots=True)
 class Contents:
-    """What a segment's files must hold, in their order, and what was wrong with single entries."""
+    """The digests of the vectors in a segment's files (empty for rejected entries), and the reasons for rejections."""
 
-    results: tuple[Part, ...]
-    contributions: tuple[Part, ...]
+    results: tuple[bytes, ...]
+    contributions: tuple[bytes, ...]
     faults: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """One post on chain, by which `peer` says that it can show what it contributed in `steps`.
+    """An on-chain post, by which `peer` commits to provide its contributions to `steps`.
 
-    `records` are the digests of the records of those steps, as its document has them; None when that cannot be read.
-    `seed` draws what must be shown.
+    `records` holds the record digests of the steps that it claims, or None while its document is missing. `seed` draws
+    the contributions to audit. The post belongs to pay period number `period`, and `closes` it if it is the last one.
     """
 
     peer: str
     steps: range
     seed: bytes
     records: Mapping[int, bytes] | None = None
+    period: int = 0
+    closes: bool = False
+
+
+def assign_periods(promises: Iterable[Promise], period_steps: int) -> list[Promise]:
+    """Group each trainer's posts into pay periods, using only on-chain data so that withholding cannot move them."""
+    current: dict[str, tuple[int, int]] = {}
+    assigned = []
+    for promise in promises:
+        period, steps = current.get(promise.peer, (0, 0))
+        steps += len(promise.steps)
+        assigned.append(replace(promise, period=period, closes=steps >= period_steps))
+        current[promise.peer] = (period + 1, 0) if steps >= period_steps else (period, steps)
+    return assigned
 
 
 @dataclass(slots=True)
@@ -91,7 +97,6 @@ class CertifiedLog:
     spool: Spool
     rule: RulingProvider = no_chain
     _after: dict[bytes, dict[bytes, _Candidate]] = field(default_factory=dict)  # by digest of the record before
-    _results: set[bytes] = field(default_factory=set)  # by digest
     _log: Log | None = None
     _steps: list[Step] = field(default_factory=list)
 
@@ -114,28 +119,20 @@ class CertifiedLog:
                 )
             except CollectiveError as error:
                 faults.append(f"step {entry.step} of {segment.peer}: {error.what}")
-            results.append(Part(entry.step, result))
+            results.append(result)
             if entry.sent:
-                contributions.append(Part(entry.step, contribution))
+                contributions.append(contribution)
         return Contents(tuple(results), tuple(contributions), tuple(faults))
 
-    def lacks(self, results: Iterable[Part]) -> bool:
-        """Whether one of these results is not known yet."""
-        return any(part.digest and part.digest not in self._results for part in results)
-
-    def add_results(self, parts: Sequence[Part], digests: Sequence[bytes]) -> list[int]:
-        """Take in a file of results, whose vectors are in the spool; the steps in which it lacks the recorded one."""
-        found = [*digests, *[b""] * len(parts)]  # a file may be too short
-        right = {part for part, digest in zip(parts, found, strict=False) if part.digest == digest}
-        self._results.update(part.digest for part in right)
-        return [part.step for part in parts if part.digest and part not in right]
-
     def chain(self) -> list[Step]:
-        """The committed steps from 0 on, as far as records and results are known without a gap.
+        """Return the certified steps up to the first missing result."""
+        return list(takewhile(lambda step: step.result in self.spool, self.certified()))
 
-        Where two records can follow, which takes members who signed both or a swarm of its own, the one with more
-        votes counts, then the one with the higher digest. A takeover that the chain knows counts before all others.
-        A swarm that lost its state begins anew: of first views with as many votes the one that came furthest counts.
+    def certified(self) -> list[Step]:
+        """Return the committed steps from 0 up to the first missing record.
+
+        At a fork, a takeover recorded on chain wins, then the record with more votes, then the higher digest. A swarm
+        that lost its state starts over, so among first views with equal votes the longest log wins.
         """
         if self._log is None or any(len(rivals) > 1 for rivals in self._after.values()):
             # What came since may have decided between them otherwise; without rivals the log only grows.
@@ -146,7 +143,9 @@ class CertifiedLog:
             grown = [(log, self._grow(log)) for log in begun]
             self._log, self._steps = max(grown, key=lambda each: len(each[1]), default=(None, []))
         else:
-            self._steps += self._grow(self._log)
+            log, self._log = self._log, None  # after an error, rebuild instead of using a half-extended log
+            self._steps += self._grow(log)
+            self._log = log
         return list(self._steps)
 
     def _grow(self, log: Log) -> list[Step]:
@@ -160,35 +159,43 @@ class CertifiedLog:
         return steps
 
     def shown(self, steps: Sequence[Step], promises: Iterable[Promise]) -> dict[tuple[int, str], Shown]:
-        """What the senders of contributions promised to show, by (step, peer), and whether it is here.
+        """Return the posted contributions with their draws, by (step, peer).
 
-        A post that does not name a step's record may be older than the step, its seed known while the step was
-        computed. It obliges, but only one that names it can show anything. The first one that names it, whose ever it
-        is, draws the step's sums: so everybody's contribution can be fetched as soon as it is posted.
+        A contribution belongs to the first post of its sender that names the step's record, because only such a post
+        is provably younger than the work. The first such post by anyone draws the step's sums.
         """
-        seeds: dict[tuple[int, str], list[bytes]] = {}
-        sums: dict[int, tuple[bytes, ...]] = {}
-        named: set[tuple[int, str]] = set()
+        shown: dict[tuple[int, str], Shown] = {}
+        sums: dict[int, list[bytes]] = {}
+        unread: list[Promise] = []
+        totals: Counter[tuple[str, int]] = Counter()
         for promise in promises:
-            for step in steps[promise.steps.start : promise.steps.stop]:
-                key = step.step, promise.peer
-                if promise.records is None:
-                    seeds.setdefault(key, []).append(promise.seed)
-                elif promise.records.get(step.step) == step.digest:
-                    seeds.setdefault(key, []).append(promise.seed)
-                    sums.setdefault(step.step, (promise.seed,))
-                    named.add(key)
-        return {
-            key: Shown(
-                seeds=tuple(seeds[key]),
-                sums=sums.get(step.step, ()),
-                named=key in named,
-                here=key in named and digest in self.spool,
-            )
-            for step in steps
-            for peer, digest in step.digests.items()
-            if (key := (step.step, peer)) in seeds
-        }
+            if promise.records is None:
+                unread.append(promise)
+                continue
+            peer, seed = promise.peer, promise.seed
+            claimed = [
+                step
+                for step in steps[promise.steps.start : promise.steps.stop]
+                if promise.records.get(step.step) == step.digest
+                and peer in step.digests
+                and (step.step, peer) not in shown
+            ]
+            start = totals[peer, promise.period]
+            total = totals[peer, promise.period] = start + sum(step.weights[peer] for step in claimed)
+            draws = period_draws(seed, peer, total)
+            for step in claimed:
+                first, *possible = sums.setdefault(step.step, [seed, *(p.seed for p in unread if step.step in p.steps)])
+                shown[step.step, peer] = Shown(
+                    seeds=(seed,),
+                    sums=(first,),
+                    here=step.digests[peer] in self.spool,
+                    period=promise.period,
+                    share=step.weights[peer] / max(1, total),
+                    picked=any(start <= draw < start + step.weights[peer] for draw in draws),
+                    possible_sums=tuple(possible),
+                )
+                start += step.weights[peer]
+        return shown
 
     def vouched(self, step: Step, owner: str) -> bool:
         """Whether `owner` signed the result of a step in the attempt in which it alone summed a shard of it.
@@ -250,8 +257,6 @@ class CertifiedLog:
         found = []
         candidates = self._after.get(log.head if log else NO_DIGEST, {})
         for candidate in candidates.values():
-            if isinstance(candidate.record, StepRecord) and candidate.record.result_digest not in self._results:
-                continue
             votes, entry = _proved(candidate, log, rivals=len(candidates) > 1)
             takes_over = isinstance(candidate.record, ViewRecord) and candidate.record.takes_over
             if entry is not None:
@@ -266,10 +271,11 @@ class _Verifier:
         raise NotImplementedError("an auditor does not vote")
 
     def verify(self, peer: str, message: bytes, signature: bytes) -> bool:
-        return verify(peer, message, signature, domain=DOMAIN)
+        return _verify(peer, message, signature, domain=DOMAIN)
 
 
 _KEYS = _Verifier()
+_verify = lru_cache(maxsize=1 << 15)(verify)  # the prefetcher and the audit each build a log
 
 
 def _proved(candidate: _Candidate, log: Log | None, *, rivals: bool) -> tuple[int, Entry | None]:

@@ -1,43 +1,123 @@
-"""What an audit amounts to: the judgement of every contribution, and who proved to be false."""
+"""The result of an audit: verdicts, proven offenses, and the work whose pay must wait."""
 
-from __future__ import annotations
-
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from hydra_validator.audit.certified_log import CertifiedLog, Promise
-from hydra_validator.audit.replay import Auditor, Replay, Step, Verdict
+from hydra_validator.audit.replay import Auditor, Replay, Shown, Step, Verdict
+from hydra_validator.audit.sampling import drawn
+
+Key = tuple[int, str]
+"""A contribution's step and peer ID."""
 
 
 @dataclass(frozen=True, slots=True)
 class Findings:
-    """The replay, and by peer id the worst that each cheat did, in words for people.
+    """Everything that a settlement depends on.
 
-    `left_out` counts by peer and leader the steps in which the leader decided without a contribution that it had asked
-    for. One left out by a single leader only is slow to it alone, or censored.
+    Attributes:
+        replay: The verdict on each contribution to a replayed step.
+        offences: A description of each cheater's offense, by peer ID.
+        left_out: How often each leader excluded a peer's assigned work, by peer ID. This exposes censorship.
+        held: Why a contribution cannot be paid yet ("pending", "missing" or "unposted"), and its samples.
+        awaited: Peers that can still earn more by posting or providing evidence.
+        missing: Digests of the documents and vectors that the audit needs but does not have.
+        undrawn: Contributions that no draw can select any more.
+        newest_post: Index of the first post that claims the latest claimed step.
     """
 
     replay: Replay
     offences: Mapping[str, str]
     left_out: Mapping[str, Mapping[str, int]]
+    held: Mapping[Key, tuple[str, int]]
+    awaited: frozenset[str]
+    missing: tuple[bytes, ...]
+    undrawn: tuple[Key, ...]
+    newest_post: int
 
 
-def find(auditor: Auditor, log: CertifiedLog, promises: Iterable[Promise]) -> Findings:
-    """Judge everything at hand. Pure: every auditor with the same log and promises finds the same."""
-    steps = log.chain()
-    replay = auditor.judge(steps, log.shown(steps, promises))
+def find(auditor: Auditor, log: CertifiedLog, promises: Sequence[Promise]) -> Findings:
+    """Judge the available evidence. Auditors with the same evidence get the same findings."""
+    steps, replayable, rate = log.certified(), log.chain(), auditor.spec.audit_rate
+    shown = log.shown(steps, promises)
+    replay = auditor.judge(replayable, shown)
+    held = _held(steps, shown, promises, replay.steps, rate)
+    # Trainers post in order, so a step before a trainer's latest post was lost in a crash and is not worth waiting for.
+    posted = {promise.peer: promise.steps.stop for promise in promises}
+    awaited = {
+        peer for (step, peer), (why, n) in held.items() if n and (why == "missing" or step >= posted.get(peer, 0))
+    }
+    missing = [step.result for step in steps[len(replayable) :][:1]]
+    missing += [
+        steps[n].digests[peer] for (n, peer), each in shown.items() if not each.here and each.needed(n, peer, rate)
+    ]
+    incomplete = {promise.peer for promise in promises if promise.records is None or promise.steps.stop > len(steps)}
+    undrawn = [
+        (step, peer)
+        for (step, peer), each in shown.items()
+        if not (
+            peer in incomplete or each.needed(step, peer, rate) or drawn(each.possible_sums, step, "", rate, of="sum")
+        )
+    ]
+    return Findings(
+        replay=replay,
+        offences=_offences(log, steps, replay),
+        left_out=left_out(steps),
+        held=held,
+        awaited=frozenset(awaited),
+        missing=tuple(missing),
+        undrawn=tuple(undrawn),
+        newest_post=_first_claim(promises, steps[max(shown)[0]]) if shown else -1,
+    )
+
+
+def _first_claim(promises: Sequence[Promise], step: Step) -> int:
+    return next(n for n, promise in enumerate(promises) if (promise.records or {}).get(step.step) == step.digest)
+
+
+def _offences(log: CertifiedLog, steps: Sequence[Step], replay: Replay) -> dict[str, str]:
     offences = {peer: f"voted for two records at height {height}" for peer, height in log.double_votes().items()}
     for step, owner in replay.false_sums:
         if log.vouched(steps[step], owner):
-            offences.setdefault(owner, f"summed falsely in step {step}")
+            offences.setdefault(owner, f"signed a false sum in step {step}")
     for (step, peer), judgement in replay.judgements.items():
         if judgement.verdict is Verdict.CONTRADICTED:
             offences.setdefault(peer, f"sent a false gradient in step {step}")
-    return Findings(replay, offences, left_out(steps))
+    return offences
+
+
+def _held(
+    steps: Sequence[Step], shown: Mapping[Key, Shown], promises: Sequence[Promise], replayed: int, rate: float
+) -> dict[Key, tuple[str, int]]:
+    closed = {(each.peer, each.period) for each in promises if each.closes}
+    closed -= {(each.peer, each.period) for each in promises if each.steps.stop > replayed}
+    blocked = {
+        (peer, each.period)
+        for (step, peer), each in shown.items()
+        if not (each.here and step < replayed) and each.gradient_drawn(step, peer, rate)
+    }
+    # A missing document also blocks later periods, or its author could choose between two sets of draws for them.
+    unread = {each.peer: each.period for each in reversed(promises) if each.records is None}
+
+    def reason(step: int, peer: str) -> str:
+        if (each := shown.get((step, peer))) is None:
+            return "missing" if peer in unread else "unposted"
+        if (peer, each.period) in blocked or (peer in unread and each.period >= unread[peer]):
+            return "missing"
+        if step >= replayed or (not each.here and each.sums_drawn(step, rate)):
+            return "missing"
+        return "" if (peer, each.period) in closed else "pending"
+
+    return {
+        (step.step, peer): (why, samples)
+        for step in steps
+        for peer, samples in step.weights.items()
+        if (why := reason(step.step, peer))
+    }
 
 
 def left_out(steps: Iterable[Step]) -> dict[str, dict[str, int]]:
-    """How often each peer was left out by each leader."""
+    """Count how often each peer was left out by each leader."""
     found: dict[str, dict[str, int]] = {}
     for step in steps:
         for peer, ranges in step.ranges.items():

@@ -7,21 +7,23 @@ samples; drawn shards of a result must be the weighted clipped mean of the contr
 
 from __future__ import annotations
 
-import copy
-from collections import Counter, deque
+import tempfile
+import weakref
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.collective.tensor import vectors
+from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, Ranges, length
 from hydra_node.training.data.samples import SampleSource
-from hydra_validator.audit.sampling import drawn
+from hydra_validator.audit.sampling import drawn, remaining_rate
 
 if TYPE_CHECKING:
     from hydra_node.training.engine.state import TrainState
@@ -68,20 +70,29 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """A contribution that its sender says on chain it can show.
+    """A posted contribution.
 
-    `seeds` draw its gradient, `sums` the sums of its step. `named` says whether a post names the step's record, `here`
-    whether the bytes came, too.
+    Attributes:
+        seeds: Seeds that draw its gradient.
+        sums: Seeds that draw the sums of its step.
+        here: Whether its vector was fetched.
+        period: Number of its pay period.
+        share: Its fraction of the period's samples at the time of the post.
+        picked: Whether one of the period's draws selected it.
+        possible_sums: Seeds of earlier posts whose documents are missing. One of them may yet replace `sums`.
     """
 
     seeds: tuple[bytes, ...]
     sums: tuple[bytes, ...]
-    named: bool = True
     here: bool = False
+    period: int = 0
+    share: float = 0.0
+    picked: bool = False
+    possible_sums: tuple[bytes, ...] = ()
 
     def gradient_drawn(self, step: int, peer: str, rate: float) -> bool:
-        """Whether it is computed again."""
-        return drawn(self.seeds, step, peer, rate)
+        """Return whether the gradient is recomputed."""
+        return rate > 0 and (self.picked or drawn(self.seeds, step, peer, remaining_rate(rate, self.share)))
 
     def sums_drawn(self, step: int, rate: float) -> bool:
         """Whether all contributions to the step are summed again."""
@@ -131,14 +142,16 @@ class Auditor:
         from hydra_node.training.engine.state import TrainState
 
         compute.single_threaded()
-        self._spec = spec = task.spec
+        self.spec = spec = task.spec
         self._samples = samples
         self._vector = vector
         self._model = profiler.build_model_within_memory(task, samples, device, None)
         calibration.check_calibration(self._model, samples)
         self._order = Sampler(spec.seed, len(samples))
-        self._start = TrainState.start(spec, self._model)
-        self._states: deque[tuple[bytes, TrainState]] = deque(maxlen=KEPT_STATES)  # with the record before each
+        # States are several times the model's size, so they wait in temporary files.
+        self._states: dict[bytes, tuple[int, IO[bytes]]] = {}  # by the digest of the preceding record
+        weakref.finalize(self, _close, self._states)
+        self._save(b"", TrainState.start(spec, self._model))
         # What was found out, by the digest of the step's record: that fixes everything it follows from.
         self._recomputed: dict[tuple[bytes, str, bytes], Judgement] = {}  # also by peer and audit seed
         self._false_sums: dict[bytes, tuple[str, ...]] = {}
@@ -193,10 +206,10 @@ class Auditor:
         # It signed for so many samples, so what cannot be right is a lie without any computing.
         if step.weights.get(peer) != count:
             return Judgement(Verdict.CONTRADICTED, count, float("inf"))
-        if not shown.gradient_drawn(step.step, peer, self._spec.audit_rate):
+        if not shown.gradient_drawn(step.step, peer, self.spec.audit_rate):
             # Who cannot show what a sum is checked with is not paid for it; it may have left before that was drawn.
-            lacks = not shown.here and shown.sums_drawn(step.step, self._spec.audit_rate)
-            return Judgement(Verdict.UNDRAWN if shown.named and not lacks else Verdict.UNAVAILABLE, count)
+            lacks = not shown.here and shown.sums_drawn(step.step, self.spec.audit_rate)
+            return Judgement(Verdict.UNAVAILABLE if lacks else Verdict.UNDRAWN, count)
         if not shown.here:
             return Judgement(Verdict.WITHHELD, count)
         if not self._right_state[step.digest]:
@@ -214,7 +227,7 @@ class Auditor:
             and peer in step.digests
             and step.weights.get(peer) == length(step.ranges.get(peer, ()))
             and self._right_state.get(step.digest, True)
-            and held.gradient_drawn(step.step, peer, self._spec.audit_rate)
+            and held.gradient_drawn(step.step, peer, self.spec.audit_rate)
         }
 
     def _walk(self, steps: Sequence[Step], shown: Mapping[tuple[int, str], Shown]) -> str:
@@ -234,7 +247,7 @@ class Auditor:
         state, stopped = self._state_before(steps, places[0]), ""
         for step in steps[state.step : places[-1] + 1]:
             try:
-                sampler_state = state.sampler_state.after(step.ranges, step.contributors, self._spec.global_batch)
+                sampler_state = state.sampler_state.after(step.ranges, step.contributors, self.spec.global_batch)
             except InvalidPlanError as bad:
                 stopped = str(bad)
                 break
@@ -246,13 +259,36 @@ class Auditor:
                     convicted[peer] = step.step
             state.apply(self._vector(step.result), sampler_state)
         if state.step:
-            self._states.append((steps[state.step - 1].digest, state))
+            self._save(steps[state.step - 1].digest, state)
         return stopped
 
+    def parameters_after(self, steps: Sequence[Step]) -> Vector:
+        """Return the parameters after `steps`, which must have been judged."""
+        state = self._state_before(steps, len(steps))
+        for step in steps[state.step :]:
+            state.apply(self._vector(step.result), state.sampler_state)
+        return state.parameters
+
+    def _save(self, after: bytes, state: TrainState) -> None:
+        if after in self._states:
+            return
+        if len(self._states) > KEPT_STATES:
+            self._states.pop(list(self._states)[1])[1].close()  # the first one is the initial state
+        file = tempfile.TemporaryFile()  # noqa: SIM115  closed on eviction or with the auditor
+        file.write(state.to_bytes())
+        file.flush()
+        self._states[after] = state.step, file
+
     def _state_before(self, steps: Sequence[Step], place: int) -> TrainState:
-        """A copy of the newest state known from which step number `place` can be reached."""
-        known = [s for after, s in self._states if s.step <= place and steps[s.step - 1].digest == after]
-        return copy.deepcopy(max(known, key=lambda state: state.step, default=self._start))
+        """Load the latest saved state from which step `place` can be reached."""
+        from hydra_node.training.engine.state import TrainState
+
+        known = {
+            n: f for after, (n, f) in self._states.items() if not n or (n <= place and steps[n - 1].digest == after)
+        }
+        file = known[max(known)]
+        file.seek(0)
+        return TrainState.from_bytes(self.spec, np.fromfile(file, np.uint8).data)
 
     def _recompute(self, state: TrainState, step: Step, peer: str, seed: bytes) -> Judgement:
         from hydra_node.training.engine.verification import verify
@@ -269,11 +305,18 @@ class Auditor:
             step.digest in self._false_sums
             or not held
             or len(held) < len(step.contributors)
-            or not held[0].sums_drawn(step.step, self._spec.audit_rate)
+            or not held[0].sums_drawn(step.step, self.spec.audit_rate)
         ):
             return
-        parts = [self._vector(step.digests[peer]) for peer in step.contributors]
-        weights = [step.weights[peer] for peer in step.contributors]
-        mean = vectors.weighted_mean(parts, weights, [step.clips[peer] for peer in step.contributors])
+        peers = step.contributors
+        weights = vectors.weights([step.weights[peer] for peer in peers], [step.clips[peer] for peer in peers])
+        mean = np.zeros(parameter_count(self.spec), vectors.DTYPE)
+        for peer, weight in zip(peers, weights, strict=True):  # one at a time, to bound memory
+            vectors.sum_into(mean, [self._vector(step.digests[peer])], [weight], initial=mean)
         wrong = mean != self._vector(step.result)
         self._false_sums[step.digest] = tuple(owner for owner, shard in step.sums.items() if wrong[slice(*shard)].any())
+
+
+def _close(states: Mapping[bytes, tuple[int, IO[bytes]]]) -> None:
+    for _, file in states.values():
+        file.close()

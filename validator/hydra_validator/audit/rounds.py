@@ -3,28 +3,35 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
-from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.events.logs import Event
-from hydra_node.chain.rewards.tree import NO_ROOT, RewardTree
+from hydra_node.chain.rewards.tree import NO_ROOT
 from hydra_node.collective.protocol.ruling import Ruling
+from hydra_node.collective.tensor.vectors import DTYPE
+from hydra_node.jobs import settlements
 from hydra_node.jobs.admission import Roster, roster
 from hydra_node.jobs.job import Job, swarm_id
 from hydra_node.jobs.rulings import EVENTS as VERDICT_EVENTS
 from hydra_node.jobs.rulings import arbiter_state
-from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import parameter_count
+from hydra_validator.audit.downloads import Downloads
+from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.findings import Findings
-from hydra_validator.audit.replay import PAID, Replay, Verdict
+from hydra_validator.audit.replay import PAID
 from hydra_validator.audit.sampling import block_after
 from hydra_validator.audit.settlement import Settlement, Terms, Work, settle
+from hydra_validator.audit.spool import Spool
 from hydra_validator.audit.windows import Window, active_validators, contradicted, due, funded, overturned, windows
-from hydra_validator.watch import Watch, position
+from hydra_validator.watch import Report, Watch, position
 
-LATE_POSTS = 3  # times `postSeconds`: how long the last step's stragglers are waited for
+GRACE_WINDOWS = 10  # minimum wait for absent trainers after the last step, in posting windows
+GRACE_FRACTION = 0.25  # additional wait, as a fraction of the training time
+EXIT_MARGIN = 0.1  # fraction of a job's lifetime that is reserved for settling before the sponsor can withdraw
 EXTRA_PAID_ROUNDS = 2  # rounds with an audit fee beyond those that the steps need
-FINAL_SECONDS = 900  # after so much chain time no block is reorganised away any more
+FINAL_SECONDS = 900  # age at which a block is safe from reorgs
 _STAKE_EVENTS = ("Staked", "WithdrawRequested", "Withdrawn", "Slashed")
 _MONEY_EVENTS = ("JobOpened", "ToppedUp", "Refunded")
 _OUTCOME_EVENTS = ("Attested", "RoundSettled", "TrainerBanned", "RoundReopened")
@@ -47,25 +54,45 @@ class Rounds:
         """The segments that trainers posted, in chain order."""
         return self._watch.find("RecordPosted", "TrainingRegistry", jobId=self._job_id)
 
-    def windows(self, terms: TrainingTerms) -> list[Window]:
-        """The rounds so far; the newest may still be open."""
-        return windows(self.posts(), terms.post_seconds)
+    def drawn_posts(self) -> list[Event]:
+        """Return the posts whose audit seed exists."""
+        return [post for post in self.posts() if post.timestamp < self._watch.now]
 
-    def due(self, terms: TrainingTerms, number: int, now: int, *, complete: bool) -> Window | None:
-        """Round `number`, if it can be settled at chain time `now`; `complete` as in `windows.due`."""
-        return due(self.windows(terms), number, now, complete=complete, patience=LATE_POSTS * terms.post_seconds)
+    def due(self, job: Job, number: int, now: int) -> list[Window]:
+        """Return the rounds up to `number`, or nothing while that one is still open at chain time `now`."""
+        return due(windows(self.posts(), job.terms.post_seconds), number, now)
 
     def settled(self) -> list[Event]:
-        """The settlements that stand, in order: a dispute takes its round back out, to be attested anew."""
-        standing: list[Event] = []
-        for event in self._watch.all("RoundSettled", "RoundReopened"):
-            if event.args["jobId"] != self._job_id:
-                continue
-            if event.name == "RoundSettled":
-                standing.append(event)
-            else:
-                standing.pop()
-        return standing
+        return settlements.settled_rounds(self._watch.client.history, self._job_id)
+
+    def reopened(self) -> int:
+        """Return how many settlements were overturned."""
+        return len(self._watch.find("RoundReopened", jobId=self._job_id))
+
+    def downloads(self, job: Job, report: Report, ignored: Collection[bytes] = ()) -> Downloads:
+        """Return a downloader for the job that treats the `ignored` digests as missing."""
+        spool, tag = Spool(parameter_count(job.spec), ignored), evidence_tag(self._job_id)
+        return Downloads(self._ipfs, spool, tag, lambda size: size / self._speed(job, self._watch.now), report)
+
+    def evidence(self, job: Job, downloads: Downloads, report: Report, device: str = "cpu") -> Evidence:
+        return Evidence(job, self.swarm, downloads, report, seed=self.seed, rule=self.ruling, device=device)
+
+    def _speed(self, job: Job, at: int) -> float:
+        """Return one validator's share of the slowest uplink, which also carries the all-reduce, in bytes/s."""
+        return job.spec.min_link_speed / (len(active_validators(self._watch.all(*_STAKE_EVENTS), at)) + 1)
+
+    def deadline(self, job: Job, findings: Findings, before: Event | None = None) -> int:
+        """Return the chain time after which the job ends despite missing work, or 0 if there is nothing to wait for."""
+        (opened,) = self._watch.find("JobOpened", "JobEscrow", jobId=self._job_id)
+        latest = int(opened.args["exitTime"] - EXIT_MARGIN * (opened.args["exitTime"] - opened.timestamp))
+        if findings.replay.steps < job.spec.steps:
+            return latest
+        if not findings.awaited - {*findings.offences, *self._roster(before).banned}:
+            return 0
+        started, trained = self.posts()[0].timestamp, self.posts()[findings.newest_post].timestamp
+        segment = 2 * min(job.spec.round_steps, job.spec.steps) * DTYPE.itemsize * parameter_count(job.spec)
+        grace = GRACE_WINDOWS * job.terms.post_seconds + GRACE_FRACTION * (trained - started)
+        return min(latest, trained + int(grace + segment / self._speed(job, trained)))
 
     def ended(self) -> bool:
         """Whether the last round is settled, and stands."""
@@ -98,17 +125,15 @@ class Rounds:
         stakes, money = self._watch.all(*_STAKE_EVENTS), self._watch.all(*_MONEY_EVENTS)
         paid_rounds = -(-job.spec.steps // job.spec.round_steps) + EXTRA_PAID_ROUNDS
         work = work_of(findings, trainers)
-        since = job.spec.steps - job.spec.round_steps
-        last = findings.replay.steps == job.spec.steps and (
-            not window.posts or not stragglers(findings.replay, work, since)
-        )
+        last = not window.posts or window.cutoff > self.deadline(job, findings, before)
+        reserved = job.spec.steps * job.spec.global_batch * job.terms.rate_per_sample
         fallen = overturned(self._watch.all(*_OUTCOME_EVENTS), self._job_id)
         wrong = [self._contradicted(each) | fallen.liars for each in rounds[:-1]]
         auditors = [_without(each, active_validators(stakes, n.cutoff)) for each, n in zip(wrong, rounds, strict=False)]
         # A fee waits until its round is settled; the last one cannot, so it is for those who were never wrong.
         auditors.append(_without(fallen.liars.union(*wrong), active_validators(stakes, window.cutoff)) if last else [])
         return settle(
-            Terms(self._deployment.chain_id, self._job_id, job.terms.rate_per_sample, job.terms.audit_fee),
+            Terms(self._deployment.chain_id, self._job_id, job.terms.rate_per_sample, job.terms.audit_fee, reserved),
             window.number,
             work,
             auditors[:paid_rounds],
@@ -117,23 +142,22 @@ class Rounds:
             banned=_without(fallen.victims, map(str.lower, trainers.banned.values())),
             last=last,
             covered=findings.replay.steps,
+            missing=findings.missing,
         )
 
     def _contradicted(self, window: Window) -> set[str]:
         """Who attested something else of a settled round: it has no fee."""
-        return contradicted(self._watch.all("Attested", "RoundReopened"), self._job_id, window.number)
+        return contradicted(self._watch.all(*_OUTCOME_EVENTS), self._job_id, window.number)
 
     async def _previous(self, number: int) -> dict[str, int]:
         """What was settled before round `number`, from the document behind the root on chain."""
         if number == 0:
             return {}
         event = self.settled()[number - 1]
-        root = bytes(event.args["root"])
-        if root == NO_ROOT:
+        if bytes(event.args["root"]) == NO_ROOT:
             return {}
-        document = await asyncio.to_thread(self._ipfs.get_node, Cid.parse(str(event.args["evidenceCid"])))
-        tree = RewardTree.from_document(self._job_id, document, root)
-        return {reward.account: reward.cumulative for reward in tree.rewards}
+        document = await asyncio.to_thread(settlements.read, self._watch.client.history, self._ipfs, event)
+        return {reward.account: reward.cumulative for reward in document.tree(event).rewards}
 
     def _roster(self, before: Event | None = None) -> Roster:
         """Who trains and who is banned, now or `before` an event."""
@@ -143,28 +167,36 @@ class Rounds:
         return roster(events, self._job_id, self._deployment.chain_id, self._registry)
 
 
+def evidence_tag(job_id: int) -> str:
+    """Return the name under which a validator pins a job's vectors."""
+    return f"audit/{job_id}"
+
+
 def _without(some: Collection[str], wallets: Iterable[str]) -> list[str]:
     return [who for who in wallets if who not in some]
 
 
 def work_of(findings: Findings, trainers: Roster) -> list[Work]:
-    """What was found, gathered by trainer."""
-    work = []
-    for peer, wallet in sorted({**trainers.trainers, **trainers.banned}.items()):
-        mine = {step: j for (step, who), j in findings.replay.judgements.items() if who == peer}
-        credited = {step: j.samples for step, j in mine.items() if j.verdict in PAID and j.samples}
-        owes = any(j.verdict is Verdict.WITHHELD for j in mine.values())
-        offence, left_out = findings.offences.get(peer, ""), findings.left_out.get(peer, {})
-        work.append(Work(wallet, peer, credited, findings.replay.counts(peer), offence, owes, left_out))
-    return work
-
-
-def stragglers(outcome: Replay, work: Sequence[Work], since: int) -> set[str]:
-    """Honest peers who may still show something: work of the steps from `since` on, or a drawn contribution."""
-    cheats = {entry.peer for entry in work if entry.offence}
-    late = {
-        peer
-        for (step, peer), judgement in outcome.judgements.items()
-        if step >= since and judgement.samples and judgement.verdict is Verdict.UNAVAILABLE
-    }
-    return (late | {entry.peer for entry in work if entry.owes}) - cheats
+    """Group the findings by trainer."""
+    samples: defaultdict[str, dict[str, dict[int, int]]] = defaultdict(dict)  # by peer, status and step
+    judgements = findings.replay.judgements
+    for key in {**judgements, **findings.held}:
+        status, count = findings.held.get(key) or ("credited", judgements[key].samples)
+        if status in {"credited", "pending"} and judgements[key].verdict not in PAID:
+            status = "unverified"
+        if count:
+            samples[key[1]].setdefault(status, {})[key[0]] = count
+    return [
+        Work(
+            wallet=wallet,
+            peer=peer,
+            credited=samples[peer].pop("credited", {}),
+            pending=samples[peer].pop("pending", {}),
+            unpaid={status: sum(steps.values()) for status, steps in samples[peer].items()},
+            counts=findings.replay.counts(peer),
+            offence=findings.offences.get(peer, ""),
+            left_out=findings.left_out.get(peer, {}),
+            undrawn=[step for step, who in findings.undrawn if who == peer],
+        )
+        for peer, wallet in sorted({**trainers.trainers, **trainers.banned}.items())
+    ]

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
+from hydra_node.training.config.deterrence import PERIOD_DRAWS
 
 
 class NotDrawnYetError(HydraError):
@@ -23,6 +24,17 @@ def drawn(seeds: Iterable[bytes], step: int, peer: str, rate: float, *, of: str 
     `of` tells the draws of gradients and of sums apart; those of a step are drawn together, for no peer.
     """
     return any(_uniform(seed, of, step, peer) < rate for seed in seeds)
+
+
+def period_draws(seed: bytes, peer: str, samples: int) -> list[int]:
+    """Return the positions drawn, with replacement, among the `samples` of a pay period so far."""
+    return [int(_uniform(seed, f"period/{draw}", samples, peer) * samples) for draw in range(PERIOD_DRAWS)]
+
+
+def remaining_rate(rate: float, share: float) -> float:
+    """Return the rate that raises the audit probability to `rate` for this `share` of a pay period."""
+    missed = (1 - share) ** PERIOD_DRAWS
+    return 1 - (1 - rate) / missed if missed > 1 - rate else 0.0
 
 
 def block_after(rpc: Rpc, number: int) -> bytes:

@@ -6,8 +6,9 @@ cheats and last flag.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from hydra_node.chain.rewards.tree import Reward, RewardTree
@@ -16,6 +17,9 @@ from hydra_node.storage.ipld import dag
 from hydra_validator.rewards import split
 
 MAX_CHEATS = 32  # of one attestation, as in the contract; more wait for the next round
+# These keep the document within one block.
+MAX_UNDRAWN = 20_000
+MAX_MISSING = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,14 +30,15 @@ class Terms:
     job_id: int
     rate_per_sample: int
     audit_fee: int
+    reserved: int = 0  # the pay for all of the job's samples, which fees may not use
 
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """What a trainer's wallet is credited with: samples by step.
+    """A trainer's audited work.
 
-    `offence` says how it cheated, if it did. Who `owes` does not show a drawn contribution that it said it has: nothing
-    new is paid until it does, and at the end of the job it counts as a cheat.
+    `credited` and `pending` count the accepted samples of closed and open pay periods by step, and `unpaid` all others
+    by reason. `offence` describes proven cheating. `undrawn` lists the steps whose contributions are no longer needed.
     """
 
     wallet: str
@@ -41,7 +46,9 @@ class Work:
     credited: Mapping[int, int]
     counts: Mapping[str, int]  # contributions by verdict
     offence: str = ""
-    owes: bool = False
+    pending: Mapping[int, int] = field(default_factory=dict)
+    unpaid: Mapping[str, int] = field(default_factory=dict)
+    undrawn: Sequence[int] = ()
     left_out: Mapping[str, int] = field(default_factory=dict)  # in how many steps, by leader
 
     @property
@@ -71,31 +78,44 @@ def settle(
     banned: Collection[str],
     last: bool,
     covered: int,
+    missing: Sequence[bytes] = (),
 ) -> Settlement:
     """Settle round `round_number`.
 
-    `auditors[k]` are those paid the fee of round k, `previous` the cumulative rewards of the round before (wei by
-    account), `cap` all that the job may give out, `banned` the wallets whose ban is on chain. Nobody's cumulative
-    reward falls. A cheat keeps what was settled before and earns nothing more. Where the money does not reach for
-    all, what is new is cut in proportion. `covered` is the number of steps whose records are known.
+    Cumulative rewards never decrease. A cheater keeps what was already settled and earns nothing more. Fees are
+    reduced first if funds are short, then all new rewards in proportion.
+
+    Args:
+        auditors: The validators that earn each round's fee.
+        previous: Cumulative rewards of the previous round, in wei by account.
+        cap: The job's total funds, in wei.
+        banned: Wallets that are already banned on chain.
+        last: Whether this round ends the job, which closes all pay periods.
+        covered: Number of replayed steps.
+        missing: Digests of the evidence that could not be fetched.
     """
     out = {wallet.lower() for wallet in banned}
-    cheats = out | {entry.wallet.lower() for entry in work if entry.offence or (last and entry.owes)}
-    unpaid = cheats | {entry.wallet.lower() for entry in work if entry.owes}
+    cheats = out | {entry.wallet.lower() for entry in work if entry.offence}
+    work = sorted(work, key=lambda entry: entry.wallet.lower())
+    if last:
+        work = [replace(entry, credited={**entry.credited, **entry.pending}, pending={}) for entry in work]
     earned: dict[str, int] = {}
     reasons: dict[str, list[bytes]] = {}
 
     def earn(who: str, amount: int, reason: list[str | int]) -> None:
-        if who not in unpaid:
+        if who not in cheats:
             earned[who] = earned.get(who, 0) + amount
             reasons.setdefault(who, []).append(dag.encode(list(reason)))
 
     for entry in work:
         for step, samples in sorted(entry.credited.items()):
             earn(entry.wallet.lower(), samples * terms.rate_per_sample, ["samples", step, samples])
+    budget = max(0, cap - terms.reserved)
     for number, paid in enumerate(auditors):
-        for auditor in paid:
-            earn(auditor.lower(), terms.audit_fee, ["audit", number, str(terms.audit_fee)])
+        fee = min(terms.audit_fee, budget // max(1, len(paid)))
+        budget -= fee * len(paid)
+        for auditor in paid if fee else ():
+            earn(auditor.lower(), fee, ["audit", number, str(fee)])
     amounts = _affordable(earned, previous, cap)
     tree = RewardTree(
         terms.job_id, [Reward(who, amount, merkle.root(reasons.get(who, []))) for who, amount in amounts.items()]
@@ -111,10 +131,9 @@ def settle(
         "last": last,
         "rate": str(terms.rate_per_sample),
         "fee": str(terms.audit_fee),
-        "trainers": [
-            _trainer(entry, cheats, unpaid, amounts, terms) for entry in sorted(work, key=lambda w: w.wallet.lower())
-        ],
-        "auditors": [sorted(who.lower() for who in each) for each in auditors],
+        "trainers": [_statement(entry, cheats, amounts, terms, MAX_UNDRAWN // len(work)) for entry in work],
+        "auditors": dict(Counter(who.lower() for each in auditors for who in each)),
+        "missing": list(missing[:MAX_MISSING]),
         "cheats": fresh,
         "leaves": tree.leaves(),
         "total": str(tree.total),
@@ -132,19 +151,24 @@ def _affordable(earned: Mapping[str, int], previous: Mapping[str, int], cap: int
     return {who: previous.get(who, 0) + rise for who, rise in zip(accounts, rises, strict=True)}
 
 
-def _trainer(
-    entry: Work, cheats: Collection[str], unpaid: Collection[str], amounts: Mapping[str, int], terms: Terms
+def _statement(
+    entry: Work, cheats: Collection[str], amounts: Mapping[str, int], terms: Terms, max_undrawn: int
 ) -> dict[str, Any]:
-    cheat, held = entry.wallet.lower() in cheats, entry.wallet.lower() in unpaid
-    paid = amounts.get(entry.wallet.lower(), 0)
+    account = entry.wallet.lower()
+    unpaid = Counter({**entry.unpaid, "pending": sum(entry.pending.values())})
+    samples = entry.samples + unpaid.total()
+    paid = amounts.get(account, 0) // terms.rate_per_sample if terms.rate_per_sample else entry.samples
+    paid = min(paid, samples if account in cheats else entry.samples)
+    unpaid["unfunded"] = entry.samples - paid
     return {
-        "account": entry.wallet.lower(),
+        "account": account,
         "peer": entry.peer,
-        "cheat": cheat,
-        "offence": entry.offence or ("withheld what it had posted" if entry.owes else ""),
-        "samples": entry.samples,
-        "samples_paid": paid // terms.rate_per_sample if held and terms.rate_per_sample else entry.samples,
-        "credited": [] if held else [[step, n] for step, n in sorted(entry.credited.items())],
+        "cheat": account in cheats,
+        "offence": entry.offence,
+        "samples": samples,
+        "samples_paid": paid,
+        "unpaid": {"banned": samples - paid} if account in cheats else dict(+unpaid),
+        "undrawn": sorted(entry.undrawn)[-max_undrawn:],
         "verdicts": dict(entry.counts),
         "left_out": dict(entry.left_out),
     }

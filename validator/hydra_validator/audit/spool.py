@@ -1,56 +1,34 @@
-"""Vectors on disk by their digests, so that memory does not grow with the steps of a job."""
+"""An index of vectors by digest, which reads them on demand so that memory does not grow with the job."""
 
-from __future__ import annotations
-
-import tempfile
-import threading
-from types import TracebackType
-from typing import Self
+from collections.abc import Callable, Collection
 
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.vectors import Vector
+from hydra_node.training.journal.journal import FILE_BYTES
 
 
 class Spool:
-    """Vectors of `size` numbers in a file without a name, which ends with this object or its process.
+    """The known vectors of `size` float32 elements, except those with an `ignored` digest."""
 
-    One digest is stored once. The file lies where temporary files do (TMPDIR). Several threads may use one.
-    """
-
-    def __init__(self, size: int) -> None:
+    def __init__(self, size: int, ignored: Collection[bytes] = ()) -> None:
         self.width = vectors.DTYPE.itemsize * size
-        self._file = tempfile.TemporaryFile()  # noqa: SIM115  closed where this object's context ends
-        self._places: dict[bytes, int] = {}
-        self._lock = threading.Lock()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._file.close()
+        self.ignored = frozenset(ignored)
+        self._places: dict[bytes, tuple[Callable[[], bytes], int]] = {}
+        self._cache: dict[Callable[[], bytes], bytes] = {}
 
     def __contains__(self, digest: bytes) -> bool:
-        return digest in self._places
+        return digest in self._places and digest not in self.ignored
 
-    def add(self, data: bytes) -> tuple[bytes, ...]:
-        """Keeps the vectors that lie one after the other in `data`; their digests. A rest is left out."""
-        found = []
+    def add(self, data: bytes, reload: Callable[[], bytes] | None = None) -> None:
+        """Index a file of concatenated vectors. `reload` reads it again; without one, `data` stays in memory."""
         for start in range(0, len(data) - self.width + 1, self.width):
-            part = memoryview(data)[start : start + self.width]
-            found.append(digest := vectors.vector_digest(vectors.from_bytes(part)))
-            with self._lock:
-                if digest not in self._places:
-                    place = len(self._places) * self.width
-                    self._file.seek(place)
-                    self._file.write(part)
-                    self._places[digest] = place
-        return tuple(found)
+            digest = vectors.vector_digest(vectors.from_bytes(memoryview(data)[start : start + self.width]))
+            self._places.setdefault(digest, (reload or (lambda: data), start))
 
     def get(self, digest: bytes) -> Vector:
-        """The vector with this digest, which must be here."""
-        with self._lock:
-            self._file.seek(self._places[digest])
-            data = self._file.read(self.width)
-        return vectors.from_bytes(data)
+        """Return a known vector, read-only."""
+        reload, start = self._places[digest]
+        data = self._cache.get(reload) or reload()
+        if len(data) <= FILE_BYTES:  # a small model's next vector is probably in the same file
+            self._cache = {reload: data}
+        return vectors.from_bytes(memoryview(data)[start : start + self.width])

@@ -8,15 +8,18 @@ from dataclasses import dataclass
 from typing import Any
 
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
+from hydra_node.jobs import settlements
 from hydra_node.jobs.job import load
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.config.spec import parameter_count
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.rounds import Rounds
-from hydra_validator.audit.spool import Spool
+from hydra_validator.audit.windows import due, windows
 from hydra_validator.watch import Report, Watch
+
+DOCUMENT_SECONDS = 5.0
 
 
 class NothingSettledError(HydraError):
@@ -46,7 +49,7 @@ class Comparison:
         return (self.attested_root, self.attested_total) == (self.rebuilt_root, self.rebuilt_total)
 
 
-async def verify(client: ChainClient, ipfs: IpfsClient, job_id: int, report: Report) -> Comparison:
+async def verify(client: ChainClient, ipfs: IpfsClient, job_id: int, report: Report, device: str = "cpu") -> Comparison:
     """Judge all that was posted until the newest settled round, and settle it again. Raises NothingSettledError."""
     watch = Watch(client, report)
     await asyncio.to_thread(client.history.refresh)
@@ -55,20 +58,29 @@ async def verify(client: ChainClient, ipfs: IpfsClient, job_id: int, report: Rep
     if not (settled := rounds.settled()):
         raise NothingSettledError(f"no round of job {job_id} is settled", remedy="see: hydra-node job show")
     event, job = settled[-1], await asyncio.to_thread(load, client, ipfs, job_id)
-    with Spool(parameter_count(job.spec)) as spool:
-        evidence = Evidence(job, rounds.swarm, spool, ipfs, report, rule=rounds.ruling, seed=rounds.seed)
-        before = rounds.windows(job.terms)[: len(settled) - 1]
-        await evidence.fetch(before, rounds.peers())
-        complete = (await evidence.judge()).replay.steps == job.spec.steps
-        window = rounds.due(job.terms, len(settled) - 1, event.timestamp, complete=complete)
-        if window is None:
-            raise NothingSettledError(f"round {len(settled) - 1} of job {job_id} was settled before its time")
-        every = [*before, window]
-        missing = await evidence.fetch(every, rounds.peers())
-        findings = await evidence.judge()
-        again = await rounds.settlement(job, every, findings, before=event)
+    # Judge by the evidence that the validators had, or a trainer could discredit them by providing it afterward.
+    backed = settlements.documents(client.history, ipfs, event, DOCUMENT_SECONDS)
+    for declared in await asyncio.to_thread(lambda: {document.missing for document, _ in backed}) or [()]:
+        async with rounds.downloads(job, report, declared) as downloads:
+            found = await _rebuild(rounds, rounds.evidence(job, downloads, report, device), event)
+        if found.holds:
+            break
+    return found
+
+
+async def _rebuild(rounds: Rounds, evidence: Evidence, event: Event) -> Comparison:
+    job, number = evidence.job, int(event.args["round"])
+    # A post in a window that was still open raced with the closing round.
+    closed = [each for each in windows(rounds.posts(), job.terms.post_seconds) if each.cutoff < event.timestamp]
+    every = due(closed, number, event.timestamp)
+    await evidence.fetch([post for each in every for post in each.posts], rounds.peers())
+    findings = await evidence.judge()
+    missing = len(set(findings.missing) - evidence.downloads.spool.ignored)
+    if not every or not (every[-1].posts or missing or event.timestamp > rounds.deadline(job, findings, event)):
+        raise NothingSettledError(f"round {number} of job {job.job_id} was settled before it was due")
+    again = await rounds.settlement(job, every, findings, before=event)
     return Comparison(
-        round_number=window.number,
+        round_number=number,
         attested_root=bytes(event.args["root"]),
         attested_total=int(event.args["total"]),
         rebuilt_root=again.tree.root,

@@ -38,18 +38,15 @@ def windows(posts: Iterable[Event], post_seconds: int) -> list[Window]:
     return found
 
 
-def due(found: Sequence[Window], number: int, now: int, *, complete: bool, patience: int) -> Window | None:
-    """Round `number`, if it can be settled at chain time `now`.
+def due(found: Sequence[Window], number: int, now: int) -> list[Window]:
+    """Return the rounds up to `number`, or nothing while that one is still open at chain time `now`.
 
-    Once the round before held the records of all steps (`complete`), only those who post within `patience` seconds of
-    its cutoff are still waited for. If nobody does, a round without posts closes the job; later posts do not count.
+    After the newest window follows a round without posts, which pays for late evidence and ends the job.
     """
-    candidate = found[number] if number < len(found) else None
-    if complete and 0 < number <= len(found):
-        limit = found[number - 1].cutoff + patience
-        if candidate is None or candidate.posts[0].timestamp > limit:
-            candidate = Window(number, limit, ())
-    return candidate if candidate is not None and now > candidate.cutoff else None
+    if not found:
+        return []
+    rounds = [*found[: number + 1], *(Window(n, found[-1].cutoff, ()) for n in range(len(found), number + 1))]
+    return rounds if now > rounds[-1].cutoff else []
 
 
 def active_validators(events: Iterable[Event], until: int) -> list[str]:
@@ -83,29 +80,28 @@ def active_validators(events: Iterable[Event], until: int) -> list[str]:
 
 
 def contradicted(events: Iterable[Event], job_id: int, number: int) -> set[str]:
-    """Validators (lower case) who last attested something else of round `number` than what was settled.
+    """Return the lowercase addresses of the validators that dissented from a round that convicted a trainer.
 
+    Dissent in other rounds costs nothing, because it may only mean that evidence reached a validator at another time.
     `events` are the registry's, in chain order. The last attestation of a settled round is the one that settled it.
     """
     outcomes: dict[str, bytes] = {}
-    settled = b""
+    settled, current, convicted = b"", -1, False
     for event in events:
-        if event.args.get("jobId") != job_id or event.args.get("round") != number:
+        if event.args.get("jobId") != job_id or (current := event.args.get("round", current)) != number:
             continue
+        convicted = event.name == "TrainerBanned"
         if event.name == "RoundReopened":
             outcomes.clear()
         elif event.name == "Attested":
             settled = bytes(event.args["outcome"])
             outcomes[str(event.args["validator"]).lower()] = settled
-    return {who for who, outcome in outcomes.items() if outcome != settled}
+    return {who for who, outcome in outcomes.items() if convicted and outcome != settled}
 
 
 @dataclass(frozen=True, slots=True)
 class Overturned:
-    """Of the results of a job that a jury found wrong: who had settled them, and whom they had banned.
-
-    Wallets in lower case.
-    """
+    """The lowercase addresses that backed settlements which a jury found false, and those that these had banned."""
 
     liars: frozenset[str]
     victims: frozenset[str]

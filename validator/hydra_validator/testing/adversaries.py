@@ -47,7 +47,8 @@ class BelieveTrainers(JobAudit):
 
     async def _load_job(self) -> Job:
         job = await super()._load_job()
-        return replace(job, spec=job.spec.model_copy(update={"audit_rate": 0.0}))
+        job.task.spec = job.spec.model_copy(update={"audit_rate": 0.0})
+        return replace(job, spec=job.task.spec)
 
 
 class FalseVerdict(JobAudit):

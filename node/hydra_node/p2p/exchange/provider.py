@@ -4,6 +4,7 @@ import asyncio
 from pathlib import Path
 
 from hydra_node.p2p.exchange.blocks import BlockExchange
+from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.pins import PinMode
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid, Codec
@@ -19,7 +20,7 @@ class PinProvider:
         self._exchange = exchange
         self._folder: Path = store.directory / "pins"
         self._seen: int = -1
-        self._announced: set[Cid] = set()
+        self._announced: dict[Cid, Cid] = {}  # the content of each pin
 
     async def run(self) -> None:
         """Provide new pins and withdraw removed ones until canceled."""
@@ -35,9 +36,9 @@ class PinProvider:
         # Directly pinned raw blocks need no record: peers request them from the holders of their parent.
         kept = await asyncio.to_thread(self._store.pins)
         pins = {cid for cid, mode in kept.items() if mode is PinMode.RECURSIVE or cid.codec is not Codec.RAW}
-        for cid in self._announced - pins:
-            self._exchange.withdraw(cid)
-        for cid in pins - self._announced:
-            await self._exchange.provide(cid)
-        self._announced = pins
+        for pin in self._announced.keys() - pins:
+            self._exchange.withdraw(self._announced.pop(pin))
+        for pin in pins - self._announced.keys():
+            _, self._announced[pin] = await asyncio.to_thread(tags.read, self._store, pin)
+            await self._exchange.provide(self._announced[pin])
         self._seen = changed

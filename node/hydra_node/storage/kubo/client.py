@@ -38,7 +38,6 @@ DEFAULT_MAX_BYTES = 256 * 1024 * 1024
 _TIMEOUT_MARGIN = 5.0
 """Seconds added to the socket timeout, so that the daemon can report its own timeout first."""
 _SEND_BYTES = 256 * 1024
-_PINS_PER_REQUEST = 64  # CIDs are sent in the URL, which servers limit to about 8 KiB
 _NOT_FOUND = ("not found", "could not find", "no link named")
 _log = logging.getLogger(__name__)
 
@@ -221,23 +220,6 @@ class IpfsClient:
             _log.debug("continuing block by block: %s", error)
             return False
         return writer.finish().cid == cid
-
-    def pin_range(self, cid: Cid, part: range, *, timeout: float | None = None) -> bytes:
-        """Fetch and pin only the blocks covering the byte range `part` of a file, and return the verified bytes."""
-        read: list[str] = []
-
-        def get(block: Cid) -> bytes:
-            read.append(str(block))
-            return self.block(block, timeout=timeout)
-
-        data = b"".join(unixfs.export_file(cid, get, part=part))
-        leaf = cid.codec is Codec.RAW  # a single-block file is complete, so peers should find it
-        while read:
-            self._call(
-                f"pin {cid}", timeout, lambda c, **kw: c.pin.add(*read[:_PINS_PER_REQUEST], recursive=leaf, **kw)
-            )
-            del read[:_PINS_PER_REQUEST]
-        return data
 
     def ls(self, cid: Cid, *, timeout: float | None = None) -> list[DirectoryEntry]:
         """Return a directory's entries in name order, or an empty list for a file."""

@@ -10,7 +10,7 @@ import logging
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import Literal, NamedTuple, Self
 
 import msgspec
 from msgspec import structs
@@ -20,7 +20,8 @@ from hydra_node.storage.disk import sync_directory
 from hydra_node.training.config.spec import MAX_ROUND_STEPS
 from hydra_node.training.journal.wal import WriteAheadLog, recover
 
-MAX_SEGMENT = 1 << 26
+MAX_SEGMENT = 1 << 26  # a document holds no vectors, so its size does not depend on the model
+FILE_BYTES = 1 << 20
 
 _log = logging.getLogger(__name__)
 
@@ -83,9 +84,9 @@ class SegmentEntry(msgspec.Struct, frozen=True):
 class SegmentDocument(msgspec.Struct, frozen=True):
     """The document that a trainer uploads for a round. Its hash is posted on chain.
 
-    `views` lists all known view changes. `results` is the CID of the entries' concatenated aggregated gradients, and
-    `contributions` that of this trainer's vectors for entries with `sent` (empty if there are none). `checkpoint` is
-    the final model's CID, set only in the last segment.
+    `views` lists all known view changes. `results` are the CIDs of the files with the entries' aggregated gradients,
+    and `contributions` of those with this trainer's vectors for entries with `sent`. Each file concatenates
+    `vectors_per_file` vectors. `checkpoint` is the final model's CID, set only in the last segment.
     """
 
     version: int
@@ -95,8 +96,8 @@ class SegmentDocument(msgspec.Struct, frozen=True):
     last: int
     views: tuple[JournalView, ...]
     entries: tuple[SegmentEntry, ...]
-    results: str
-    contributions: str
+    results: tuple[str, ...]
+    contributions: tuple[str, ...]
     checkpoint: str = ""
 
 
@@ -285,16 +286,28 @@ class Journal:
             rounds.setdefault(step // round_steps, []).append(step)
         return [(steps[0], steps[-1]) for number, steps in sorted(rounds.items()) if ended or number < complete]
 
-    def results(self, first: int, last: int) -> Iterator[memoryview]:
-        """Stream the aggregated gradients of first..last, which are identical on all trainers and may exceed memory."""
-        return (entry.result for entry in self.entries(first, last))
-
-    def contributions(self, first: int, last: int) -> Iterator[memoryview]:
-        """Stream this member's contributions to steps first..last."""
-        return (entry.contribution for entry in self.entries(first, last) if entry.contribution)
+    def files(self, first: int, last: int, kind: Literal["result", "contribution"]) -> Iterator[dict[int, memoryview]]:
+        """Yield the vectors of each of a segment's files by step, one file at a time."""
+        file: dict[int, memoryview] = {}
+        for entry in self.entries(first, last):
+            if vector := getattr(entry, kind):
+                file[entry.step] = vector
+                if len(file) >= vectors_per_file(len(vector)):
+                    yield file
+                    file = {}
+        if file:
+            yield file
 
     def segment(
-        self, first: int, last: int, *, job: str, peer: str, results: str, contributions: str, checkpoint: str = ""
+        self,
+        first: int,
+        last: int,
+        *,
+        job: str,
+        peer: str,
+        results: tuple[str, ...],
+        contributions: tuple[str, ...],
+        checkpoint: str = "",
     ) -> Segment:
         """Build the segment for steps first..last; `results` and `contributions` are the CIDs of its vector files."""
         entries = tuple(to_segment_entry(entry) for entry in self.entries(first, last))
@@ -338,6 +351,11 @@ class Journal:
                 self._unposted[record.step] = size
 
 
+def vectors_per_file(width: int) -> int:
+    """Return how many vectors of `width` bytes share a file. Large ones are fetched and deleted individually."""
+    return max(1, FILE_BYTES // width)
+
+
 def to_segment_entry(entry: JournalEntry) -> SegmentEntry:
     return SegmentEntry(
         entry.step, entry.record, entry.certificate, bool(entry.contribution), entry.pre_digest, entry.post_digest
@@ -355,7 +373,7 @@ def read_segment(document: bytes, digest: bytes) -> SegmentDocument:
         raise InvalidJournalError("a segment does not hash to the digest on chain", expected=f"sha-256 {digest.hex()}")
     try:
         segment = _segments.decode(document)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidJournalError(f"cannot decode the segment: {error}") from error
     steps = [entry.step for entry in segment.entries]
     if (

@@ -232,7 +232,7 @@ async def test_journal_is_reset_when_the_swarm_starts_over(make: Make, tmp_path:
                 await one_step(step, peers, {}, missing="b" if run == 1 else "")
         with Journal(tmp_path / "journal") as journal:
             journalled.append([entry.step for entry in journal.entries(0, 9)])
-            segment = journal.segment(0, 0, job="1", peer="a", results="", contributions="sent")
+            segment = journal.segment(0, 0, job="1", peer="a", results=(), contributions=("sent",))
         assert [view.record for view in read_segment(segment.document, segment.digest).views] == [records.encode(first)]
     assert journalled == [[0, 1], [0]]
 

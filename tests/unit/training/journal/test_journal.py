@@ -37,7 +37,7 @@ def entry(step: int) -> JournalEntry:
 
 def segment_of(journal: Journal, first: int, last: int, checkpoint: str = "") -> Segment:
     return journal.segment(
-        first, last, job="7", peer="12D3", results="bafyresults", contributions="bafysent", checkpoint=checkpoint
+        first, last, job="7", peer="12D3", results=("bafyresults",), contributions=("bafysent",), checkpoint=checkpoint
     )
 
 
@@ -299,14 +299,14 @@ def test_segment_round_trip(tmp_path: Path) -> None:
     document = read_segment(segment.document, segment.digest)
     assert document.entries == (to_segment_entry(entry(2)), to_segment_entry(entry(3)), to_segment_entry(entry(4)))
     assert (document.job, document.peer, document.checkpoint) == ("7", "12D3", "bafy")
-    assert (document.results, document.contributions) == ("bafyresults", "bafysent")
+    assert (document.results, document.contributions) == (("bafyresults",), ("bafysent",))
 
 
 def test_vectors_are_in_the_files_and_not_in_the_document(tmp_path: Path) -> None:
     filled(tmp_path / "journal", 3)
     with Journal(tmp_path / "journal") as journal:
-        assert b"".join(journal.results(0, 2)) == b"result" * 30
-        assert b"".join(journal.contributions(0, 2)) == b"sent" * 3
+        assert list(journal.files(0, 2, "result")) == [dict.fromkeys(range(3), b"result" * 10)]
+        assert list(journal.files(0, 2, "contribution")) == [{1: b"sent", 2: b"sent" * 2}]
         segment = segment_of(journal, 0, 2)
     assert b"result" * 10 not in segment.document
     sent = [entry.sent for entry in read_segment(segment.document, segment.digest).entries]
@@ -318,9 +318,9 @@ def test_results_are_identical_across_trainers(tmp_path: Path) -> None:
     with Journal(tmp_path / "other") as journal:
         for step in range(3):
             journal.append(JournalEntry(step, b"record%d" % step, b"", b"else", b"result" * 10, bytes(32), bytes(32)))
-        other = list(journal.results(0, 2))
+        other = list(journal.files(0, 2, "result"))
     with Journal(tmp_path / "one") as journal:
-        assert list(journal.results(0, 2)) == other
+        assert list(journal.files(0, 2, "result")) == other
 
 
 def test_rejects_segment_with_wrong_digest_or_encoding(tmp_path: Path) -> None:
@@ -347,7 +347,7 @@ def test_maximum_round_of_maximum_swarm_fits_in_a_segment() -> None:
     votes = Certificate(bytes(32), 2**40, 2**40, 2**20, dict.fromkeys(members, bytes(64)))
     entry = SegmentEntry(0, records.encode(step), certificates.encode(votes), True, bytes(32), bytes(32))
     entries = tuple(msgspec.structs.replace(entry, step=number) for number in range(MAX_ROUND_STEPS))
-    document = msgspec.msgpack.encode(SegmentDocument(1, "7", "12D3", 0, 999, (), entries, "results", "sent"))
+    document = msgspec.msgpack.encode(SegmentDocument(1, "7", "12D3", 0, 999, (), entries, ("results",), ("sent",)))
     assert read_segment(document, hashlib.sha256(document).digest()).entries == entries
 
 
@@ -360,10 +360,10 @@ def test_rejects_oversized_segment(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     "document",
     [
-        SegmentDocument(1, "7", "12D3", 5, 6, (), (to_segment_entry(entry(1)),), "bafyresults", "bafysent"),
-        SegmentDocument(1, "7", "12D3", 0, 6, (), (to_segment_entry(entry(1)),), "bafyresults", ""),
-        SegmentDocument(1, "7", "12D3", 0, 6, (), (to_segment_entry(entry(0)),), "bafyresults", "bafysent"),
-        SegmentDocument(2, "7", "12D3", 0, 6, (), (to_segment_entry(entry(1)),), "bafyresults", "bafysent"),
+        SegmentDocument(1, "7", "12D3", 5, 6, (), (to_segment_entry(entry(1)),), ("bafyresults",), ("bafysent",)),
+        SegmentDocument(1, "7", "12D3", 0, 6, (), (to_segment_entry(entry(1)),), ("bafyresults",), ()),
+        SegmentDocument(1, "7", "12D3", 0, 6, (), (to_segment_entry(entry(0)),), ("bafyresults",), ("bafysent",)),
+        SegmentDocument(2, "7", "12D3", 0, 6, (), (to_segment_entry(entry(1)),), ("bafyresults",), ("bafysent",)),
     ],
     ids=["a step outside its range", "no file for what was sent", "a file though nothing was sent", "another version"],
 )

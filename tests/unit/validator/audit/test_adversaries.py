@@ -6,7 +6,7 @@ seed is another draw of the blocks that say what is audited.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache
 from statistics import mean
@@ -19,17 +19,16 @@ from hydra_node.jobs.admission import Roster
 from hydra_node.p2p.identity import PeerId
 from hydra_node.testing.adversaries.gradients import ATTACKS, Adversary, Compute
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
-from hydra_node.training.config.deterrence import required_rate, rounds_until_caught
+from hydra_node.training.config.deterrence import period_steps, required_rate, rounds_until_caught
 from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import Gradient
 from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.registry import load_task
-from hydra_validator.audit.certified_log import CertifiedLog, Promise
+from hydra_validator.audit.certified_log import CertifiedLog, Promise, assign_periods
 from hydra_validator.audit.findings import find
 from hydra_validator.audit.replay import Auditor, Shown, Step
 from hydra_validator.audit.rounds import work_of
-from hydra_validator.audit.sampling import drawn
 from hydra_validator.audit.settlement import Terms, settle
 from hydra_validator.audit.spool import Spool
 from tests.support.validator.training_round import SWARM, Swarm, identities, samples, spec, wallet_of
@@ -43,7 +42,6 @@ HONEST = PAY * SHARE * STEPS
 TERMS = Terms(chain_id=1, job_id=7, rate_per_sample=PAY, audit_fee=0)
 SEEDS = range(8)
 GRADIENT_CHEATS = sorted(set(ATTACKS) - {"slow", *PROTOCOL_ATTACKS})
-Shows = Callable[[Promise], bool]
 
 
 @dataclass(slots=True)
@@ -70,7 +68,7 @@ def trained(kind: str) -> tuple[Swarm, tuple[str, ...], Posts]:
         posted = swarm.segment(peer)
         contents = material.add(posted.document)
         assert contents.faults == ()
-        assert material.add_results(contents.results, material.spool.add(posted.files.results)) == []
+        material.spool.add(posted.files.results)
         material.spool.add(posted.files.contributions)
     return swarm, cheats, material
 
@@ -83,10 +81,10 @@ def auditor(kind: str, rate: float) -> Auditor:
 
 
 @cache
-def season(kind: str, seed: int, rate: float, shows: Shows = lambda _post: True) -> tuple[list[int], list[int]]:
+def season(kind: str, seed: int, rate: float, withhold: bool = False) -> tuple[list[int], list[int]]:
     """A job from the first round to the last: what the two cheats end with, and in which rounds they were banned.
 
-    `shows` says whether a cheat lets anybody fetch what it has posted, once it knows what is drawn of it.
+    With `withhold`, the cheaters provide no drawn contribution.
     """
     swarm, cheats, material = trained(kind)
     paid: dict[str, int] = {}
@@ -97,7 +95,8 @@ def season(kind: str, seed: int, rate: float, shows: Shows = lambda _post: True)
             for at in range(number + 1)
             for peer in swarm.peers
         ]
-        material.hidden = {(step, p.peer) for p in promises if p.peer in cheats and not shows(p) for step in p.steps}
+        promises = assign_periods(promises, period_steps(rate))
+        material.hidden = {(step, cheat) for cheat in cheats for step in range(STEPS) if withhold}
         found = find(auditor(kind, rate), material, promises)
         work = work_of(found, Roster({PeerId(peer): wallet_of(peer) for peer in swarm.peers}, {}))
         settlement = settle(
@@ -129,18 +128,38 @@ def test_cheats_are_caught_within_the_rounds_that_the_formula_gives() -> None:
     assert 1 < limit < ROUNDS
     rounds = [at for kind in GRADIENT_CHEATS for seed in SEEDS for at in season(kind, seed, AUDIT_RATE)[1]]
     assert mean(at < limit for at in rounds) >= 0.98
-    assert max(rounds) > 0, "some were lucky at first, or the test would say nothing"
+    assert min(rounds) == 0
 
 
-def test_hiding_what_is_drawn_does_not_pay_either() -> None:
-    """The cheat knows the draw once its round is closed; it lets files be fetched only where nothing false is drawn."""
+def test_withholding_every_forgery_earns_nothing_and_is_not_slashed() -> None:
+    assert all(season("sign-flip", seed, AUDIT_RATE, withhold=True) == ([0, 0], [ROUNDS] * 2) for seed in SEEDS)
 
-    def unless_drawn(post: Promise) -> bool:
-        return not any(drawn([post.seed], step, post.peer, AUDIT_RATE) for step in post.steps)
 
-    seasons = [season("lazy", seed, AUDIT_RATE, unless_drawn) for seed in SEEDS]
-    assert mean(end for ends, _ in seasons for end in ends) < 0
-    assert {at for _, rounds in seasons for at in rounds} == {ROUNDS - 1}, "until then it may still show them"
+@pytest.mark.parametrize("cut", [1, 4, STEPS])
+@pytest.mark.parametrize("forged", [range(0, STEPS, 2), range(6), range(STEPS - 6, STEPS)])
+def test_forging_then_withholding_earns_less_than_the_honest_part(cut: int, forged: range) -> None:
+    swarm, (eve, _), log = trained("sign-flip")
+    steps, rate = log.chain(), 0.001
+    posts = [swarm.promise(eve, range(at, at + cut), b"") for at in range(0, STEPS, cut)]
+
+    def paid(trial: int) -> bool:
+        seeded = [replace(post, seed=f"{trial} {post.steps}".encode()) for post in posts]
+        shown = CertifiedLog.shown(log, steps, assign_periods(seeded, period_steps(rate)))
+        return not any(shown[step, eve].gradient_drawn(step, eve, rate) for step in forged)
+
+    honest = 1 - len(forged) / STEPS
+    assert mean(map(paid, range(300))) < honest**2 + 0.08 < honest
+
+
+@pytest.mark.parametrize(("rate", "cut"), [(0.02, 50), (0.1, 2)])
+def test_long_jobs_are_audited_close_to_the_audit_rate(rate: float, cut: int) -> None:
+    _, (eve, _), log = trained("sign-flip")
+    first, count = log.chain()[0], 10_000
+    steps = [replace(first, step=number) for number in range(count)]
+    records = dict.fromkeys(range(count), first.digest)
+    posts = [Promise(eve, range(at, at + cut), b"%d" % at, records) for at in range(0, count, cut)]
+    shown = log.shown(steps, assign_periods(posts, period_steps(rate)))
+    assert 0.9 * rate < mean(each.gradient_drawn(*key, rate) for key, each in shown.items()) < 1.6 * rate
 
 
 class Elsewhere(Adversary):
@@ -176,8 +195,8 @@ def test_over_500_rounds_no_honest_trainer_is_accused(long_job: Swarm) -> None:
     material = CertifiedLog(SWARM, swarm.peers, 500, Spool(parameter_count(swarm.job)))
     for peer in swarm.peers:
         posted = swarm.segment(peer)
-        contents = material.add(posted.document)
-        material.add_results(contents.results, material.spool.add(posted.files.results))
+        material.add(posted.document)
+        material.spool.add(posted.files.results)
         material.spool.add(posted.files.contributions)
     promises = [
         swarm.promise(peer, range(step, step + 1), step.to_bytes(32, "big"))

@@ -20,14 +20,14 @@ from sklearn.datasets import load_digits
 from hydra_node.jobs.admission import Roster
 from hydra_node.p2p.identity import PeerId
 from hydra_node.testing.adversaries.gradients import ATTACKS
-from hydra_node.training.config.deterrence import rounds_until_caught
+from hydra_node.training.config.deterrence import period_steps, rounds_until_caught
 from hydra_node.training.config.model_config import MlpSpec
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.engine.evaluate import accuracy
 from hydra_node.training.tasks.registry import load_task
-from hydra_validator.audit.certified_log import CertifiedLog, Promise
+from hydra_validator.audit.certified_log import CertifiedLog, Promise, assign_periods
 from hydra_validator.audit.findings import Findings, find
 from hydra_validator.audit.replay import Auditor
 from hydra_validator.audit.rounds import work_of
@@ -90,7 +90,7 @@ class Court:
     def unaudited(self) -> dict[str, int]:
         """The samples that everybody would be paid for if nothing were drawn."""
         blind = Auditor(load_task(self.spec.model_copy(update={"audit_rate": 0.0})), self.data, self.spool.get)
-        work = work_of(find(blind, self.material, self.promises), ROSTER)
+        work = work_of(find(blind, self.material, assign_periods(self.promises, 1)), ROSTER)
         return {entry.peer: entry.samples for entry in work}
 
     def settle(self, number: int, swarm: VirtualSwarm) -> Findings:
@@ -99,12 +99,12 @@ class Court:
         for document, files in swarm.segments(number * size, (number + 1) * size - 1):
             contents = self.material.add(document)
             assert contents.faults == ()
-            assert self.material.add_results(contents.results, self.spool.add(files.results)) == []
+            self.spool.add(files.results)
             self.spool.add(files.contributions)
             records = {entry.step: hashlib.sha256(entry.record).digest() for entry in document.entries}
             steps, seed = range(document.first, document.last + 1), hashlib.sha256(bytes([number])).digest()
             self.promises.append(Promise(document.peer, steps, seed, records))
-        found = find(self.auditor, self.material, self.promises)
+        found = find(self.auditor, self.material, assign_periods(self.promises, period_steps(self.spec.audit_rate)))
         work = work_of(found, ROSTER)
         last = (number + 1) * size == self.spec.steps
         settlement = settle(
@@ -137,8 +137,8 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Outcome
     def train(kind: str) -> Outcome:
         cheats = {peer: VirtualTimeAdversary(kind) for peer in CHEATING} if kind else {}
         folder = tmp_path_factory.mktemp(kind or "honest")
-        with VirtualSwarm(spec, data, SWARM, MEMBERS, folder, cheats) as swarm, Spool(parameter_count(spec)) as spool:
-            court, unaudited = Court(spec, data, spool), {}
+        with VirtualSwarm(spec, data, SWARM, MEMBERS, folder, cheats) as swarm:
+            court, unaudited = Court(spec, data, Spool(parameter_count(spec))), {}
             for number in range(spec.steps // spec.round_steps):
                 known = {peer for peer in PEERS if wallet_of(peer) in court.banned}
                 swarm.train((number + 1) * spec.round_steps)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+import time
 from typing import Any
 
 import msgspec
+import pytest
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.events.logs import Event
@@ -14,10 +16,11 @@ from hydra_node.storage.errors import ContentNotFoundError, TooLargeError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.training.config.spec import parameter_count
+from hydra_node.training.journal.journal import FILE_BYTES
 from hydra_node.training.tasks.registry import load_task
+from hydra_validator.audit.downloads import Downloads
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.spool import Spool
-from hydra_validator.audit.windows import Window
 from tests.support.validator.training_round import SWARM, Posted, Swarm, identities, samples, spec
 
 DATA = samples()
@@ -29,7 +32,7 @@ class Store:
     def __init__(self) -> None:
         self.content: dict[Cid, bytes] = {}
         self.asked: list[Cid] = []
-        self.parts: list[tuple[Cid, int]] = []
+        self.trickled: set[Cid] = set()
         self.pinned: set[Cid] = set()
 
     def add(self, data: bytes) -> Cid:
@@ -37,20 +40,19 @@ class Store:
         self.content[cid] = data
         return cid
 
-    def cat(self, cid: Cid, max_bytes: int, *, timeout: float) -> bytes:
-        self.asked.append(cid)
-        if cid not in self.content:
+    def cat(self, cid: Cid, max_bytes: int, *, timeout: float = 0, expired: Any = None) -> bytes:
+        if expired:
+            self.asked.append(cid)
+        while cid in self.trickled and not expired():
+            time.sleep(0.01)
+        if cid not in self.content or cid in self.trickled:
             raise ContentNotFoundError(f"{cid} is nowhere")
         if len(self.content[cid]) > max_bytes:
             raise TooLargeError(f"{cid} is too large")
         return self.content[cid]
 
-    def pin_range(self, cid: Cid, part: range, *, timeout: float) -> bytes:
-        self.parts.append((cid, part.start))
-        if cid not in self.content:
-            raise ContentNotFoundError(f"{cid} is nowhere")
-        self.pinned.add(cid)
-        return self.content[cid][part.start : part.stop]
+    def put_node(self, node: Any) -> None:
+        self.pin(node["file"])
 
     def pin(self, cid: Cid) -> None:
         assert cid in self.content
@@ -69,8 +71,12 @@ class Audit:
         job = Job(7, load_task(self.swarm.job), TrainingTerms(1, 1, 1, 1, 8, 4, 5), DATA, DATA)
         spool = Spool(parameter_count(self.swarm.job))
         store: Any = self.store
+
+        def report(kind: str, text: str, _fields: object) -> None:
+            self.told.append((kind, text))
+
         self.evidence = Evidence(
-            job, SWARM, spool, store, lambda kind, text, _fields: self.told.append((kind, text)), seed=seed_of
+            job, SWARM, Downloads(store, spool, "tag", lambda _: 0.2, report), report, seed=seed_of
         )
 
     def post(self, posted: Posted, *, wallet: str = "") -> None:
@@ -90,7 +96,9 @@ class Audit:
 
     async def fetch(self) -> int:
         peers = {peer: wallet_of(peer) for peer in self.swarm.peers}
-        return await self.evidence.fetch([Window(0, 5, tuple(self.posts))], peers)
+        self.evidence.downloads.retry_offline()
+        await self.evidence.fetch(self.posts, peers)
+        return len((await self.evidence.judge()).missing)
 
     async def counts(self) -> dict[str, int]:
         return (await self.evidence.judge()).replay.counts()
@@ -146,7 +154,6 @@ async def test_results_that_are_false_or_nowhere_are_replaced_by_anothers() -> N
     assert await audit.fetch() == 0
     assert {kind for kind, _ in audit.told} == {"file_refused", "file_missing"}
     assert await audit.counts() == {"verified": 24}, "what they contributed is theirs all the same"
-    assert cid_of(b"".join(e.result for e in false)) not in audit.store.pinned
 
 
 async def test_results_that_nobody_has_are_missed_until_they_come() -> None:
@@ -181,8 +188,8 @@ async def test_a_file_larger_than_its_steps_is_refused_for_good() -> None:
     audit = Audit()
     first, second, _ = audit.swarm.peers
     posted = audit.swarm.segment(first)
-    cid = str(audit.store.add(posted.files.results + b"\0"))
-    audit.post(Posted(msgspec.structs.replace(posted.document, results=cid), posted.files))
+    cid = str(audit.store.add(posted.files.results + bytes(FILE_BYTES)))
+    audit.post(Posted(msgspec.structs.replace(posted.document, results=(cid,)), posted.files))
     audit.upload(audit.swarm.segment(second))
     audit.post(audit.swarm.segment(second))
     audit.store.add(posted.files.contributions)
@@ -199,30 +206,54 @@ async def test_a_contribution_that_is_not_the_recorded_one_is_asked_for_once() -
         audit.upload(posted)
         if peer == liar:
             cid = str(audit.store.add(bytes(len(posted.files.contributions))))
-            posted = Posted(msgspec.structs.replace(posted.document, contributions=cid), posted.files)
+            posted = Posted(msgspec.structs.replace(posted.document, contributions=(cid,)), posted.files)
         audit.post(posted)
-    assert await audit.fetch() == 0
+    assert await audit.fetch() == 8
     assert await audit.counts() == {"verified": 16, "withheld": 8}
-    asked = len(audit.store.parts)
+    asked = len(audit.store.asked)
+    assert await audit.fetch() == 8
+    assert len(audit.store.asked) == asked
+
+
+async def test_only_drawn_contributions_are_fetched_and_the_others_may_be_deleted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("hydra_node.training.journal.journal.FILE_BYTES", 1)
+    audit, files = Audit(rate=0.1), {}
+    for peer, entries in audit.swarm.entries.items():
+        files |= {(entry.step, peer): audit.store.add(bytes(entry.contribution)) for entry in entries}
+        results = tuple(str(audit.store.add(bytes(entry.result))) for entry in entries)
+        sent, posted = tuple(str(files[step, peer]) for step in range(8)), audit.swarm.segment(peer)
+        audit.post(Posted(msgspec.structs.replace(posted.document, results=results, contributions=sent), posted.files))
     assert await audit.fetch() == 0
-    assert len(audit.store.parts) == asked
+    undrawn = set((await audit.evidence.judge()).undrawn)
+    assert undrawn == {key for key, cid in files.items() if cid not in audit.store.asked}
+    assert 12 <= len(undrawn) <= 21
 
 
-async def test_only_what_is_drawn_is_fetched_and_as_soon_as_it_is_posted() -> None:
-    audit = Audit(rate=0.2)
+async def test_a_trickling_trainer_delays_only_its_own_pay(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hydra_validator.audit.downloads.STALL_SECONDS", 0)
+    audit = Audit()
     for peer in audit.swarm.peers:
-        posted = audit.swarm.segment(peer)
-        audit.upload(posted)
+        audit.upload(posted := audit.swarm.segment(peer))
         audit.post(posted)
-    await audit.evidence.prefetch(audit.posts)
-    early = list(audit.store.parts)
-    assert 0 < len(early) < 24 / 2
-    for peer in audit.swarm.peers:
-        del audit.store.content[cid_of(audit.swarm.segment(peer).files.contributions)]
-    assert await audit.fetch() == 0, "trainers may leave once their posts are drawn"
-    assert audit.store.parts == early
-    counts = await audit.counts()
-    assert set(counts) == {"verified", "undrawn"} and sum(counts.values()) == 24
+    audit.store.trickled.add(cid_of(posted.files.contributions))
+    async with audit.evidence.downloads:
+        assert await audit.fetch() == 8
+        found = await audit.evidence.judge()
+    assert {who for _, who in found.held} == found.awaited == {peer} and not found.offences
+
+
+async def test_a_hidden_document_blocks_a_repost_from_getting_new_draws() -> None:
+    audit = Audit()
+    eve = audit.swarm.peers[0]
+    audit.post(audit.swarm.segment(eve, 0, 3))
+    audit.store.content.clear()
+    audit.upload(audit.swarm.segment(eve))
+    audit.post(audit.swarm.segment(eve))
+    assert await audit.fetch() == 1
+    held = (await audit.evidence.judge()).held
+    assert {held[step, eve][0] for step in range(8)} == {"missing"}
 
 
 async def test_nobody_posts_in_the_name_of_another() -> None:

@@ -43,7 +43,9 @@ def empty(swarm: Swarm, trainers: tuple[str, ...] | None = None) -> CertifiedLog
 def add(material: CertifiedLog, posted: Posted) -> list[str]:
     """Takes in a segment with its files; all that was wrong with its records and results."""
     contents, files = material.add(posted.document), posted.files
-    wrong = material.add_results(contents.results, material.spool.add(files.results))
+    material.spool.add(files.results)
+    results = zip(posted.document.entries, contents.results, strict=True)
+    wrong = [entry.step for entry, digest in results if digest and digest not in material.spool]
     material.spool.add(files.contributions)
     return [*contents.faults, *(f"result {step}" for step in wrong)]
 
@@ -245,9 +247,8 @@ def test_a_false_results_file_harms_nobody_when_another_is_true() -> None:
     false = [forge(entry, result=bytes(len(entry.result))) for entry in swarm.entries[first]]
     material = empty(swarm)
     assert len(add(material, swarm.posted(first, false))) == 8
-    assert material.lacks(material.add(swarm.segment(second).document).results)
+    assert not material.chain()
     add(material, swarm.segment(second))
-    assert not material.lacks(material.add(swarm.segment(first).document).results)
     assert audit(swarm, material, peers=(first, second)).counts() == {"unavailable": 8, "verified": 16}
 
 
@@ -268,14 +269,16 @@ def test_who_cannot_show_what_a_drawn_sum_is_checked_with_is_not_paid_for_it_and
     material = posted(swarm, swarm.peers[1:])
     material.add(swarm.segment(gone).document)
     steps, rate = material.chain(), 0.3
-    seed = next(seed for n in range(99) if not any(drawn([seed := bytes([n])], s, gone, rate) for s in range(8)))
-    summed = {step for step in range(8) if drawn([seed], step, "", rate, of="sum")}
-    assert 0 < len(summed) < 8
+    seed = SEED
+    mine = {step: each for (step, peer), each in material.shown(steps, promises(swarm)).items() if peer == gone}
+    undrawn = [step for step, each in mine.items() if not each.gradient_drawn(step, gone, rate)]
+    summed = {step for step in undrawn if drawn([seed], step, "", rate, of="sum")}
+    assert 0 < len(summed) < len(undrawn)
     job = swarm.job.model_copy(update={"audit_rate": rate})
     shown = material.shown(steps, promises(swarm, seed=seed))
     outcome = Auditor(load_task(job), DATA, material.spool.get).judge(steps, shown)
-    found = {step: outcome.judgements[step, gone].verdict for step in range(8)}
-    assert found == {step: Verdict.UNAVAILABLE if step in summed else Verdict.UNDRAWN for step in range(8)}
+    found = {step: outcome.judgements[step, gone].verdict for step in undrawn}
+    assert found == {step: Verdict.UNAVAILABLE if step in summed else Verdict.UNDRAWN for step in undrawn}
 
 
 def _votes_of_one(entry: JournalEntry) -> bytes:
@@ -417,7 +420,7 @@ def test_who_posts_before_the_work_learns_no_draw_by_it() -> None:
         shown = material.shown(steps, [Promise(eve, range(8), early, records)])
         assert not any(each.here for each in shown.values()), "such a post shows nothing, whoever has the bytes"
     both = material.shown(steps, [Promise(eve, range(8), early), *promises(swarm)])
-    assert both[3, eve].seeds == (early, SEED) and both[3, eve].here, "what it posts later is drawn by either"
+    assert both[3, eve].seeds == (SEED,) and both[3, eve].here, "only a post after the work draws it"
 
 
 def test_a_leader_who_leaves_somebody_out_is_seen_in_the_records() -> None:

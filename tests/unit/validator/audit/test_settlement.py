@@ -5,12 +5,14 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import RewardTree
+from hydra_node.jobs.settlements import SettlementDocument
 from hydra_node.storage.ipld import dag
 from hydra_validator.audit.settlement import Settlement, Terms, Work, settle
 from hydra_validator.audit.windows import (
@@ -70,21 +72,11 @@ def test_every_post_counts_in_exactly_one_round(times: list[int], seconds: int) 
         assert all(p.timestamp <= earlier.cutoff for p in earlier.posts)
 
 
-def test_a_round_is_due_after_its_cutoff_and_stragglers_get_a_last_chance() -> None:
-    found = windows([post(10), post(30), post(70)], post_seconds=6)
-
-    def at(now: int, number: int, complete: bool = False) -> Window | None:
-        return due(found, number, now, complete=complete, patience=20)
-
-    assert at(16, 0) is None
-    assert at(17, 0) == found[0]
-    assert at(36, 1) is None and at(37, 1, complete=True) == found[1], "a straggler posted in time"
-    late = at(57, 2, complete=True)
-    assert late == Window(2, 56, ()), "nobody did: a round without posts closes the job"
-    assert at(56, 2, complete=True) is None
-    assert at(77, 2) == found[2], "while steps are missing, posts always count"
-    assert at(1000, 3) is None
-    assert due([], 0, 5, complete=False, patience=20) is None
+def test_a_round_is_due_after_its_cutoff_and_a_closing_round_follows_the_newest() -> None:
+    found = windows([post(10), post(30)], post_seconds=6)
+    assert due(found, 0, 16) == due(found, 1, 36) == due([], 0, 5) == []
+    assert due(found, 0, 17) == found[:1]
+    assert due(found, 2, 37) == [*found, Window(2, 36, ())]
 
 
 def test_auditors_are_those_with_active_stake_at_the_cutoff() -> None:
@@ -130,13 +122,23 @@ def test_a_cheat_keeps_what_was_settled_and_earns_nothing_more() -> None:
     assert amounts(banned)[EVE] == 50 and banned.cheats == ()
 
 
-def test_whoever_owes_what_it_posted_is_paid_nothing_new_and_is_a_cheat_in_the_end() -> None:
-    entries = [Work(EVE, "peer of eve", {0: 5, 1: 7}, {}, owes=True), work(ANN, {0: 1})]
-    outcome = settled(entries, previous={EVE: 50})
-    assert amounts(outcome) == {EVE: 50, ANN: 10, VAL: 500} and outcome.cheats == ()
-    assert settled(entries, previous={EVE: 50}, last=True).cheats == (EVE,)
-    shown = settled([work(EVE, {0: 5, 1: 7}), work(ANN, {0: 1})], previous={EVE: 50}, last=True)
-    assert amounts(shown)[EVE] == 120 and shown.cheats == ()
+def test_the_last_round_pays_open_periods_and_forfeits_missing_evidence_without_a_ban() -> None:
+    entries = [Work(EVE, "peer of eve", {0: 5}, {}, pending={2: 1}, unpaid={"missing": 7})]
+    assert amounts(settled(entries))[EVE] == 50
+    outcome = settled(entries, previous={EVE: 50}, last=True)
+    assert amounts(outcome)[EVE] == 60 and outcome.cheats == ()
+    text = msgspec.convert(outcome.document, SettlementDocument).statement(EVE).explain(last=True)
+    assert "6 of 13 samples paid; 7 forfeited: validators could not fetch" in text
+
+
+def test_fees_never_use_the_pay_for_later_work() -> None:
+    terms, paid = Terms(1337, 7, rate_per_sample=10, audit_fee=500, reserved=1000), dict[str, int]()
+    for number in range(1, 11):
+        done = [work(ANN, dict.fromkeys(range(number), 10))]
+        paid = amounts(
+            settle(terms, number, done, [[VAL]] * number, previous=paid, cap=1700, banned=[], last=False, covered=1)
+        )
+    assert paid == {ANN: 1000, VAL: 700}
 
 
 def test_who_attested_something_else_than_was_settled_is_known() -> None:
@@ -144,6 +146,8 @@ def test_who_attested_something_else_than_was_settled_is_known() -> None:
         return event("Attested", time, jobId=7, round=number, validator=who, outcome=outcome)
 
     history = [attested(1, EVE, b"x"), attested(2, ANN, b"x"), attested(3, VAL, b"y"), attested(4, ANN, b"y")]
+    assert contradicted(history, 7, 0) == set(), "evidence may have reached it later"
+    history.append(event("TrainerBanned", 4, jobId=7, trainer=BEN))
     assert contradicted(history, 7, 0) == {EVE}, "a later attestation replaces an earlier one"
     again = [*history, event("RoundReopened", 5, jobId=7, round=0, wrong=True), attested(6, EVE, b"x")]
     assert contradicted(again, 7, 0) == set()
