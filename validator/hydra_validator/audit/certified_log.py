@@ -247,9 +247,10 @@ class CertifiedLog:
     def _take_step(self, entry: SegmentEntry) -> StepRecord:
         if not 0 <= entry.step < self.steps:
             raise InvalidRecordError(f"the job has no step {entry.step}")
-        shown = self._take(entry.record, entry.certificate).record
+        shown = record.decode(entry.record)
         if not isinstance(shown, StepRecord) or shown.step != entry.step:
             raise InvalidRecordError(f"the record is not of step {entry.step}")
+        self._take(entry.record, entry.certificate)
         return shown
 
     def _following(self, log: Log | None) -> list[_Following]:

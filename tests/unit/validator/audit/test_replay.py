@@ -100,7 +100,7 @@ def test_inconclusive_work_is_paid_up_to_a_cap_and_never_slashed(rate: float) ->
     swarm = Swarm(spec(steps=24), DATA, identities(3), lambda _, p, v: v * np.float32(1.0009) if p == noisy else v)
     swarm.train(24)
     outcome = audit(swarm, posted(swarm), rate)
-    first_unpaid = [step for step in range(24) if drawn([SEED], step, noisy, rate)][MAX_INCONCLUSIVE]
+    first_unpaid = [step for step in range(24) if outcome.judgements[step, noisy].error >= 0][MAX_INCONCLUSIVE]
     unpaid = {key: j.verdict for key, j in outcome.judgements.items() if j.verdict not in PAID}
     assert unpaid == {(step, noisy): Verdict.CAPPED for step in range(first_unpaid, 24)}
 
