@@ -48,7 +48,7 @@ class BelieveTrainers(JobAudit):
     async def _load_job(self) -> Job:
         job = await super()._load_job()
         job.task.spec = job.spec.model_copy(update={"audit_rate": 0.0})
-        return replace(job, spec=job.task.spec)
+        return job
 
 
 class FalseVerdict(JobAudit):
