@@ -42,8 +42,8 @@ def find(auditor: Auditor, log: CertifiedLog, promises: Sequence[Promise]) -> Fi
     shown = log.shown(steps, promises)
     replay = auditor.judge(replayable, shown)
     held = _held(steps, shown, promises, replay.steps, rate)
-    # Trainers post in order, so a step before a trainer's latest post was lost in a crash and is not worth waiting for.
-    posted = {promise.peer: promise.steps.stop for promise in promises}
+    # Trainers post in order, so a step before a trainer's latest claim was lost in a crash and is not worth waiting for.
+    posted = {peer: step + 1 for step, peer in sorted(shown)}
     awaited = {
         peer for (step, peer), (why, n) in held.items() if n and (why == "missing" or step >= posted.get(peer, 0))
     }
