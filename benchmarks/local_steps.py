@@ -28,7 +28,7 @@ from benchmarks.support import result
 from benchmarks.support.processes import receive
 from hydra_node.training.config.spec import TrainingSpec, make
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import Samples, for_spec
+from hydra_node.training.data.samples import SampleSource, for_spec
 from hydra_node.training.engine.compute import FlatModel, single_threaded
 from hydra_node.training.engine.diloco import pseudo_gradient
 from hydra_node.training.engine.evaluate import evaluate
@@ -61,7 +61,7 @@ def build_spec(text: str, outer_steps: int, *, alone: bool = False, optimizer: s
     )
 
 
-def split_text(text: str, spec: TrainingSpec) -> tuple[Samples, Samples]:
+def split_text(text: str, spec: TrainingSpec) -> tuple[SampleSource, SampleSource]:
     """Tokenize the text into fixed-length rows and return the training and validation splits."""
     numbers = {letter: number for number, letter in enumerate(sorted(set(text)))}
     count = len(text) // ROW

@@ -36,6 +36,7 @@ from hydra_node.training.data import sampler_state
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import Gradient
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload
+from hydra_node.training.tasks.registry import load_task
 
 WIDTH = 2840
 """Width of the two hidden layers, for 8.3M parameters."""
@@ -55,7 +56,7 @@ class SleepingWorkload(TrainingWorkload):
 
     def __init__(self, me: str, peers: int, seconds: float) -> None:
         samples = Samples(np.zeros((4 * BATCH, 8, 8), np.float32), np.zeros(4 * BATCH, np.int64))
-        super().__init__(job(), samples, me, observer=self._report_step)
+        super().__init__(load_task(job()), samples, me, observer=self._report_step)
         self._peers = peers
         self._seconds = seconds
         self._vector: np.ndarray[Any, np.dtype[np.float32]] | None = None

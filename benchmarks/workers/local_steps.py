@@ -44,7 +44,7 @@ async def main(text: str, outer_steps: int, host: str, bootstrap: list[str]) -> 
     identity = Identity.generate()
     async with PeerNode.start(identity, host, 0, [PeerAddress.parse(each) for each in bootstrap]) as node:
         emit(address=str(node.address))
-        with TimedWorkload(spec, train, str(node.peer_id)) as workload:
+        with TimedWorkload(load_task(spec), train, str(node.peer_id)) as workload:
             options = Options(min_members=TRAINERS, codec=spec.codec, clip_slack=spec.clip, min_timeout=60.0)
             await Collective(node, identity, b"local steps", workload, options).run(spec.steps)
             loss = evaluate(load_task(spec), workload.training.parameters, validation).loss

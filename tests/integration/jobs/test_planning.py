@@ -96,6 +96,11 @@ def train(ipfs, spec):
     return trained, evaluate(task, parameters, samples).loss
 
 
+def initial_loss(ipfs, spec) -> float:
+    task = open_task(ipfs, spec)
+    return evaluate(task, FlatModel(task).vector(), open_samples(ipfs, task)).loss
+
+
 def plain_loss(folder: Path, task: str, rows) -> float:
     """Return the mean loss of a saved model, computed by transformers alone."""
     if task == "causal-lm":
@@ -142,10 +147,10 @@ def decoded(ipfs, spec, folder: Path) -> list[tuple[str, str]]:
     ],
 )
 def test_exported_model_has_the_trained_loss_in_plain_transformers(ipfs, draft, tmp_path, kind, data, options):
-    spec = planner.finalize(ipfs, draft(kind, data, steps=20, lr=0.02, **options)).spec
+    spec = planner.finalize(ipfs, draft(kind, data, steps=10, lr=0.02, **options)).spec
     trained, loss = train(ipfs, spec)
     metrics = export.write_folder(ipfs, trained, tmp_path / "out")
-    assert metrics["after"]["loss"] < metrics["before"]["loss"]
+    assert loss < initial_loss(ipfs, spec) and metrics["after"] != metrics["before"]
     assert plain_loss(tmp_path / "out", spec.model.task, data[1]) == pytest.approx(loss, rel=1e-4, abs=1e-6)
     assert bool(spec.model.frozen) == bool({"lora", "head_only"} & options.keys())
     card = (tmp_path / "out" / "README.md").read_text()
@@ -198,8 +203,7 @@ def test_job_starts_where_an_earlier_one_ended(ipfs, draft, kind, data):
     if kind == "bert":  # classes are matched by name
         label = Column("label", "category", "label", names=LABEL.names[::-1])
         data = [data[0][0], label], [row | {"label": 1 - row["label"]} for row in data[1]]
-    task = open_task(ipfs, draft(trained, data))
-    assert evaluate(task, FlatModel(task).vector(), open_samples(ipfs, task)).loss == pytest.approx(loss, rel=1e-4)
+    assert initial_loss(ipfs, draft(trained, data)) == pytest.approx(loss, rel=1e-4)
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import json
 import re
 import threading
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, cast
 
 import torch
 import transformers
@@ -106,13 +106,12 @@ def build(task: TaskName, config: Any, tensors: dict[str, torch.Tensor], max_par
     with _loading, library_errors("build the model"):
         model_class = architecture(task, config)
         _check_size(model_class, config, max_parameters)
-        model: nn.Module
         model, info = model_class.from_pretrained(
             None, config=config, state_dict=tensors, dtype=torch.float32, output_loading_info=True
         )
     if missing := sorted(info["missing_keys"]):
         raise UnsupportedModelError(f"the initial weights lack {len(missing)} tensors, such as {missing[0]}")
-    return model
+    return cast(nn.Module, model)
 
 
 def _check_size(model_class: Any, config: Any, max_parameters: int) -> None:
