@@ -12,7 +12,7 @@ from hydra_node.storage.disk import atomic_write
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.trainer.posting import Reporter
-from hydra_node.training.engine.evaluate import checkpoint
+from hydra_node.training.engine.evaluate import checkpoint_buffers
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.engine.workload import TrainingWorkload
 from hydra_node.training.optim.optimizers import Vector
@@ -61,7 +61,7 @@ class CheckpointManager:
         await asyncio.to_thread(self._store, step, parameters, fields)
 
     def _store(self, step: int, parameters: Vector, fields: dict[str, object]) -> None:
-        cid = str(self._ipfs.add(checkpoint(self._job.task, parameters, step)))
+        cid = str(self._ipfs.add(checkpoint_buffers(self._job.task, parameters, step)))
         pinned = self.pinned() | {step: cid}
         dropped = {pinned.pop(old) for old in sorted(pinned)[:-MAX_TO_KEEP]} - set(pinned.values())
         # Update the index before unpinning; otherwise a crash in between leaves entries that can never be unpinned.
@@ -79,7 +79,7 @@ class CheckpointManager:
 
     def finish(self, training: TrainState) -> str:
         """Store the final model, persist its CID and return it."""
-        cid = str(self._ipfs.add(checkpoint(self._job.task, training.parameters, training.step)))
+        cid = str(self._ipfs.add(checkpoint_buffers(self._job.task, training.parameters, training.step)))
         with atomic_write(self._finished) as file:
             file.write(cid.encode())
         return cid

@@ -10,7 +10,7 @@ from hydra_node.errors import HydraError
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.journal.journal import FILE_BYTES, Journal, Posted
+from hydra_node.training.journal.journal import Journal, Posted
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
 
@@ -118,12 +118,10 @@ class SegmentPoster:
         """Store a segment's vector files under tags that `discard_evidence` recognizes, and return their CIDs."""
         cids = []
         for file in self._journal.files(first, last, kind):
-            chunks = (
-                vector[at : at + FILE_BYTES] for vector in file.values() for at in range(0, len(vector), FILE_BYTES)
-            )
-            cid = self._ipfs.add(chunks, pin=False)
+            cid = self._ipfs.add(file.values(), pin=False)
             self._ipfs.put_node(tags.node(f"journal/{self._info.job_id}/{kind}/{','.join(map(str, file))}", cid))
             cids.append(str(cid))
+            del file  # before the next one is read
         return tuple(cids)
 
     def _post(self, first: int, last: int, checkpoint: str) -> None:

@@ -176,7 +176,8 @@ class Store:
         self.held: dict[str, bytes] = {}
         self.killing = False
 
-    def add(self, content: bytes) -> Cid:
+    def add(self, parts: list[memoryview]) -> Cid:
+        content = b"".join(parts)
         cid = cid_of(content)
         self.held[str(cid)] = content
         return cid

@@ -146,8 +146,10 @@ class IpfsClient:
 
         def hash_chunks() -> Iterator[bytes]:
             for chunk in chunks:
-                writer.write(data := bytes(chunk))
-                yield data
+                view = memoryview(chunk).cast("B")
+                for at in range(0, len(view), unixfs.CHUNK_BYTES):
+                    writer.write(data := bytes(view[at : at + unixfs.CHUNK_BYTES]))
+                    yield data
 
         response = self._call("add a file", timeout, partial(_add_bytes, hash_chunks()), options, streamed=True)
         expected = writer.finish().cid

@@ -76,11 +76,16 @@ def checkpoint(task: Task, parameters: Vector, step: int) -> bytes:
     Returns:
         The contents of a safetensors file. Equal arguments give identical bytes.
     """
+    return b"".join(checkpoint_buffers(task, parameters, step))
+
+
+def checkpoint_buffers(task: Task, parameters: Vector, step: int) -> list[memoryview]:
+    """Return the consecutive parts of `checkpoint` without copying the parameters."""
     shapes = task.shapes()
     parts = np.split(parameters, np.cumsum([shape.numel() for shape in shapes.values()])[:-1])
     named = {name: part.reshape(shape) for (name, shape), part in zip(shapes.items(), parts, strict=True)}
     metadata = json.dumps({"spec": task.spec.model_dump(mode="json"), "step": step}, sort_keys=True)
-    return bytes(serialization.save(named, {"hydra": metadata}))
+    return serialization.buffers(named, {"hydra": metadata})
 
 
 def load_exported(path: str | Path) -> nn.Module:

@@ -45,6 +45,11 @@ _metadata = msgspec.json.Decoder(dict[str, str])
 
 def save(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[str, str]) -> memoryview:
     """Serialize the tensors in safetensors format, copying each once."""
+    return np.concatenate([np.frombuffer(part, np.uint8) for part in buffers(tensors, metadata)]).data
+
+
+def buffers(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[str, str]) -> list[memoryview]:
+    """Return the consecutive parts of a safetensors file, which alias the tensors."""
     header: dict[str, object] = {_METADATA: dict(metadata)}
     end = 0
     # Widest dtypes first, so that every tensor is aligned.
@@ -55,9 +60,8 @@ def save(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[str, 
         header[name] = {"dtype": _NAMES[tensor.dtype.name], "shape": tensor.shape, "data_offsets": (start, end)}
     text = json.dumps(header).encode()
     text += b" " * (-len(text) % _ALIGNMENT)
-    prefix = np.frombuffer(len(text).to_bytes(_ALIGNMENT, "little") + text, np.uint8)
-    buffers = [np.ascontiguousarray(tensors[name]).reshape(-1).view(np.uint8) for name in order]
-    return np.concatenate([prefix, *buffers]).data
+    prefix = memoryview(len(text).to_bytes(_ALIGNMENT, "little") + text)
+    return [prefix, *(np.ascontiguousarray(tensors[name]).reshape(-1).view(np.uint8).data for name in order)]
 
 
 def load(data: bytes | memoryview) -> tuple[Tensors, dict[str, str]]:

@@ -7,6 +7,7 @@ affected frames. Compaction drops the vectors of posted steps, which the block s
 import contextlib
 import hashlib
 import logging
+import struct
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -113,6 +114,25 @@ class Segment(NamedTuple):
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 _records = msgspec.msgpack.Decoder(JournalEntry | JournalView | Posted | Rollback)
 _segments = msgspec.msgpack.Decoder(SegmentDocument)
+_LENGTHS = struct.Struct(">QQ")
+_EMPTY = memoryview(b"")
+
+
+def _encode(record: JournalEntry | JournalView | Posted | Rollback) -> tuple[bytes | memoryview, ...]:
+    """Return a frame's buffers. Vectors bypass MessagePack, which would copy them and is limited to 4 GiB."""
+    vectors = [_EMPTY, _EMPTY]
+    if isinstance(record, JournalEntry):
+        vectors = [memoryview(vector).cast("B") for vector in (record.contribution, record.result)]
+        record = structs.replace(record, contribution=_EMPTY, result=_EMPTY)
+    return _LENGTHS.pack(*map(len, vectors)), *vectors, _encoder.encode(record)
+
+
+def _decode(payload: bytes) -> JournalEntry | JournalView | Posted | Rollback:
+    (own, result), data = _LENGTHS.unpack_from(payload), memoryview(payload)[_LENGTHS.size :]
+    record: JournalEntry | JournalView | Posted | Rollback = _records.decode(data[own + result :])
+    if isinstance(record, JournalEntry):
+        return structs.replace(record, contribution=data[:own], result=data[own : own + result])
+    return record
 
 
 class Journal:
@@ -160,14 +180,14 @@ class Journal:
         with self._lock:
             if view.number <= self.last_view:
                 raise InvalidJournalError(f"view numbers must increase, got {view.number} after {self.last_view}")
-            self._wal.append(_encoder.encode(view))
+            self._wal.append(*_encode(view))
             self._views.append(view)
 
     def append(self, entry: JournalEntry) -> None:
         """Append a committed step. Steps up to `last` are only checked against the existing entry, if any."""
         with self._lock:
             if entry.step > self.last:
-                self._index(entry, self._wal.append(_encoder.encode(entry)))
+                self._index(entry, self._wal.append(*_encode(entry)))
             elif entry.step in self._offsets and self.entry(entry.step).record != entry.record:
                 raise InvalidJournalError(
                     f"step {entry.step} was already committed with a different record",
@@ -192,7 +212,7 @@ class Journal:
                 self._append_rollback(Rollback(0, views=True))
 
     def _append_rollback(self, record: Rollback) -> None:
-        self._wal.append(_encoder.encode(record))
+        self._wal.append(*_encode(record))
         self._index(record, 0)
 
     def _truncate(self, first: int) -> None:
@@ -210,7 +230,7 @@ class Journal:
             self._release(posted.first, posted.last)
             # If the disk is full, the next run reposts the segment and learns that it is already on chain.
             with contextlib.suppress(OSError):
-                self._wal.append(_encoder.encode(posted))
+                self._wal.append(*_encode(posted))
                 self.sync()
             should_compact = 2 * self._reclaimable_bytes > self._wal.size
         if should_compact:
@@ -243,10 +263,10 @@ class Journal:
         """Copy the records that `journal` lacks, omitting the vectors of posted steps."""
         for view in self._views[len(journal._views) :]:
             journal.append_view(view)
-        empty = memoryview(b"")
         for entry in self.entries(journal.last + 1, self.last):
             unposted = entry.step in self._unposted
-            journal.append(entry if unposted else structs.replace(entry, contribution=empty, result=empty))
+            journal.append(entry if unposted else structs.replace(entry, contribution=_EMPTY, result=_EMPTY))
+            del entry
 
     def _replace_with(self, journal: "Journal") -> None:
         self._wal.close()  # Windows cannot replace an open file
@@ -268,10 +288,11 @@ class Journal:
         with file:
             for offset in offsets:
                 payload = wal.read(file, offset)
-                entry = None if payload is None else _records.decode(payload)
+                entry = None if payload is None else _decode(payload)
                 if not isinstance(entry, JournalEntry):
                     raise InvalidJournalError(f"journal {self._path} was modified while in use")
                 yield entry
+                del payload, entry  # here and in callers: free a step's vectors before reading the next
 
     def unposted(self, round_steps: int, *, ended: bool = False) -> list[tuple[int, int]]:
         """Return the (first, last) unposted steps of each complete round.
@@ -295,6 +316,7 @@ class Journal:
                 if len(file) >= vectors_per_file(len(vector)):
                     yield file
                     file = {}
+            del entry, vector
         if file:
             yield file
 
@@ -310,7 +332,7 @@ class Journal:
         checkpoint: str = "",
     ) -> Segment:
         """Build the segment for steps first..last; `results` and `contributions` are the CIDs of its vector files."""
-        entries = tuple(to_segment_entry(entry) for entry in self.entries(first, last))
+        entries = tuple(map(to_segment_entry, self.entries(first, last)))
         with self._lock:
             views = tuple(self._views)
         document = _encoder.encode(
@@ -324,7 +346,7 @@ class Journal:
             if payload is None:
                 corrupt.append(self.last)
             else:
-                self._index(_records.decode(payload), offset)
+                self._index(_decode(payload), offset)
         if corrupt:
             _log.warning(
                 "journal %s has %d corrupt regions, the first after step %d: unreadable records are skipped, and "

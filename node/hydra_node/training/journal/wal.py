@@ -11,6 +11,7 @@ import struct
 import time
 import zlib
 from collections.abc import Iterator
+from functools import reduce
 from pathlib import Path
 from typing import BinaryIO
 
@@ -29,12 +30,12 @@ class WriteAheadLog:
         self._file.seek(0)
         self._marker = self._file.read(_MARKER_BYTES) or os.urandom(_MARKER_BYTES)
 
-    def append(self, payload: bytes) -> int:
-        """Append a frame and return its offset."""
+    def append(self, *payload: bytes | memoryview) -> int:
+        """Append a frame with the concatenated buffers and return its offset."""
         offset = self._file.seek(0, os.SEEK_END)
-        header = _HEADER.pack(self._marker, len(payload), _checksum(self._marker, payload))
+        header = _HEADER.pack(self._marker, sum(map(len, payload)), _checksum(self._marker, *payload))
         try:
-            for part in (header, payload):  # joining them would copy a model-sized payload
+            for part in (header, *payload):  # joining them would copy a model-sized payload
                 written = 0
                 while written < len(part):
                     written += self._file.write(memoryview(part)[written:])
@@ -119,9 +120,9 @@ def _is_torn(file: BinaryIO, offset: int, marker: bytes) -> bool:
     return bool(found_marker == marker and offset + _HEADER.size + length >= size)
 
 
-def _checksum(marker: bytes, payload: bytes) -> int:
+def _checksum(marker: bytes, *payload: bytes | memoryview) -> int:
     # Covers the marker, or a corrupt first marker would silently discard all later frames.
-    return zlib.crc32(payload, zlib.crc32(marker))
+    return reduce(lambda crc, part: zlib.crc32(part, crc), payload, zlib.crc32(marker))
 
 
 def _quarantine(path: Path) -> None:
