@@ -5,6 +5,7 @@ so the next step faults in and zeroes new pages, which takes about 20% of the st
 """
 
 import ctypes
+import gc
 import sys
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
@@ -12,7 +13,7 @@ _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 
 
 def retain_freed_memory() -> None:
-    """Make malloc retain freed memory for reuse, so that the resident set stays at its peak.
+    """Make malloc retain freed buffers of up to 128 MiB for reuse. Larger ones would fragment the heap by gigabytes.
 
     Call this at startup: running threads may keep their own arenas. Does nothing if the C library lacks `mallopt`.
     """
@@ -22,5 +23,12 @@ def retain_freed_memory() -> None:
     if hasattr(library, "mallopt"):
         # Only the main arena can grow without bound, and sharing it lets threads reuse each other's freed memory.
         library.mallopt(_ARENA_MAX, 1)
-        library.mallopt(_MMAP_THRESHOLD, 2**30)
+        library.mallopt(_MMAP_THRESHOLD, 2**27)
         library.mallopt(_TRIM_THRESHOLD, 2**31 - 1)
+
+
+def release_freed_memory() -> None:
+    """Return unused memory to the kernel, after a model has been discarded."""
+    gc.collect()
+    if sys.platform == "linux" and hasattr(library := ctypes.CDLL(None), "malloc_trim"):
+        library.malloc_trim(0)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
+from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.console import data_options, session
 from hydra_node.console.confirm import confirm
@@ -168,6 +169,7 @@ def create(
 
     with _provisional_pins(node) as provisional:
         plan, terms = session.run(prepare())
+        release_freed_memory()
         provisional.add(plan.spec.weights)
         needs = _show_plan(output, client, plan, terms)
         if dry_run:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
@@ -131,6 +132,7 @@ class Trainer:
         following = asyncio.create_task(self._follow_settlements(job_id), name="settlements")
         try:
             steps = await self._train_when_allowed(job)
+            release_freed_memory()
             await self._await_settlement(job_id)
         except asyncio.CancelledError:
             text = f"to resume, rerun this command with --job {job_id} before the job ends"
@@ -209,6 +211,7 @@ class Trainer:
             return profiler.measure(model, job.spec, job.samples)
 
         speed = await asyncio.to_thread(measure)
+        release_freed_memory()
         self._samples_per_s = speed.samples_per_s
         text = f"job {job.job_id}: {speed.samples_per_s:,.1f} samples/s, micro-batch size {speed.micro_batch_size}"
         fields = {"samples_per_s": round(speed.samples_per_s, 1), "at_once": speed.micro_batch_size}

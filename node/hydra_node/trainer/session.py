@@ -28,7 +28,6 @@ from hydra_node.training.engine.workload import StepReport, TrainingWorkload, Wo
 from hydra_node.training.journal.journal import Journal
 
 LEAVE_SECONDS = 20.0  # to leave the swarm, in addition to the time needed to finish the current step
-MIN_UPLOAD_RATE = 5e6 / 8 / 2  # bytes per second: a 5 Mbit/s uplink, half of which serves evidence
 
 
 def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
@@ -37,7 +36,8 @@ def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     The other members' arrival times are no substitute: an empty local batch or a forged gradient takes no time.
     """
     compute = math.ceil(spec.global_batch / spec.min_trainers) / samples_per_s
-    return Options().straggler_factor * compute + 4 * parameter_count(spec) / MIN_UPLOAD_RATE
+    upload = 4 * parameter_count(spec) / (spec.min_link_speed / 2)  # evidence may take the other half of the uplink
+    return Options().straggler_factor * compute + upload
 
 
 class TrainingSession:
@@ -132,7 +132,7 @@ class TrainingSession:
         collective = self._build_collective(workload, arbitration)
         workload.lineage = lambda: collective.lineage
         training = asyncio.create_task(self._run_collective(collective, workload), name="training")
-        persisting = asyncio.create_task(self._local_checkpoint.run(collective), name="local checkpoint")
+        persisting = asyncio.create_task(self._local_checkpoint.run(collective, workload), name="local checkpoint")
         # Store the model without waiting for earlier rounds to be posted, so that a crash meanwhile cannot lose it.
         model = asyncio.create_task(self._finish(workload), name="model")
         posting = asyncio.create_task(self._post(collective, model), name="posting")
@@ -147,7 +147,7 @@ class TrainingSession:
             step_seconds = self._grace if collective.role is Role.MEMBER else 0.0
             collective.leave()
             await asyncio.wait([training], timeout=LEAVE_SECONDS + step_seconds)
-            await self._local_checkpoint.save(collective)
+            await self._local_checkpoint.save_in_place(collective, workload)
             raise
         finally:
             # Cancel each task: once a child of `both` has failed, canceling `both` no longer reaches the other.

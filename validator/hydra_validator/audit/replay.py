@@ -275,7 +275,7 @@ class Auditor:
         if len(self._states) > KEPT_STATES:
             self._states.pop(list(self._states)[1])[1].close()  # the first one is the initial state
         file = tempfile.TemporaryFile()  # noqa: SIM115  closed on eviction or with the auditor
-        file.write(state.to_bytes())
+        file.writelines(state.buffers())
         file.flush()
         self._states[after] = state.step, file
 

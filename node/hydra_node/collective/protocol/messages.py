@@ -341,9 +341,9 @@ def unpack_entries(payload: Buffers) -> list[Entry]:
     return unpack_state(payload)[0]
 
 
-def pack_state(proof: Sequence[Entry], state: Buffer) -> Buffers:
+def pack_state(proof: Sequence[Entry], *state: Buffer) -> Buffers:
     """Serialize a checkpoint: the proof of its commit point, then the state."""
-    return (*pack_entries(proof), memoryview(state))
+    return (*pack_entries(proof), *(memoryview(part) for part in state))
 
 
 def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:

@@ -1,8 +1,9 @@
 """On-disk checkpoint of the full training state, for resuming after all trainers stop at once."""
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Generator, Iterable
 from pathlib import Path
 
 import numpy as np
@@ -12,6 +13,7 @@ from hydra_node.collective.runtime.driver import Collective
 from hydra_node.errors import HydraError
 from hydra_node.p2p.transport.frames import Buffer
 from hydra_node.storage.disk import atomic_write
+from hydra_node.training.engine.workload import TrainingWorkload
 
 log = logging.getLogger(__name__)
 
@@ -22,7 +24,6 @@ class LocalCheckpoint:
     """An atomically replaced file with the collective's resumable state, followed by its BLAKE3 digest.
 
     `run` saves after this process's first step and then every `every` steps, or later if a write is still in progress.
-    Training blocks only for the in-memory copy.
     """
 
     def __init__(self, file: Path, every: int = 1) -> None:
@@ -49,12 +50,32 @@ class LocalCheckpoint:
             self._started = True
             self._due.set()
 
-    async def run(self, collective: Collective) -> None:
+    async def run(self, collective: Collective, workload: TrainingWorkload) -> None:
         """Save checkpoints as they become due, until canceled."""
         while True:
             await self._due.wait()
             self._due.clear()
-            await self.save(collective)
+            await self.save_in_place(collective, workload)
+
+    async def save_in_place(self, collective: Collective, workload: TrainingWorkload) -> None:
+        """Like `save`, without copying the state. The next optimizer step waits for the write, but not for fsync."""
+
+        def read() -> Generator[Buffer, None, None]:
+            with workload.frozen() as state:
+                if (payload := collective.pack_checkpoint(state.step, *state.buffers())) is None:
+                    raise LookupError(f"no commit point for step {state.step}")
+                yield from payload
+
+        def write() -> None:
+            with contextlib.closing(read()) as payload:
+                self._write(payload)
+
+        try:
+            await asyncio.to_thread(write)
+        except LookupError as error:
+            log.debug("skipped the local checkpoint: %s", error)
+        except (HydraError, OSError) as error:
+            log.warning("failed to save the local checkpoint: %s", error)
 
     async def save(self, collective: Collective) -> int:
         """Save the latest state and return its size in bytes. Failures are only logged, so that training continues."""
@@ -71,7 +92,7 @@ class LocalCheckpoint:
     def delete(self) -> None:
         self._file.unlink(missing_ok=True)
 
-    def _write(self, payload: Sequence[Buffer]) -> None:
+    def _write(self, payload: Iterable[Buffer]) -> None:
         hasher = blake3()
         with atomic_write(self._file) as file:
             for part in payload:

@@ -12,7 +12,7 @@ from hydra_node.errors import HydraError
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_node.training.data.sampler_state import SamplerState
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.serialization import InvalidTensorsError, load, save
+from hydra_node.training.engine.serialization import InvalidTensorsError, buffers, load, save
 from hydra_node.training.optim import optimizers
 from hydra_node.training.optim.optimizers import Optimizer, Vector
 
@@ -54,6 +54,10 @@ class TrainState:
     def to_bytes(self) -> memoryview:
         """Serialize the parameters and optimizer state as safetensors, with step and sampler state as metadata."""
         return save(self._vectors(), {_HEADER: self._header().decode()})
+
+    def buffers(self) -> list[memoryview]:
+        """Return the consecutive parts of `to_bytes` without copying. They are valid until the next step."""
+        return buffers(self._vectors(), {_HEADER: self._header().decode()})
 
     @classmethod
     def from_bytes(cls, spec: TrainingSpec, data: bytes | memoryview) -> Self:

@@ -1,11 +1,12 @@
 """The collective's workload for a training spec: plan, compute and apply each step."""
 
 import asyncio
+import contextlib
 import itertools
 import logging
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -226,10 +227,16 @@ class TrainingWorkload:
         self._digest = await self._in_thread(restored.digest)
         return self._digest
 
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[TrainState]:
+        """Hold off optimizer steps, but not gradient computations, while the state is read. Blocking."""
+        with self._state_lock:
+            yield self.training
+
     def _copy(self) -> tuple[int, memoryview]:
         # A step whose task was canceled may still be running.
-        with self._state_lock:
-            return self.training.step, self.training.to_bytes()
+        with self.frozen() as state:
+            return state.step, state.to_bytes()
 
     def _warm_up(self) -> None:
         """Warm up torch, then measure the fixed overhead of a gradient computation."""
