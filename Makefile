@@ -30,12 +30,13 @@ BROWNIE := $(CONTRACTS_VENV)/.installed
 SLITHER := $(SLITHER_VENV)/.installed
 OTHERS := $(OTHERS_VENV)/.installed
 
-.PHONY: help install install-dev demo clean test lint test-python test-unit test-integration test-contracts \
+.PHONY: help install install-dev demo demo-finetune clean test lint test-python test-unit test-integration test-contracts \
 	verify test-long long-python long-contracts schedules test-contracts-anvil test-contracts-embedded test-forge \
 	planted-bugs coverage slither test-outbox fuzz-peers simulate-dht test-chaos test-cheats recovery chaos soak \
 	portable release mutants fuzz-contracts contracts gas docs bench
 
 help:
+	@echo "make demo-finetune   fine-tune a pretrained model as a paid job (MODEL=name DATA=path ARGS=options)"
 	@echo "make demo            run the end-to-end demo (CHAIN=embedded|ganache|anvil SEED=n)"
 	@echo "make test            lint, types, unit and core integration tests, contracts on Ganache"
 	@echo "make test-long       the long suites (SUITES='p2p chain' selects some, SEED=n)"
@@ -122,6 +123,9 @@ endif
 
 demo: $(DEMO_NEEDS)
 	$(VENV)/bin/hydra-node demo --chain $(CHAIN) --seed $(SEED) --out build/demo-report.json
+
+demo-finetune: $(INSTALLED)
+	$(VENV)/bin/hydra-node demo-finetune $(if $(MODEL),--model "$(MODEL)") $(if $(DATA),--data "$(DATA)") $(ARGS)
 
 clean:
 	rm -rf build dist out cache reports .home .mypy_cache .ruff_cache .pytest_cache .hypothesis node_modules \

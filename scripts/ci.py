@@ -41,7 +41,10 @@ PACKAGE_SUITES = {
 }
 """For each package of `hydra_node`, its own suite and those of its closest consumers."""
 
-ALL = frozenset(" ".join(PACKAGE_SUITES.values()).split()) | {"contracts"}
+ALWAYS = frozenset({"finetune"})
+"""Suites that run for every change, because they use every package."""
+
+ALL = ALWAYS | frozenset(" ".join(PACKAGE_SUITES.values()).split()) | {"contracts"}
 
 RULES = (
     (r"(contracts|node/hydra_node/chain/artifacts)/.*", "chain contracts demo trainer validator"),
@@ -63,7 +66,7 @@ RULES = (
 
 def suites_for(paths: Iterable[str]) -> set[str]:
     """Return the suites affected by changes to `paths`, which are relative to the repository root."""
-    selected: set[str] = set()
+    selected = set(ALWAYS)
     for path in paths:
         selected.update(next((suites.split() for pattern, suites in RULES if re.fullmatch(pattern, path)), ALL))
     return selected

@@ -34,6 +34,7 @@ app = typer.Typer(
     epilog=entry.EXIT_STATUS,
 )
 app.command("demo")(demo.demo)
+app.command(context_settings={"allow_extra_args": True, "ignore_unknown_options": True})(demo.demo_finetune)
 app.command("dashboard")(dashboard.dashboard)
 app.command("serve")(serve.serve)
 app.command("peers")(peers.peers)

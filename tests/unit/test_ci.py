@@ -35,7 +35,7 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_changes_accumulate_until_the_next_full_run(repository: Path) -> None:
-    assert ci.affected_suites(repository) == set()
+    assert ci.affected_suites(repository) == {"finetune"}
     write(repository / SOURCE)
     git(repository, "commit", "-qam", "second")
     write(repository / "validator/untracked.py")

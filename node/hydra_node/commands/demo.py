@@ -1,4 +1,4 @@
-"""`hydra-node demo`: run the end-to-end demo locally."""
+"""`hydra-node demo` and `demo-finetune`: run the end-to-end demos locally."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from typing import Annotated, Any
 import typer
 
 from hydra_node.console import session
-from hydra_node.console.options import JsonOption
+from hydra_node.console.options import InvalidOptionError, JsonOption
+from hydra_node.console.output import Output
 
+DEFAULT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 TIMEOUT_SCALE = 3.0
 """Multiplier for the demo's timeouts, to allow for slow or busy machines."""
 
@@ -62,4 +64,40 @@ def demo(
     else:
         print_report(Console(), report, out)
     if not all(check["passed"] for check in report["checks"]):
+        raise typer.Exit(1)
+
+
+def demo_finetune(
+    context: typer.Context,
+    model: Annotated[str, typer.Option("--model", help="Hub name or folder.")] = DEFAULT_MODEL,
+    data: Annotated[str, typer.Option("--data", help="As for job create. Default: generated support requests.")] = "",
+    out: Annotated[Path, typer.Option("--out", help="The model and logs go to OUT.files.")] = Path("build/finetune"),
+    as_json: JsonOption = False,
+) -> None:
+    """Fine-tune a pretrained model as a paid job on this machine.
+
+    Starts a private chain, two trainers and a validator, trains for about a minute, and shows the model's outputs
+    before and after. Other options are passed to job create. Exits with status 1 unless all work is paid.
+
+    Example: hydra-node demo-finetune --model facebook/dinov2-small --data photos/
+    """
+    from rich.console import Console
+
+    from hydra_node.demo import finetune, workspace
+    from hydra_node.demo.screen import Screen
+
+    with workspace.locked(out) as folder:
+        if any(Path(path).resolve().is_relative_to(folder.resolve()) for path in (model, data)):
+            raise InvalidOptionError(f"an input is in {folder}, which each run clears", remedy="choose another --out")
+        workspace.clear(folder)
+        report = session.run(finetune.run(folder, model, data, context.args, Screen(Console(stderr=True)).stage))
+    output, accounts = Output(as_json), report["accounts"]
+    output.table("outputs", ("unseen_input", "expected", "before", "after"), report["outputs"], "")
+    pay = [(name, each.samples, each.owed, each.paid, each.slashed) for name, each in accounts.items()]
+    output.table("pay", ("trainer", "samples", "owed_wei", "paid_wei", "slashed_wei"), pay, "")
+    for stage, each in report["metrics"].items():
+        text = "{:>6}: loss {loss:.3f}, accuracy {accuracy:.1%} on {samples:,} held-out samples".format(stage, **each)
+        output.event(stage, text, **each)
+    output.event("model", f'load the model with from_pretrained("{folder / "model"}")', folder=folder / "model")
+    if any(each.slashed or each.paid != each.owed for each in accounts.values()):
         raise typer.Exit(1)

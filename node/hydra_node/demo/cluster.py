@@ -8,6 +8,7 @@ Example:
 
 import asyncio
 import contextlib
+import shutil
 import sys
 import time
 from collections import Counter
@@ -88,7 +89,7 @@ class Cluster:
         self._addresses: dict[str, str] = {}
         # The empty values override the user's own configuration.
         self._network = {"HYDRA_BOOTSTRAP": "", "HYDRA_LISTEN": "", "HYDRA_UPLOAD_LIMIT": ""}
-        self._may_fail = {node.name for node in (*trainers, *validators) if not node.honest}
+        self._may_fail: set[str] = set()
         self._seen: set[str] = set()
         self._progress_at = time.monotonic()
 
@@ -98,7 +99,13 @@ class Cluster:
     @classmethod
     @contextlib.asynccontextmanager
     async def start(
-        cls, folder: Path, trainers: Sequence[Node], validators: Sequence[Node], listener: Listener = lambda *_: None
+        cls,
+        folder: Path,
+        trainers: Sequence[Node],
+        validators: Sequence[Node],
+        listener: Listener = lambda *_: None,
+        *,
+        cleanup: bool = False,
     ) -> AsyncIterator[Self]:
         """Start the network and fund the participants. All processes are stopped on exit.
 
@@ -107,9 +114,13 @@ class Cluster:
             trainers: Started by `open_job`.
             validators: Started by `open_job`.
             listener: Called with the participant's name for every JSON event.
+            cleanup: Whether to delete the large directories of trainers and validators on exit.
         """
         self = cls(folder, trainers, validators, listener)
-        async with self.supervisor.running():
+        async with contextlib.AsyncExitStack() as stack:
+            for node in (*trainers, *validators) if cleanup else ():
+                stack.callback(shutil.rmtree, self.folder / node.name, ignore_errors=True)
+            await stack.enter_async_context(self.supervisor.running())
             await self._spawn(Node("serve"), NODE, "serve")
             chain = await start_chain(self.supervisor, "embedded", self.folder / "chain")
             await asyncio.to_thread(self._deploy, Rpc(chain.rpc_url), Wallet.from_key(chain.deployer_key()))
@@ -127,11 +138,12 @@ class Cluster:
 
     async def open_job(self, *arguments: str) -> None:
         """Run `job create` with `arguments`, start the validators and trainers, and wait until the job is open."""
-        await self._spawn(Node(SPONSOR), NODE, "job", "create", *arguments, "--yes")
         for node in self.validators:
             await self._spawn(node, VALIDATOR, "run", *STAKE)
         for node in self.validators:
             await self.event(node.name, "staked")
+        # The default split of the reward depends on the number of validators.
+        await self._spawn(Node(SPONSOR), NODE, "job", "create", *arguments, "--yes")
         for node in self.trainers:
             await self._spawn(node, NODE, "stake-and-train", *STAKE)
         await self.event(SPONSOR, "job_created")
@@ -194,6 +206,8 @@ class Cluster:
         fund(sender, self.client.deployment, dict.fromkeys(self._addresses.values(), FUNDS))
 
     async def _spawn(self, node: Node, module: str, *arguments: str) -> Participant:
+        if not node.honest:
+            self._may_fail.add(node.name)
         home = self.folder / node.name
         env = {
             "HYDRA_HOME": str(home),

@@ -1,0 +1,172 @@
+"""A paid, audited fine-tuning job against plain transformers at equal samples.
+
+    python -m benchmarks.finetune --model MODEL --data PATH [--json OUT] [--minutes 15] [options of job create]
+
+The job runs through the command line on a private devnet: three honest trainers, of which one is killed and restarted,
+a cheating trainer and two validators, with mixed CPU kernels. The cheat negates its gradients in a short final round,
+when the learning rate is nearly zero, so this measures its detection and not the damage that it could do earlier.
+
+`plain` starts from the same weights and trains on the same rows in each step. `start`, `plain` and `hydra` (the
+exported folder) are evaluated by the same code on the same held-out rows. `paid_fraction` is the payment on chain over
+the price of the samples in committed steps; for `hydra`, it and `slashed` cover the honest participants.
+
+Results are written as they arrive; logs and the model stay in a `.files` folder beside them. Exits with status 1 if a
+check fails. The size of the job follows from a speed measurement, so the machine should be otherwise idle.
+"""
+
+import argparse
+import math
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import torch
+from rich.console import Console
+
+from benchmarks.support import result
+from benchmarks.support.plain_finetune import PlainModel
+from hydra_node import allocator
+from hydra_node.console import session
+from hydra_node.demo import finetune_job, workspace
+from hydra_node.demo.cluster import Cluster, Node, Outcome
+from hydra_node.demo.finetune import progress
+from hydra_node.demo.finetune_job import JobData
+from hydra_node.demo.participants import HYDRA
+from hydra_node.demo.screen import Screen
+from hydra_node.errors import HydraError
+from hydra_node.training.tasks.registry import load_task
+
+KERNELS = "ATEN_CPU_CAPABILITY"
+KILLED, CHEAT = Node("killed", env={KERNELS: "avx2"}), Node("cheat")
+HONEST = (Node("trainer-a"), Node("trainer-b", env={KERNELS: "default"}), KILLED)
+VALIDATORS = (Node("validator-a"), Node("validator-b", env={KERNELS: "avx2"}))
+TRAINING_SHARE = 0.25  # of the total time; the rest is startup, audits, the baseline and evaluation
+CHEATING_STEPS = 3
+UNITS = {"loss": "nats", "slashed": "HYDRA", "time": "s"}
+
+
+class Report:
+    """Figures and checks, saved after every addition."""
+
+    def __init__(self, path: Path, **details: Any) -> None:
+        self.path, self.details = path, details
+        self.rows: list[result.Row] = []
+        self.checks: dict[str, bool] = {}
+        self.note = Screen(Console(stderr=True)).stage
+
+    def add(self, contender: str, **figures: float) -> None:
+        self.rows += [result.row("finetune", contender, k, UNITS.get(k, ""), [v]) for k, v in figures.items()]
+        self.save()
+
+    def save(self) -> None:
+        packages = ("torch", "transformers", "peft")
+        result.write(self.path, "finetune", self.rows, packages, checks=self.checks, **self.details)
+
+
+def rounds(steps: int) -> tuple[int, int]:
+    """Return the steps per round and the cheat's first step. It forges a whole round, so that any draw catches it."""
+    length = max(math.ceil(steps / 3), (steps - CHEATING_STEPS) // 2)
+    return length, (steps - 1) // length * length
+
+
+async def run_job(folder: Path, options: Sequence[str], minutes: float, report: Report) -> JobData:
+    listener = partial(progress, report.note)
+    async with Cluster.start(folder, [*HONEST, CHEAT], VALIDATORS, listener, cleanup=True) as cluster:
+        schedule, options = await finetune_job.fit_job(cluster, options, 60 * minutes * TRAINING_SHARE)
+        round_steps, cheat_from = rounds(schedule.steps)
+        report.note(f"{schedule}; the cheat starts at step {cheat_from}")
+        cluster.trainers = [*HONEST, replace(CHEAT, arguments=("--adversary", f"sign-flip@{cheat_from}"))]
+        started = time.monotonic()
+        await cluster.open_job("--round-steps", str(round_steps), *options)
+        await cluster.until(lambda: (cluster[KILLED.name].last("step") or {}).get("credited"), "a first contribution")
+        report.note("killing and restarting a trainer")
+        await cluster.kill_and_restart(KILLED.name)
+        outcome = await cluster.finish()
+        report.details["peak_memory_bytes"] = cluster.supervisor.peak_memory
+        report.add("hydra", time=time.monotonic() - started)
+        add_payments(outcome, cluster.peer(KILLED.name), report)
+        return await finetune_job.export(cluster, outcome)
+
+
+def add_payments(outcome: Outcome, killed: str, report: Report) -> None:
+    cheat, honest = outcome.accounts[CHEAT.name], [outcome.accounts[node.name] for node in HONEST]
+    slashed = sum(outcome.accounts[node.name].slashed for node in (*HONEST, *VALIDATORS))
+    incarnations = [
+        step.incarnations[step.members.index(killed)]
+        for step in outcome.steps
+        if killed in step.contributors and step.ranges.get(killed)
+    ]
+    returned = sum(each != incarnations[0] for each in incarnations)
+    report.details["accounts"] = {name: asdict(account) for name, account in outcome.accounts.items()}
+    report.checks |= {
+        "honest work is paid in full": all(each.paid == each.owed > 0 for each in honest),
+        "no honest stake is slashed": not slashed,
+        "the killed trainer contributes again": returned > 0,
+        "the cheat is slashed": cheat.slashed > 0,
+    }
+    paid = sum(each.paid for each in honest) / sum(each.owed for each in honest)
+    samples = sum(each.samples for each in outcome.accounts.values())
+    report.add("hydra", paid_fraction=paid, slashed=slashed / HYDRA, samples=samples, steps_after_restart=returned)
+    report.add("cheat", caught=int(cheat.slashed > 0), slashed=cheat.slashed / HYDRA)
+
+
+def initial_adapters(folder: Path, data: JobData) -> dict[str, torch.Tensor]:
+    """Return the job's random LoRA matrices, the only initial weights that are not in `folder`."""
+    module = load_task(data.spec, list(folder.iterdir())).build()
+    return {name: tensor for name, tensor in module.state_dict().items() if ".lora_A." in name}
+
+
+def compare(folder: Path, data: JobData, report: Report) -> None:
+    report.details |= {"spec": data.spec.model_dump(mode="json"), "held_out": len(data.held_out)}
+    report.note("evaluating the exported and the initial model")
+    report.add("hydra", **(hydra := PlainModel(folder / "model", data).evaluate()))
+    model, adapters = PlainModel(folder / "initial", data), initial_adapters(folder / "initial", data)
+    report.add("start", **(start := model.evaluate()))
+    started = time.monotonic()
+    model.train(adapters, report.note)
+    report.add("plain", time=time.monotonic() - started, samples=sum(map(len, data.batches)))
+    report.add("plain", **(plain := model.evaluate()))
+    if model.generative:
+        report.checks["within 1% of plain"] = abs(hydra["loss"] / plain["loss"] - 1) <= 0.01
+        report.checks["5% better than the start"] = hydra["loss"] <= 0.95 * start["loss"]
+    else:
+        report.checks["within 1 point of plain"] = abs(hydra["accuracy"] - plain["accuracy"]) <= 0.01
+        report.checks["5 points better than the start"] = hydra["accuracy"] >= start["accuracy"] + 0.05
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
+    )
+    parser.add_argument("--model", required=True, help="hub name or folder")
+    parser.add_argument("--data", required=True, help="as for job create")
+    parser.add_argument("--json", type=Path, default=Path("build/bench-finetune.json"), help="result file")
+    parser.add_argument("--minutes", type=float, default=15, help="approximate duration, including the baseline")
+    arguments, given = parser.parse_known_args()
+    allocator.retain_freed_memory()
+    report = Report(arguments.json, model=arguments.model, data=Path(arguments.data).name)
+    with workspace.locked(arguments.json) as folder:
+        workspace.clear(folder)
+        report.checks["completed"] = False
+        report.save()
+        _, options = finetune_job.model_options(arguments.model, given, report.note, full=True)
+        data = session.run(run_job(folder, ["--data", arguments.data, *options], arguments.minutes, report))
+        compare(folder, data, report)
+        report.checks["completed"] = True
+        report.save()
+    for row in sorted(report.rows, key=lambda row: row["metric"]):
+        print(f"{row['metric']:<20} {row['contender']:<6} {row['median']:>10.5g} {row['unit']}")
+    for name, passed in report.checks.items():
+        print(f"{'passed' if passed else 'FAILED'}: {name}")
+    return 0 if all(report.checks.values()) else 1
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except HydraError as error:
+        sys.exit(f"finetune: {error}")

@@ -1,0 +1,151 @@
+"""Fine-tuning and evaluation with transformers, peft and torch.optim alone: the baseline of `benchmarks.finetune`.
+
+It takes the source rows, hyperparameters and initial weights of a job, and does its own preprocessing.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import peft
+import torch
+import transformers
+from transformers.pytorch_utils import Conv1D
+
+from hydra_node.datasets import images
+from hydra_node.datasets.columns import Row, with_role
+from hydra_node.demo.finetune_job import JobData
+from hydra_node.training.config.model_config import PretrainedSpec
+from hydra_node.training.config.spec import AdamWSpec
+
+IGNORE = -100
+MICRO_BATCH = 32
+MICRO_BATCH_TOKENS = 768
+CLASSES: dict[str, Any] = {
+    "causal-lm": transformers.AutoModelForCausalLM,
+    "text-classification": transformers.AutoModelForSequenceClassification,
+    "image-classification": transformers.AutoModelForImageClassification,
+}
+Example = dict[str, Any]
+
+
+class PlainModel:
+    """The model in a `from_pretrained` folder, with the folder's tokenizer or image processor and label names."""
+
+    def __init__(self, folder: Path, data: JobData) -> None:
+        assert isinstance(data.spec.model, PretrainedSpec)
+        self.data, self.settings = data, data.spec.model
+        self.generative, self.vision = (self.settings.task == task for task in ("causal-lm", "image-classification"))
+        self.model = CLASSES[self.settings.task].from_pretrained(folder, dtype=torch.float32)
+        loader: Any = transformers.AutoImageProcessor if self.vision else transformers.AutoTokenizer
+        self.processor = loader.from_pretrained(folder, **({} if self.vision else {"padding_side": "right"}))
+
+    def train(self, adapters: dict[str, torch.Tensor], note: Callable[[str], None]) -> None:
+        """Train on the job's batches with dropout off, as jobs do. `adapters` are the initial LoRA matrices."""
+        self._select_trainable(adapters)
+        self.model.eval()
+        adam, steps = self.data.spec.optimizer, self.data.spec.steps
+        assert isinstance(adam, AdamWSpec) and adam.schedule == "linear"
+        parameters = [each for each in self.model.parameters() if each.requires_grad]
+        note(f"plain: training {sum(each.numel() for each in parameters):,} parameters (job: {self.settings.size:,})")
+        optimizer = torch.optim.AdamW(parameters, adam.lr, (adam.beta1, adam.beta2), adam.eps, adam.weight_decay)
+        scheduler = torch.optim.lr_scheduler.LambdaLR(
+            optimizer, lambda step: min(1, (step + 1) / (adam.warmup + 1)) * (1 - step / steps)
+        )
+        for step, rows in enumerate(self.data.batches):
+            batches = list(self._micro_batches(rows))
+            total, mean = sum(targets for _, targets in batches), 0.0
+            for batch, targets in batches:
+                loss = self.model(**batch).loss * targets / total
+                loss.backward()
+                mean += loss.item()
+            optimizer.step()
+            scheduler.step()
+            optimizer.zero_grad()
+            if step % 5 == 0:
+                note(f"plain: step {step}: loss {mean:.4f}")
+
+    @torch.no_grad()
+    def evaluate(self) -> dict[str, float]:
+        """Return the held-out loss per label or token and, for a classifier, the accuracy."""
+        loss = correct = total = 0
+        for batch, targets in self._micro_batches(self.data.held_out):
+            output = self.model(**batch)
+            loss += output.loss.item() * targets
+            correct += 0 if self.generative else int((output.logits.argmax(-1) == batch["labels"]).sum())
+            total += targets
+        return {"loss": loss / total} | ({} if self.generative else {"accuracy": correct / total})
+
+    def _select_trainable(self, adapters: dict[str, torch.Tensor]) -> None:
+        model, rank = self.model, self.settings.lora
+        backbone = {each for name, each in model.base_model.named_parameters() if not name.startswith("pooler.")}
+        head = [] if rank and self.generative else [each for each in model.parameters() if each not in backbone]
+        if rank:
+            linear = {name: each for name, each in model.named_modules() if isinstance(each, torch.nn.Linear | Conv1D)}
+            targets = [name for name, layer in linear.items() if layer.weight in backbone]
+            self.model = peft.get_peft_model(
+                model, peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=targets)
+            )
+            unexpected = self.model.load_state_dict(adapters, strict=False).unexpected_keys
+            assert not unexpected, unexpected
+        elif self.settings.head_only:
+            model.requires_grad_(False)
+        for parameter in head:
+            parameter.requires_grad_(True)
+
+    def _micro_batches(self, rows: Sequence[tuple[Row, int]]) -> Iterator[tuple[Example, int]]:
+        """Yield model inputs of similar length, each with its number of predicted labels or tokens."""
+        examples = [self._language_example(*each) if self.generative else self._example(each[0]) for each in rows]
+        examples.sort(key=lambda example: -len(example.get("input_ids", ())))
+        pad = transformers.DataCollatorForSeq2Seq if self.generative else transformers.DataCollatorWithPadding
+        collate: Any = torch.utils.data.default_collate if self.vision else pad(self.processor)
+        while examples:
+            size = MICRO_BATCH if self.vision else max(1, MICRO_BATCH_TOKENS // len(examples[0]["input_ids"]))
+            batch, examples = collate(examples[:size]), examples[size:]
+            if targets := int(((batch["labels"][:, 1:] if self.generative else batch["labels"]) != IGNORE).sum()):
+                yield batch, targets
+
+    def _values(self, row: Row, role: str, *kinds: str) -> list[Any]:
+        return [row[column.name] or "" for column in self.data.columns if column.role == role and column.kind in kinds]
+
+    def _example(self, row: Row) -> Example:
+        [column] = with_role(self.data.columns, "label")
+        label = self.model.config.label2id[column.names[row[column.name]]]
+        if self.vision:
+            image = images.decode(*self._values(row, "input", "image"))
+            return {"pixel_values": self.processor(image, return_tensors="pt")["pixel_values"][0], "labels": label}
+        texts = self._values(row, "input", "text")
+        return {**self.processor(*texts, truncation=True, max_length=self.data.spec.shape[0]), "labels": label}
+
+    def _language_example(self, row: Row, window: int) -> Example:
+        tokenizer, length = self.processor, self.data.spec.shape[0]
+        prompts, completions, inputs = (
+            self._values(row, role, "text", "messages") for role in ("prompt", "completion", "input")
+        )
+        [answer] = completions or inputs
+        prompt = "\n\n".join(each for each in prompts if each and isinstance(each, str))
+        if not prompts and isinstance(answer, str):
+            ids = labels = tokenizer.encode(answer + tokenizer.eos_token)[window * (length - 1) :]
+        elif tokenizer.chat_template:
+            messages = [message for each in prompts if isinstance(each, list) for message in each]
+            messages += [{"role": "user", "content": prompt}] if prompt or (prompts and not messages) else []
+            messages += [{"role": "assistant", "content": answer}] if isinstance(answer, str) else answer
+            ids, labels = self._conversation(messages)
+        else:
+            prompt += "" if prompt[-1:].isspace() or answer[:1].isspace() else "\n"
+            encoded = tokenizer(prompt + answer + tokenizer.eos_token)
+            ids, first = encoded["input_ids"], encoded.char_to_token(len(prompt)) or len(tokenizer.encode(prompt))
+            labels = [IGNORE] * first + ids[first:]
+        return {"input_ids": ids[:length], "labels": labels[:length]}
+
+    def _conversation(self, messages: list[dict[str, str]]) -> tuple[list[int], list[int]]:
+        def tokens(count: int, **options: bool) -> list[int]:
+            return list(self.processor.apply_chat_template(messages[:count], return_dict=False, **options))
+
+        ids = tokens(len(messages))
+        labels = [IGNORE] * len(ids)
+        for turn, message in enumerate(messages):
+            if turn and message["role"] == "assistant":
+                response = slice(len(tokens(turn, add_generation_prompt=True)), len(tokens(turn + 1)))
+                labels[response] = ids[response]
+        return ids, labels

@@ -1,0 +1,140 @@
+"""The fine-tuning demo: one paid job on a private devnet, and the model's outputs before and after it."""
+
+import asyncio
+import csv
+import itertools
+import json
+import textwrap
+from collections.abc import Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import transformers
+
+from hydra_node.datasets import images
+from hydra_node.datasets.columns import with_role
+from hydra_node.demo import finetune_job
+from hydra_node.demo.cluster import SPONSOR, Cluster, Node
+from hydra_node.demo.facts import MissingDataError
+from hydra_node.demo.finetune_job import JobData
+from hydra_node.devnet.supervisor import Event
+from hydra_node.jobs.planning.options import Note
+
+TRAINING_SECONDS = 40
+OPENINGS = ("", "hello, ", "please help, ", "quick question: ", "good morning, ")
+PRODUCTS = ("lamp", "jacket", "phone", "order", "kettle", "desk")
+INTENTS = {
+    "delivery": "where is my {}|my {} has not arrived|when will you ship the {}|track the package with my {}",
+    "refund": "I want my money back for the {}|refund the {}|can I return the {}|pay me back for this {}",
+    "damage": "the {} is broken|my {} came scratched|a part of the {} fell off|the {} stopped working",
+    "login": "I can't sign in to see my {}|reset my password|my account is locked|the {} page rejects my username",
+    "payment": "my card was declined|can I pay for the {} by transfer|checkout fails for the {}|is cash OK for the {}",
+    "praise": "I love the {}|thanks for the great {}|the {} is perfect|very happy with my {}",
+}
+UNSEEN = {
+    "Two weeks and still no sign of the courier.": "delivery",
+    "I changed my mind and expect to be reimbursed.": "refund",
+    "There is a big crack across the screen.": "damage",
+    "The site no longer recognizes my credentials.": "login",
+    "Do you take Visa or PayPal?": "payment",
+    "Wonderful service, five stars!": "praise",
+}
+"""Test sentences that follow none of the templates."""
+
+
+async def run(folder: Path, model: str, data: str, given: Sequence[str], note: Note) -> dict[str, Any]:
+    """Run the job with two trainers and a validator.
+
+    Args:
+        folder: An empty directory for the logs and the exported `model`.
+        model: A hub name or a folder.
+        data: The value of `job create --data`, or "" for generated support requests.
+        given: Further `job create` options.
+        note: Receives progress messages.
+
+    Returns:
+        `outputs` (input, expected, before, after), the export's `metrics`, and the trainers' `accounts`.
+    """
+    kind, options = finetune_job.model_options(model, given, note, full=False)
+    if kind == "vision" and not data:
+        raise MissingDataError(f"{model} needs images", remedy="pass a folder with one subfolder per class as the data")
+    source = data or _write_requests(folder / "requests.csv", as_prompts=kind == "decoder")
+    trainers = [Node("trainer-a"), Node("trainer-b")]
+    note("starting a private chain and measuring this machine's speed")
+    async with Cluster.start(folder, trainers, [Node("validator")], partial(progress, note), cleanup=True) as cluster:
+        schedule, options = await finetune_job.fit_job(cluster, ["--data", source, *options], TRAINING_SECONDS)
+        note(f"opening a job with {schedule.steps} steps of {schedule.batch} samples")
+        await cluster.open_job("--round-steps", str(min(schedule.steps, 100)), *options)
+        outcome = await cluster.finish()
+        note("exporting and evaluating the model")
+        used = await finetune_job.export(cluster, outcome)
+    task = used.spec.model.model_dump()["task"].replace("causal-lm", "text-generation")
+    examples = list(itertools.islice(_examples(used) if data else UNSEEN.items(), 3 if kind == "decoder" else 6))
+    inputs, expected = zip(*examples, strict=True)
+    answers = [await asyncio.to_thread(_predict, task, folder / name, inputs) for name in ("initial", "model")]
+    return {
+        "outputs": [[_shorten(cell) for cell in row] for row in zip(inputs, expected, *answers, strict=True)],
+        "metrics": json.loads((folder / "model" / "metrics.json").read_bytes()),
+        "accounts": {node.name: outcome.accounts[node.name] for node in trainers},
+    }
+
+
+def progress(note: Note, name: str, event: Event) -> None:
+    """Pass the events that show a job's progress to `note`."""
+    kind = event.get("event", "")
+    if kind == "step" and name == "trainer-a" and event["step"] % 5 == 0:
+        note(f"step {event['step']}: loss {event['loss']}, {event['contributors']} trainers")
+    elif kind in {"job_created", "joined", "trained", "audited", "claimed"} or (name, kind) == (SPONSOR, "note"):
+        note(f"{name}: {event.get('message', kind.replace('_', ' '))}")
+
+
+def _write_requests(path: Path, *, as_prompts: bool) -> str:
+    rows = {
+        opening + template.format(product): intent
+        for intent, templates in INTENTS.items()
+        for opening, template, product in itertools.product(OPENINGS, templates.split("|"), PRODUCTS)
+    }
+    with path.open("w", encoding="utf-8", newline="") as file:
+        csv.writer(file).writerows([("prompt", "completion") if as_prompts else ("text", "label"), *rows.items()])
+    return str(path)
+
+
+def _examples(data: JobData) -> Iterator[tuple[Any, Any]]:
+    """Yield the pipeline input and the expected output of each held-out row."""
+    columns = with_role(data.columns, "prompt") or with_role(data.columns, "input")
+    columns = [c for c in columns if c.kind == "image"] or [c for c in columns if c.kind in {"text", "messages"}]
+    for row, _ in data.held_out:
+        first, *more = (row[column.name] or "" for column in columns)
+        if labels := with_role(data.columns, "label"):
+            text = {"text": first, "text_pair": more[0]} if more else first
+            yield images.decode(first) if isinstance(first, bytes) else text, labels[0].names[row[labels[0].name]]
+        elif completions := with_role(data.columns, "completion"):
+            yield "\n\n".join([first, *more]).strip() if more else first, row[completions[0].name]
+        else:
+            cut = -1 if isinstance(first, list) else min(100, len(first) // 2)
+            yield _Prefix(first[:cut]) if isinstance(first, str) else first[:cut], first[cut:]
+
+
+class _Prefix(str):
+    """A text to continue, as opposed to a prompt to answer."""
+
+    __slots__ = ()
+
+
+def _predict(task: Any, folder: Path, inputs: Sequence[Any]) -> list[str]:
+    pipeline = transformers.pipeline(task, model=str(folder), dtype="float32")
+    if task != "text-generation":
+        options = {"truncation": True} if task == "text-classification" else {}
+        return [f"{best['label']} ({best['score']:.0%})" for [best] in pipeline(list(inputs), top_k=1, **options)]
+    if type(inputs[0]) is str:
+        chat = pipeline.tokenizer.chat_template
+        inputs = [[{"role": "user", "content": text}] if chat else text + "\n" for text in inputs]
+    outputs = (pipeline(each, max_new_tokens=48, do_sample=False, return_full_text=False) for each in inputs)
+    return [output["generated_text"] for [output] in outputs]
+
+
+def _shorten(value: Any) -> str:
+    if isinstance(value, list | dict):
+        value = value[-1]["content"] if isinstance(value, list) else " / ".join(value.values())
+    return textwrap.shorten(value, 120) if isinstance(value, str) else f"image, {value.width} x {value.height}"

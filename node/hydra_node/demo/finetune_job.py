@@ -1,0 +1,129 @@
+"""A fine-tuning job that fits a time budget on this machine, shared by the demo and `benchmarks.finetune`."""
+
+import argparse
+import asyncio
+import json
+import math
+import os
+import shutil
+from collections.abc import Sequence
+from typing import Literal, NamedTuple
+
+import numpy as np
+from transformers.models.auto import modeling_auto
+
+from hydra_node.datasets.columns import Column, Row
+from hydra_node.datasets.sharded import open_dataset
+from hydra_node.demo.cluster import SPONSOR, Cluster, Outcome
+from hydra_node.demo.facts import MissingDataError
+from hydra_node.devnet.supervisor import Event
+from hydra_node.host import Host
+from hydra_node.jobs.planning.base_model import locate
+from hydra_node.jobs.planning.options import MAX_DEFAULT_BATCH, Note
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import TrainingSpec, parse
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.samples import Samples
+
+ModelKind = Literal["encoder", "decoder", "vision"]
+
+MIN_STEPS, MAX_STEPS, MAX_EPOCHS = 8, 60, 4
+PARAMETERS_PER_SECOND = 20e6  # that one process exchanges, hashes, stores and updates
+_ANY_IMAGE_SIZE = ("dinov", "resnet", "convnext", "regnet", "mobilenet")
+
+
+class Schedule(NamedTuple):
+    """The `job create` options that determine a job's duration."""
+
+    steps: int
+    batch: int
+    validation_split: float
+
+
+class JobData(NamedTuple):
+    """The source data of each step and of the validation split, as pairs of a row and a sample's index within it."""
+
+    spec: TrainingSpec
+    columns: Sequence[Column]
+    batches: list[list[tuple[Row, int]]]
+    held_out: list[tuple[Row, int]]
+
+
+def model_options(model: str, given: Sequence[str], note: Note, *, full: bool) -> tuple[ModelKind, list[str]]:
+    """Download a model and return its kind and `job create` options that suit a CPU.
+
+    Args:
+        model: A hub name or a folder.
+        given: The user's options, which take precedence.
+        note: Receives progress messages.
+        full: Whether to train all weights of encoders and vision models. Decoders use LoRA either way.
+    """
+    name = json.loads((locate(model, note)[0] / "config.json").read_bytes()).get("model_type", "")
+    kind: ModelKind = "encoder"
+    options = ["--model", model, "--reward", "100 HYDRA", "--post-seconds", "10"]
+    if name in modeling_auto.MODEL_FOR_IMAGE_CLASSIFICATION_MAPPING_NAMES:
+        kind = "vision"
+        options += ["--image-size", "112"] if name.startswith(_ANY_IMAGE_SIZE) else []
+    elif name not in modeling_auto.MODEL_FOR_MASKED_LM_MAPPING_NAMES:
+        kind = "decoder"
+        options += ["--max-length", "384"]
+    if (kind == "decoder" or not full) and not any(each.startswith(("--lora", "--head-only")) for each in given):
+        options += ["--head-only"] if kind == "vision" else ["--lora", "8"]
+    return kind, [*options, *given]
+
+
+async def fit_job(cluster: Cluster, options: Sequence[str], seconds: float) -> tuple[Schedule, list[str]]:
+    """Complete `job create` options, using a dry run, so that training alone takes about `seconds`."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    for name, kind in (("--steps", int), ("--batch", int), ("--epochs", float), ("--validation-split", float)):
+        parser.add_argument(name, type=kind)
+    given, rest = parser.parse_known_args(["--min-trainers", str(len(cluster.trainers)), *options])
+    schedule = Schedule(given.steps, given.batch, given.validation_split)
+    if not all(schedule):
+        await cluster.command("job", "create", *rest, "--audit-rate", "0", "--dry-run")
+        schedule = _schedule(cluster, await cluster.event(SPONSOR, "plan"), given, seconds)
+    return schedule, [*rest, *(f"--{name.replace('_', '-')}={value}" for name, value in schedule._asdict().items())]
+
+
+def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds: float) -> Schedule:
+    trainers, rows = len(cluster.trainers), plan["train_samples"] + plan["validation_samples"]
+    budget = seconds * min(trainers, os.cpu_count() or 1)
+    # Every process handles and stores a vector per step. This may take 40% of the time and a third of the free disk.
+    elements = plan["spec"]["model"]["size"] * (trainers + len(cluster.validators))
+    step_cost, min_batch = elements / PARAMETERS_PER_SECOND, 2 * trainers
+    limit = min(MAX_STEPS, 0.4 * budget / step_cost, shutil.disk_usage(cluster.folder).free / 3 / (4 * elements))
+    samples = min((budget - limit * step_cost) * plan["samples_per_s"], MAX_EPOCHS * rows)
+    split = given.validation_split or min(0.2, max(16, samples / 6) / rows)
+    if given.epochs:
+        samples = given.epochs * rows * (1 - split)
+    batch = given.batch or min(MAX_DEFAULT_BATCH, max(min_batch, int(samples / (given.steps or max(MIN_STEPS, limit)))))
+    steps = math.ceil(samples / batch if given.epochs else max(MIN_STEPS, min(limit, samples / batch)))
+    return Schedule(given.steps or steps, batch, split)
+
+
+async def export(cluster: Cluster, outcome: Outcome) -> JobData:
+    """Write the folders `initial` and `model` into the cluster's folder, and return the data that the job used."""
+    spec = parse(json.dumps((await cluster.event(SPONSOR, "plan"))["spec"]).encode())
+    await cluster.command("job", "export", str(outcome.job), "--out", str(cluster.folder / "model"))
+    async with Host.start(cluster.folder / SPONSOR) as host:
+        await asyncio.to_thread(host.ipfs.get, Cid.parse(spec.weights), cluster.folder / "initial", 1 << 40)
+        return await asyncio.to_thread(_read_data, host.ipfs, spec, outcome)
+
+
+def _read_data(ipfs: IpfsClient, spec: TrainingSpec, outcome: Outcome) -> JobData:
+    prepared, source = (open_dataset(ipfs, Cid.parse(cid)) for cid in (spec.dataset, spec.provenance.dataset))
+    indices = np.arange(len(prepared))
+    parts = np.array_split(indices, len(indices) // 256 + 1)
+    origins = np.array([int(row["row"]) for part in parts for row in prepared.take(part)])
+    train, validation = Samples(origins, indices - np.searchsorted(origins, origins)).split(spec)
+    if not len(validation):
+        raise MissingDataError("the job held out no samples", remedy="raise --validation-split")
+    rows = dict(zip(np.unique(origins), source.take(np.unique(origins)), strict=True))
+    sampler = Sampler(spec.seed, len(train))
+    ranges = ([part for peer in step.contributors for part in step.ranges.get(peer, ())] for step in outcome.steps)
+    *batches, held_out = (
+        [(rows[row], int(index)) for row, index in zip(each.features, each.labels, strict=True)]
+        for each in (*(train.draw(sampler, step) for step in ranges), *validation.batches(len(validation)))
+    )
+    return JobData(spec, source.columns, batches, held_out)

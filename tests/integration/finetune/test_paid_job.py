@@ -1,0 +1,49 @@
+"""A small pretrained model is fine-tuned as a paid, audited job, and its export works without Hydra."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from hydra_node.commands.demo import DEFAULT_MODEL
+
+CLASSIFY = """
+import sys
+sys.modules["hydra_node"] = sys.modules["peft"] = None
+from transformers import AutoModelForSequenceClassification, AutoTokenizer
+model = AutoModelForSequenceClassification.from_pretrained(sys.argv[1])
+inputs = AutoTokenizer.from_pretrained(sys.argv[1])(sys.argv[2:], padding=True, return_tensors="pt")
+print(*(model.config.id2label[index] for index in model(**inputs).logits.argmax(1).tolist()))
+"""
+
+
+def python(*arguments: str) -> str:
+    return subprocess.check_output([sys.executable, *arguments], text=True)
+
+
+@pytest.mark.slow
+def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
+    import huggingface_hub
+
+    try:
+        huggingface_hub.hf_hub_download(DEFAULT_MODEL, "config.json")
+    except OSError as error:
+        pytest.skip(f"the model hub is unreachable: {error}")
+    size = ("--steps=24", "--batch=16", "--validation-split=0.1", "--lr=3e-3", "--post-seconds=3")
+    lines = python("-m", "hydra_node", "demo-finetune", "--out", str(tmp_path / "demo"), "--json", *size).splitlines()
+    events = {event["event"]: event for event in map(json.loads, lines)}
+
+    trainers = events["pay"]["items"]
+    assert all(each["paid_wei"] == each["owed_wei"] > 0 == each["slashed_wei"] for each in trainers)
+    assert len(trainers) == 2
+    assert events["before"]["accuracy"] < 0.5 and events["after"]["accuracy"] > 0.85
+
+    model = Path(events["model"]["folder"])
+    log = map(json.loads, (model.parent / "logs" / "validator.jsonl").read_text().splitlines())
+    assert [event for event in log if event["event"] == "audited"][-1]["verdicts"]["verified"] >= 2
+    card = (model / "README.md").read_text()
+    assert DEFAULT_MODEL in card and "apache-2.0" in card and "Dataset CID: baf" in card
+    texts = ("my parcel still has not arrived", "the chair is broken")
+    assert python("-c", CLASSIFY, str(model), *texts).split() == ["delivery", "damage"]
