@@ -40,6 +40,9 @@ from hydra_node.console.progress import waiting_for
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
+    from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.storage.kubo.client import IpfsClient
+
     pass
 
 app = typer.Typer(no_args_is_help=True, help="Create and manage training jobs.")
@@ -169,9 +172,26 @@ def show(
                     min_trainers=spec.min_trainers,
                     audit_rate=spec.audit_rate,
                 )
-        Output(as_json).details("job", fields)
+            pay = await asyncio.to_thread(_pay, client, host.ipfs, number)
+        output = Output(as_json)
+        output.details("job", fields | ({"pay": pay} if as_json else {}))
+        for each in () if as_json else pay:
+            output.event("pay", f"{each['account']}: {each['explanation']}")
 
     session.run(main())
+
+
+def _pay(client: ChainClient, ipfs: IpfsClient, number: int) -> list[dict[str, object]]:
+    """Return each trainer's pay in the latest settlement, with the reasons for unpaid work."""
+    from hydra_node.jobs import settlements
+
+    if not (rounds := settlements.settled_rounds(client.history, number)):
+        return []
+    try:
+        document = settlements.read(client.history, ipfs, rounds[-1], FETCH_TIMEOUT)
+    except HydraError as error:
+        return [{"account": account.lower(), "explanation": str(error)} for account in client.training.trainers(number)]
+    return [each.summary() | {"explanation": each.explain(last=rounds[-1].args["last"])} for each in document.trainers]
 
 
 @app.command()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import math
 import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -80,7 +79,7 @@ async def serve_until_settled(
     text = f"keep this running until the job is settled; for progress, run: hydra-node job show {number}"
     output.event("keep_running", text, job=number)
     with output.if_interrupted(f"resume with: hydra-node job wait {number} --wallet {wallet}", job=number):
-        await sponsor.wait_for_settlement(number, timeout or math.inf)
+        await sponsor.wait_for_settlement(number, timeout)
         await sponsor.refund(number)
 
 

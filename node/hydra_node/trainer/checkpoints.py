@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -24,10 +25,13 @@ class CheckpointManager:
     """Snapshots, evaluates and stores the model every `round_steps` steps, or later if a save is in progress.
 
     The latest `MAX_TO_KEEP` checkpoints stay pinned and are indexed by step in `folder`/checkpoints.json.
-    The final model's CID is written to `folder`/model.
+    `discard` deletes older ones, and all of them once the final model's CID is written to `folder`/model.
     """
 
-    def __init__(self, ipfs: IpfsClient, job: Job, folder: Path, report: Reporter) -> None:
+    def __init__(
+        self, ipfs: IpfsClient, job: Job, folder: Path, report: Reporter, discard: Callable[[Cid], object]
+    ) -> None:
+        self._discard = discard
         self._ipfs = ipfs
         self._job = job
         self._file = folder / "checkpoints.json"
@@ -62,14 +66,17 @@ class CheckpointManager:
 
     def _store(self, step: int, parameters: Vector, fields: dict[str, object]) -> None:
         cid = str(self._ipfs.add(checkpoint_buffers(self._job.task, parameters, step)))
-        pinned = self.pinned() | {step: cid}
-        dropped = {pinned.pop(old) for old in sorted(pinned)[:-MAX_TO_KEEP]} - set(pinned.values())
+        self._rotate(step, cid)
+        self._report("checkpoint", "", fields | {"checkpoint": cid})
+
+    def _rotate(self, step: int, cid: str) -> None:
+        pinned, keep = self.pinned() | {step: cid}, 1 if self.finished else MAX_TO_KEEP
+        dropped = {pinned.pop(old) for old in sorted(pinned)[:-keep]} - set(pinned.values())
         # Update the index before unpinning; otherwise a crash in between leaves entries that can never be unpinned.
         with atomic_write(self._file) as file:
             file.write(msgspec.json.encode({str(number): name for number, name in pinned.items()}))
-        self._report("checkpoint", "", fields | {"checkpoint": cid})
         for name in dropped:
-            self._ipfs.unpin(Cid.parse(name))
+            self._discard(Cid.parse(name))
 
     def pinned(self) -> dict[int, str]:
         """Return the CIDs of the pinned checkpoints by step."""
@@ -82,6 +89,7 @@ class CheckpointManager:
         cid = str(self._ipfs.add(checkpoint_buffers(self._job.task, training.parameters, training.step)))
         with atomic_write(self._finished) as file:
             file.write(cid.encode())
+        self._rotate(training.step, cid)
         return cid
 
     @property

@@ -69,7 +69,7 @@ class TrainingSession:
         self._journal = Journal(folder / "journal")
         self._last_reported = self._journal.last
         self._metrics = metrics.Metrics(folder)
-        self._checkpoints = CheckpointManager(host.ipfs, job, folder, report)
+        self._checkpoints = CheckpointManager(host.ipfs, job, folder, report, host.store.discard)
         self._local_checkpoint = LocalCheckpoint(folder / "state", job.spec.round_steps)
         self._poster = SegmentPoster(host.ipfs, client, self._journal, info, report)
 

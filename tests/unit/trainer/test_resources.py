@@ -194,7 +194,7 @@ async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
     reported: list[dict[str, Any]] = []
     store = Store()
     checkpoints = CheckpointManager(
-        cast(IpfsClient, store), job, tmp_path, lambda kind, text, fields: reported.append(fields)
+        cast(IpfsClient, store), job, tmp_path, lambda kind, text, fields: reported.append(fields), store.unpin
     )
     with TrainingWorkload(load_task(SPEC), train, "me") as workload:
         for step in range(MAX_TO_KEEP + 2):
@@ -205,13 +205,14 @@ async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
     assert set(checkpoints.pinned().values()) == set(store.held)
     assert (read_checkpoint(load_task(SPEC), store.held[checkpoints.pinned()[4]]) == workload.training.parameters).all()
     assert 0 <= reported[-1]["validation_accuracy"] <= 1
+    assert {checkpoints.finish(workload.training)} == set(store.held)
 
 
 async def test_crash_during_unpin_does_not_break_later_checkpoints(tmp_path: Path) -> None:
     train, validation = DATA.split(SPEC)
     job = Job(1, load_task(SPEC), TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, validation)
     store = Store()
-    checkpoints = CheckpointManager(cast(IpfsClient, store), job, tmp_path, lambda kind, text, fields: None)
+    checkpoints = CheckpointManager(cast(IpfsClient, store), job, tmp_path, lambda *_: None, store.unpin)
     with TrainingWorkload(load_task(SPEC), train, "me") as workload:
         for step in range(MAX_TO_KEEP + 2):
             workload.training.step = step

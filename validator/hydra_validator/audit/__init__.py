@@ -1,1 +1,1 @@
-"""Audit of a training job: recompute what was drawn, and settle what was verified."""
+"""Audits and settlement of training jobs."""

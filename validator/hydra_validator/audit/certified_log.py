@@ -67,7 +67,7 @@ def assign_periods(promises: Iterable[Promise], period_steps: int) -> list[Promi
 
 @dataclass(slots=True)
 class _Candidate:
-    """A record that was shown, with the certificates that were shown for it."""
+    """A posted record and its unverified certificates."""
 
     record: Record
     digest: bytes
@@ -75,7 +75,7 @@ class _Candidate:
 
 
 class _Following(NamedTuple):
-    """An entry that can come next in the log, after what decides between it and its rivals."""
+    """An entry that can extend the log, preceded by its fork-choice keys."""
 
     takes_over: bool
     votes: int
@@ -85,10 +85,9 @@ class _Following(NamedTuple):
 
 @dataclass(slots=True)
 class CertifiedLog:
-    """The segments of one job so far; `trainers` are the peers who joined it, `swarm` the job's swarm, `spool` where
-    vectors are kept. `rule` says which takeovers the chain knows.
+    """The log that a job's segments prove, independent of the order in which they are added.
 
-    Every auditor ends with the same, in whatever order segments and files arrive.
+    `trainers` are the peers that joined the job, and `rule` returns the takeovers recorded on chain.
     """
 
     swarm: bytes
@@ -101,7 +100,7 @@ class CertifiedLog:
     _steps: list[Step] = field(default_factory=list)
 
     def add(self, segment: SegmentDocument) -> Contents:
-        """Take in a segment's document, whose hash and author have been checked."""
+        """Add a segment document whose hash and author have been verified."""
         faults = []
         for view in segment.views:
             try:
@@ -135,7 +134,7 @@ class CertifiedLog:
         that lost its state starts over, so among first views with equal votes the longest log wins.
         """
         if self._log is None or any(len(rivals) > 1 for rivals in self._after.values()):
-            # What came since may have decided between them otherwise; without rivals the log only grows.
+            # New records can change the fork choice. Without forks, the log only grows.
             firsts = self._following(None)
             begun = [
                 Log(self.swarm, _KEYS, 0, each.entry, self.rule) for each in firsts if each.votes == firsts[0].votes
@@ -149,7 +148,7 @@ class CertifiedLog:
         return list(self._steps)
 
     def _grow(self, log: Log) -> list[Step]:
-        """Adds to a log all that is known to follow; the steps among it."""
+        """Extend a log as far as possible and return the new steps."""
         steps = []
         while following := self._following(log):
             entry = following[0].entry
@@ -198,10 +197,9 @@ class CertifiedLog:
         return shown
 
     def vouched(self, step: Step, owner: str) -> bool:
-        """Whether `owner` signed the result of a step in the attempt in which it alone summed a shard of it.
+        """Return whether `owner` summed a shard alone and voted for the result in the same attempt.
 
-        In a later attempt members also vote for what others summed, and anybody may pass on a part in an owner's name.
-        In a swarm of several groups an owner goes on from what others summed.
+        Otherwise, another member may have produced or forwarded the shard.
         """
         candidate = next(each[step.digest] for each in self._after.values() if step.digest in each)
         shown = candidate.record
@@ -212,10 +210,7 @@ class CertifiedLog:
         )
 
     def double_votes(self) -> dict[str, int]:
-        """Who signed two records in one attempt, with their height.
-
-        Only records after the same record are compared: there an honest member votes once an attempt.
-        """
+        """Return the height at which each peer signed two records with the same parent in one attempt."""
         signed: dict[tuple[str, int, int, int, bytes], set[bytes]] = {}
         for before, rivals in self._after.items():
             if before == NO_DIGEST or len(rivals) < 2:
@@ -234,9 +229,9 @@ class CertifiedLog:
         shown = record.decode(raw)
         members = shown.next.members if isinstance(shown, ViewRecord) else shown.members
         if shown.swarm != self.swarm:
-            raise InvalidRecordError("the record is of another swarm")
+            raise InvalidRecordError("the record belongs to another swarm")
         if not set(members) <= set(self.trainers):
-            raise InvalidRecordError("the record names members who are no trainers of the job")
+            raise InvalidRecordError("the record names members that are not trainers of the job")
         parsed = certificate.decode(proof)
         digest = record.digest(shown)
         known = self._after.setdefault(shown.previous_digest, {})
@@ -254,7 +249,7 @@ class CertifiedLog:
         return shown
 
     def _following(self, log: Log | None) -> list[_Following]:
-        """What can come next in the log, the best first."""
+        """Return the entries that can extend the log, preferred first."""
         found = []
         candidates = self._after.get(log.head if log else NO_DIGEST, {})
         for candidate in candidates.values():
@@ -266,7 +261,7 @@ class CertifiedLog:
 
 
 class _Verifier:
-    """Checks signatures; an auditor signs nothing here."""
+    """Verification-only keys."""
 
     def sign(self, message: bytes) -> bytes:
         raise NotImplementedError("an auditor does not vote")
@@ -280,9 +275,9 @@ _verify = lru_cache(maxsize=1 << 15)(verify)  # the prefetcher and the audit eac
 
 
 def _proved(candidate: _Candidate, log: Log | None, *, rivals: bool) -> tuple[int, Entry | None]:
-    """The most valid votes that any certificate shows, with the entry it makes; (0, None) if none holds.
+    """Return the vote count and entry of the best valid certificate, or (0, None).
 
-    Votes matter among rivals only: without any, the first certificate that holds will do.
+    Votes are counted only if the record has `rivals`.
     """
     best: tuple[int, Entry | None] = 0, None
     shown = candidate.record

@@ -1,8 +1,7 @@
-"""Recompute what trainers contributed, from the job's specification and the committed steps alone.
+"""Replay a job from its spec and certified steps, and recompute the drawn contributions and sums.
 
-The state before each step follows from the spec's seeded start and the agreed results, so an auditor trusts no
-trainer's word about it. Drawn contributions are compared with the gradient that this machine computes over the same
-samples; drawn shards of a result must be the weighted clipped mean of the contributions, bit by bit.
+Each state follows from the initial one and the certified results, so no trainer's state is trusted. Gradients must
+match within the job's tolerance, and sums bit for bit.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
 
 Vector = NDArray[np.float32]
 
-KEPT_STATES = 3  # of the training, from the last calls: for contributions that come a round or two late
+KEPT_STATES = 3  # late evidence resumes from one of these instead of step 0
 MAX_INCONCLUSIVE = 3  # inconclusive contributions that a trainer is paid for in one job
 
 
@@ -56,14 +55,14 @@ class Step:
     """One committed step. Maps are by peer id, and `contributors` are in the order of summation."""
 
     step: int
-    leader: str  # who planned it, and decided whose contributions were in time
-    digest: bytes  # of its record, which names all records before it
+    leader: str  # planned the step and selected its contributors
+    digest: bytes  # of the record, which commits to all earlier ones
     ranges: Mapping[str, Ranges]
     contributors: tuple[str, ...]
     weights: Mapping[str, int]  # samples that each contributor signed for
     clips: Mapping[str, float]
     digests: Mapping[str, bytes]  # of the contributions whose senders signed for them
-    sums: Mapping[str, tuple[int, int]]  # who finished the sum of which numbers of the result
+    sums: Mapping[str, tuple[int, int]]  # the (start, stop) shard of the result that each owner summed
     state_digest: bytes  # of the training state before the step, as recorded; may be empty
     result: bytes  # the digest of the agreed gradient
 
@@ -95,11 +94,11 @@ class Shown:
         return rate > 0 and (self.picked or drawn(self.seeds, step, peer, remaining_rate(rate, self.share)))
 
     def sums_drawn(self, step: int, rate: float) -> bool:
-        """Whether all contributions to the step are summed again."""
+        """Return whether the step's sums are recomputed."""
         return drawn(self.sums, step, "", rate, of="sum")
 
     def needed(self, step: int, peer: str, rate: float) -> bool:
-        """Whether its bytes must be shown."""
+        """Return whether the audit needs the vector."""
         return self.gradient_drawn(step, peer, rate) or self.sums_drawn(step, rate)
 
 
@@ -114,7 +113,7 @@ class Judgement:
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """Judgements by (step, peer), the number of steps replayed, and what was wrong besides."""
+    """Verdicts by (step, peer), the number of replayed steps, and other faults."""
 
     judgements: Mapping[tuple[int, str], Judgement]
     steps: int
@@ -123,13 +122,13 @@ class Replay:
     stopped: str = ""  # why the replay ended before the last given step
 
     def counts(self, peer: str = "") -> dict[str, int]:
-        """How many contributions got each verdict, of one peer or of all."""
+        """Count the verdicts of one peer, or of all."""
         found = Counter(str(j.verdict) for (_, who), j in self.judgements.items() if not peer or who == peer)
         return dict(sorted(found.items()))
 
 
 class Auditor:
-    """Judges the contributions to one job. Asked again when more is known, it computes only what is new.
+    """Judges the contributions to one job. Repeated calls reuse earlier results.
 
     `vector` gives contributions and results by digest, each of the length of the parameters.
     """
@@ -137,7 +136,7 @@ class Auditor:
     def __init__(
         self, task: Task, samples: SampleSource, vector: Callable[[bytes], Vector], device: str = "cpu"
     ) -> None:
-        # Here, so that a validator that audits nothing never imports torch.
+        # Imported lazily, so that an idle validator does not load torch.
         from hydra_node.training.engine import calibration, compute, profiler
         from hydra_node.training.engine.state import TrainState
 
@@ -152,7 +151,7 @@ class Auditor:
         self._states: dict[bytes, tuple[int, IO[bytes]]] = {}  # by the digest of the preceding record
         weakref.finalize(self, _close, self._states)
         self._save(b"", TrainState.start(spec, self._model))
-        # What was found out, by the digest of the step's record: that fixes everything it follows from.
+        # Results are cached by record digest, which determines all their inputs.
         self._recomputed: dict[tuple[bytes, str, bytes], Judgement] = {}  # also by peer and audit seed
         self._false_sums: dict[bytes, tuple[str, ...]] = {}
         self._right_state: dict[bytes, bool] = {}
@@ -203,17 +202,17 @@ class Auditor:
         count = length(step.ranges.get(peer, ()))
         if shown is None or peer not in step.digests:
             return Judgement(Verdict.UNAVAILABLE, count)
-        # It signed for so many samples, so what cannot be right is a lie without any computing.
+        # A signed sample count that contradicts the plan needs no recomputation.
         if step.weights.get(peer) != count:
             return Judgement(Verdict.CONTRADICTED, count, float("inf"))
         if not shown.gradient_drawn(step.step, peer, self.spec.audit_rate):
-            # Who cannot show what a sum is checked with is not paid for it; it may have left before that was drawn.
+            # A missing input of a sum costs only itself, because another trainer's post draws it.
             lacks = not shown.here and shown.sums_drawn(step.step, self.spec.audit_rate)
             return Judgement(Verdict.UNAVAILABLE if lacks else Verdict.UNDRAWN, count)
         if not shown.here:
             return Judgement(Verdict.WITHHELD, count)
         if not self._right_state[step.digest]:
-            # Whoever took the swarm over gave the others a false state: for that one their gradients may be right.
+            # After a takeover with a false state, honest gradients differ from the replayed ones.
             return Judgement(Verdict.UNAVAILABLE, count)
         return self._recomputed[step.digest, peer, min(shown.seeds)]
 
@@ -299,7 +298,7 @@ class Auditor:
         return Judgement(Verdict(verdict), len(batch), error)
 
     def _check_sums(self, step: Step, shown: Mapping[tuple[int, str], Shown]) -> None:
-        """Sum a drawn step again, if all contributions are at hand."""
+        """Recompute a drawn step's sums if all its contributions are available."""
         held = [each for peer in step.contributors if (each := shown.get((step.step, peer))) is not None and each.here]
         if (
             step.digest in self._false_sums

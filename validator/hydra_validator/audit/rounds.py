@@ -1,4 +1,4 @@
-"""The settlement rounds of one training job, as chain and store show them: what was settled, and what each is worth."""
+"""A training job's settlement rounds, deadlines and rewards, derived from the chain."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _ROSTER_EVENTS = ("PeerBound", "TrainerJoined", "TrainerBanned")
 
 
 class Rounds:
-    """Reads only: whoever has the chain and the store finds the same."""
+    """A read-only view of one job, identical for all validators."""
 
     def __init__(self, watch: Watch, ipfs: IpfsClient, job_id: int) -> None:
         self._watch = watch
@@ -51,7 +51,7 @@ class Rounds:
         self.swarm = swarm_id(self._deployment.chain_id, self._registry, job_id)
 
     def posts(self) -> list[Event]:
-        """The segments that trainers posted, in chain order."""
+        """Return the `RecordPosted` events in chain order."""
         return self._watch.find("RecordPosted", "TrainingRegistry", jobId=self._job_id)
 
     def drawn_posts(self) -> list[Event]:
@@ -95,21 +95,21 @@ class Rounds:
         return min(latest, trained + int(grace + segment / self._speed(job, trained)))
 
     def ended(self) -> bool:
-        """Whether the last round is settled, and stands."""
+        """Return whether the last round is settled and has not been overturned."""
         return any(event.args["last"] for event in self.settled())
 
     def peers(self) -> dict[str, str]:
-        """All who ever joined, with their wallets."""
+        """Return the wallet of every peer that ever joined."""
         known = self._roster()
         return {str(peer): wallet for peer, wallet in [*known.trainers.items(), *known.banned.items()]}
 
     def ruling(self) -> Ruling:
-        """Who took over the job's swarm when it had lost its majority."""
+        """Return the takeovers recorded on chain."""
         ruled = arbiter_state(self._watch.all(*VERDICT_EVENTS), self._job_id)
         return Ruling(ruled.founder_peers(self._roster()))
 
     def seed(self, post: Event) -> bytes:
-        """What draws the contributions that are audited of a post. Raises NotDrawnYetError."""
+        """Return a post's audit seed. Raises NotDrawnYetError."""
         seed = self._seeds.get(post.block_hash)
         if seed is None:
             seed = block_after(self._watch.client.rpc, post.block)
@@ -120,7 +120,7 @@ class Rounds:
     async def settlement(
         self, job: Job, rounds: Sequence[Window], findings: Findings, *, before: Event | None = None
     ) -> Settlement:
-        """What the last of these rounds is worth; `before` is its settlement, if it has one already."""
+        """Compute the settlement of `rounds[-1]`. If it is already settled, pass that event as `before`."""
         window, trainers = rounds[-1], self._roster(before)
         stakes, money = self._watch.all(*_STAKE_EVENTS), self._watch.all(*_MONEY_EVENTS)
         paid_rounds = -(-job.spec.steps // job.spec.round_steps) + EXTRA_PAID_ROUNDS
@@ -130,7 +130,7 @@ class Rounds:
         fallen = overturned(self._watch.all(*_OUTCOME_EVENTS), self._job_id)
         wrong = [self._contradicted(each) | fallen.liars for each in rounds[:-1]]
         auditors = [_without(each, active_validators(stakes, n.cutoff)) for each, n in zip(wrong, rounds, strict=False)]
-        # A fee waits until its round is settled; the last one cannot, so it is for those who were never wrong.
+        # Fees are paid one round late. The last one cannot be, so it requires a clean record instead.
         auditors.append(_without(fallen.liars.union(*wrong), active_validators(stakes, window.cutoff)) if last else [])
         return settle(
             Terms(self._deployment.chain_id, self._job_id, job.terms.rate_per_sample, job.terms.audit_fee, reserved),
@@ -146,11 +146,11 @@ class Rounds:
         )
 
     def _contradicted(self, window: Window) -> set[str]:
-        """Who attested something else of a settled round: it has no fee."""
+        """Return the validators that forfeit a settled round's fee."""
         return contradicted(self._watch.all(*_OUTCOME_EVENTS), self._job_id, window.number)
 
     async def _previous(self, number: int) -> dict[str, int]:
-        """What was settled before round `number`, from the document behind the root on chain."""
+        """Return the cumulative rewards before round `number`, in wei by account."""
         if number == 0:
             return {}
         event = self.settled()[number - 1]
@@ -160,7 +160,7 @@ class Rounds:
         return {reward.account: reward.cumulative for reward in document.tree(event).rewards}
 
     def _roster(self, before: Event | None = None) -> Roster:
-        """Who trains and who is banned, now or `before` an event."""
+        """Return the roster now, or just `before` an event."""
         events = self._watch.all(*_ROSTER_EVENTS)
         if before is not None:
             events = [event for event in events if position(event) < position(before)]

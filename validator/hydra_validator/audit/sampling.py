@@ -1,8 +1,4 @@
-"""What is audited: each post is drawn by the block after it, which did not exist yet when it was sent.
-
-So nobody who computes or posts knows the draw, nobody gains by waiting, and auditors know at once what to fetch.
-Whoever posts a step twice is drawn by both seeds. Decision 0054 compares this with one draw for a round.
-"""
+"""Audit sampling, seeded by the block after each post so that trainers cannot predict it (decisions 0054, 0068)."""
 
 from __future__ import annotations
 
@@ -15,14 +11,11 @@ from hydra_node.training.config.deterrence import PERIOD_DRAWS
 
 
 class NotDrawnYetError(HydraError):
-    """The block that draws what is audited of a post does not exist yet."""
+    """The block that seeds a post's audit does not exist yet."""
 
 
 def drawn(seeds: Iterable[bytes], step: int, peer: str, rate: float, *, of: str = "gradient") -> bool:
-    """Whether what `peer` did in `step` is audited: its hash with one of the seeds falls below `rate`.
-
-    `of` tells the draws of gradients and of sums apart; those of a step are drawn together, for no peer.
-    """
+    """Return whether any seed selects this step and peer, each with probability `rate`. `of` is a domain separator."""
     return any(_uniform(seed, of, step, peer) < rate for seed in seeds)
 
 
@@ -38,7 +31,7 @@ def remaining_rate(rate: float, share: float) -> float:
 
 
 def block_after(rpc: Rpc, number: int) -> bytes:
-    """The hash of the block after this one. Raises NotDrawnYetError while there is none."""
+    """Return the hash of block `number + 1`. Raises NotDrawnYetError."""
     block = rpc.request("eth_getBlockByNumber", hex(number + 1), False)
     if block is None:
         raise NotDrawnYetError(f"there is no block after {number} yet", remedy="wait until the chain has made one")

@@ -1,8 +1,4 @@
-"""What a round settles: the cumulative rewards of trainers and auditors, and who cheated.
-
-Pure and deterministic: from what is on chain and in the store, every honest auditor computes the same root, total,
-cheats and last flag.
-"""
+"""Compute a round's cumulative rewards and bans. Deterministic, so that honest validators attest the same outcome."""
 
 from __future__ import annotations
 
@@ -24,7 +20,7 @@ MAX_MISSING = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """The terms of a training job that money depends on; wei."""
+    """The terms that determine rewards. Amounts are in wei."""
 
     chain_id: int
     job_id: int
@@ -58,7 +54,7 @@ class Work:
 
 @dataclass(frozen=True, slots=True)
 class Settlement:
-    """What an auditor attests, and the document behind it."""
+    """The outcome that a validator attests, and its document."""
 
     round_number: int
     tree: RewardTree
@@ -142,7 +138,7 @@ def settle(
 
 
 def _affordable(earned: Mapping[str, int], previous: Mapping[str, int], cap: int) -> dict[str, int]:
-    """What was earned, never below what was settled before, and within `cap` altogether."""
+    """Return cumulative rewards that are at least the previous ones and total at most `cap`."""
     accounts = sorted({*earned, *previous})
     rises = [max(0, earned.get(who, 0) - previous.get(who, 0)) for who in accounts]
     left = max(0, cap - sum(previous.values()))

@@ -1,4 +1,4 @@
-"""Rebuild the newest settlement of a job from chain and store: anybody may, without a stake or a wallet."""
+"""Recompute a job's latest settlement from public data, without a stake or a wallet."""
 
 from __future__ import annotations
 
@@ -28,10 +28,9 @@ class NothingSettledError(HydraError):
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """A settlement as it was attested and as it follows from chain and store; amounts in wei.
+    """An attested settlement and its recomputation, with amounts in wei.
 
-    `missing` counts what could not be fetched now: then a difference proves nothing. `document` is what should stand
-    behind the root.
+    `missing` counts evidence that has become unavailable since; if nonzero, a mismatch proves nothing.
     """
 
     round_number: int
@@ -50,7 +49,7 @@ class Comparison:
 
 
 async def verify(client: ChainClient, ipfs: IpfsClient, job_id: int, report: Report, device: str = "cpu") -> Comparison:
-    """Judge all that was posted until the newest settled round, and settle it again. Raises NothingSettledError."""
+    """Audit all settled rounds again and compare the outcome. Raises NothingSettledError."""
     watch = Watch(client, report)
     await asyncio.to_thread(client.history.refresh)
     watch.now = await asyncio.to_thread(chain_time, client.rpc)

@@ -1,4 +1,4 @@
-"""Which posted segments count in which settlement round: pure functions of the chain's events."""
+"""Pure functions of chain events: posting windows, fee eligibility and funding."""
 
 from __future__ import annotations
 
@@ -11,10 +11,7 @@ from hydra_node.chain.events.logs import Event
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """One settlement round: it opens with a post and closes `postSeconds` of chain time later.
-
-    Posts are RecordPosted events in chain order.
-    """
+    """A settlement round's `RecordPosted` events. `cutoff` is `postSeconds` of chain time after the first one."""
 
     number: int
     cutoff: int
@@ -22,10 +19,7 @@ class Window:
 
 
 def windows(posts: Iterable[Event], post_seconds: int) -> list[Window]:
-    """Cut a job's posts, given in chain order, into windows; the newest may still be open.
-
-    A post later than its neighbours' cutoff counts in the next window, which it opens.
-    """
+    """Group posts, given in chain order, into windows. The newest window may still be open."""
     found: list[Window] = []
     group: list[Event] = []
     for post in posts:
@@ -50,9 +44,9 @@ def due(found: Sequence[Window], number: int, now: int) -> list[Window]:
 
 
 def active_validators(events: Iterable[Event], until: int) -> list[str]:
-    """Who has active validator stake after the blocks up to chain time `until`: addresses in lower case, sorted.
+    """Return the sorted lowercase addresses with active validator stake at chain time `until`.
 
-    Read from the stake manager's events rather than asked of a node, because a node may have forgotten old state.
+    Uses events, because RPC nodes may have pruned old state.
     """
     active: dict[str, int] = {}
     thawing: dict[str, int] = {}
@@ -108,7 +102,7 @@ class Overturned:
 
 
 def overturned(events: Iterable[Event], job_id: int) -> Overturned:
-    """Reads it from the registry's events, in chain order."""
+    """Return the parties to a job's overturned settlements, given the registry's events in chain order."""
     attested: dict[str, bytes] = {}
     settled = b""
     backers: set[str] = set()
@@ -132,7 +126,7 @@ def overturned(events: Iterable[Event], job_id: int) -> Overturned:
 
 
 def funded(events: Iterable[Event], job_id: int, until: int) -> int:
-    """The wei a job may give out in all: deposited and not refunded up to chain time `until`."""
+    """Return a job's deposits minus refunds at chain time `until`, in wei."""
     total = 0
     for event in events:
         if event.contract != "JobEscrow" or event.timestamp > until or event.args.get("jobId") != job_id:

@@ -294,7 +294,7 @@ def test_a_swarm_of_strangers_is_refused() -> None:
     swarm = trained()
     material = empty(swarm, swarm.peers[:2])
     faults = material.add(swarm.segment(swarm.peers[0]).document).faults
-    assert len(faults) == 9 and "no trainers of the job" in faults[0]
+    assert len(faults) == 9 and "not trainers of the job" in faults[0]
 
 
 def test_a_trainer_alone_cannot_outvote_the_swarm() -> None:
