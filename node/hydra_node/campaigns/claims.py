@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import NO_ROOT, InvalidRewardsError, RewardTree, claim_when_active
-from hydra_node.jobs.settlements import backed_cids, settled_rounds
+from hydra_node.settlements import backed_cids, settled_rounds
 from hydra_node.storage.errors import StorageError
 from hydra_node.storage.ipld.cid import Cid
 

@@ -27,7 +27,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.datasets import dataset, items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.jobs.settlements import wait_until_final
+from hydra_node.settlements import wait_until_final
 from hydra_node.storage.ipld.cid import Cid
 
 Reporter = Callable[[str, str, dict[str, Any]], None]

@@ -183,7 +183,7 @@ def show(
 
 def _pay(client: ChainClient, ipfs: IpfsClient, number: int) -> list[dict[str, object]]:
     """Return each trainer's pay in the latest settlement, with the reasons for unpaid work."""
-    from hydra_node.jobs import settlements
+    from hydra_node import settlements
 
     if not (rounds := settlements.settled_rounds(client.history, number)):
         return []

@@ -4,10 +4,10 @@ import asyncio
 import logging
 from collections import Counter
 
+from hydra_node import settlements
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
 from hydra_node.errors import HydraError
-from hydra_node.jobs import settlements
 from hydra_node.storage.errors import StorageError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from hydra_node import settlements
 from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.contracts.client import ChainClient
@@ -13,7 +14,7 @@ from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import claim_when_active
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.jobs import registration, settlements
+from hydra_node.jobs import registration
 from hydra_node.jobs.job import Job, input_bytes, load, load_spec
 from hydra_node.jobs.planning.estimate import check_disk
 from hydra_node.logs import bind_context

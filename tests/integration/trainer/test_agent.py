@@ -9,6 +9,7 @@ import pytest
 from hydra_node.chain.enums import Role
 from hydra_node.jobs.final_checkpoint import final_checkpoint
 from hydra_node.jobs.job import load
+from hydra_node.storage.blockstore import tags
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.engine.evaluate import read_checkpoint
@@ -83,6 +84,7 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
             done = await trainer.wait_for(is_("done"))
             assert (done["steps"], done["claimed"]) == (40, wei)
             assert await trainer.end() == 0
+        assert not any(tags.read(world.store(A), pin)[0] for pin in world.store(A).pins()), "evidence was not deleted"
 
 
 async def test_killed_trainer_rejoins_and_posts_its_backlog(tmp_path: Path) -> None:

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
+from hydra_node import settlements
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.host import Host
-from hydra_node.jobs import settlements
 from hydra_node.jobs.job import load, swarm_id
 from hydra_node.p2p.identity import Identity
 from hydra_node.storage import errors

@@ -33,9 +33,9 @@ class StubTrainer(Trainer):
         self.begun = asyncio.Event()
         self.handed_over = False
 
-    async def _train(self, job: Any) -> tuple[int, bool]:
+    async def _train(self, job: Any) -> int:
         if self.handed_over:
-            return 7, False
+            return 7
         try:
             self.begun.set()
             await asyncio.Event().wait()
@@ -60,4 +60,4 @@ async def test_trainer_pauses_and_resumes() -> None:
         assert trainer.handed_over
         owner.forbidden.clear()
         owner.allowed.set()
-        assert await ended == (7, False)
+        assert await ended == 7

@@ -18,8 +18,8 @@ from hydra_node.chain.contracts.base import NoWalletError
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.host import Host
 from hydra_node.jobs.job import Job, end_events, load
-from hydra_node.jobs.settlements import is_final
 from hydra_node.logs import bind_context
+from hydra_node.settlements import is_final
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.audit.evidence import Evidence

@@ -6,11 +6,11 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
+from hydra_node import settlements
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import NO_ROOT
 from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.tensor.vectors import DTYPE
-from hydra_node.jobs import settlements
 from hydra_node.jobs.admission import Roster, roster
 from hydra_node.jobs.job import Job, swarm_id
 from hydra_node.jobs.rulings import EVENTS as VERDICT_EVENTS

@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from hydra_node import settlements
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
-from hydra_node.jobs import settlements
 from hydra_node.jobs.job import load
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.audit.evidence import Evidence

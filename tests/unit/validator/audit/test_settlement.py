@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import RewardTree
-from hydra_node.jobs.settlements import SettlementDocument
+from hydra_node.settlements import SettlementDocument
 from hydra_node.storage.ipld import dag
 from hydra_validator.audit.settlement import Settlement, Terms, Work, settle
 from hydra_validator.audit.windows import (
