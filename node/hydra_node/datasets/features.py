@@ -101,7 +101,8 @@ def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:
         if normalize:
             return np.array([np.atleast_3d(each).transpose(2, 0, 1) for each in pixels], np.float32) / 255
         return np.array(pixels)
-    return (np.array(values, np.float64 if column.kind == "number" else np.float32) - mean) / scale
+    array: NDArray[np.floating] = np.array(values, "f8" if column.kind == "number" else "f4")
+    return (array - mean) / scale
 
 
 def _pad(column: Column, texts: list[bytes]) -> NDArray[np.uint8]:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import numpy as np
 import pi_heif
 from numpy.typing import NDArray
-from PIL import Image, ImageOps
+from PIL import Image, ImageOps, UnidentifiedImageError
 
 from hydra_node.datasets.errors import InvalidDataError
 
@@ -33,7 +33,7 @@ def decode(data: bytes) -> Image.Image:
         if image.has_transparency_data:
             image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
         return image.convert("RGB")
-    except Image.UnidentifiedImageError as error:
+    except UnidentifiedImageError as error:
         raise InvalidDataError("not an image", expected=", ".join(_FORMATS)) from error
     except MemoryError:
         raise
