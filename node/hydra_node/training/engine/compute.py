@@ -75,6 +75,11 @@ class FlatModel:
 
     def gradient(self, samples: Samples) -> Gradient:
         """Return the mean cross-entropy gradient, accumulated over micro-batches; zero if `samples` is empty."""
+        vector, loss = self.backward(samples)
+        return Gradient(vector.copy(), loss)
+
+    def backward(self, samples: Samples) -> Gradient:
+        """Like `gradient`, but the next computation may overwrite the returned vector."""
         self._gradient.zero_()
         self.task.set_training(self.module)
         total = 0.0
@@ -82,7 +87,7 @@ class FlatModel:
             loss = self.loss(batch).total / (len(samples) * self.task.targets_per_sample)
             torch.autograd.backward(loss)
             total += float(loss.detach())
-        return Gradient(np.array(self._gradient.cpu().numpy()), total)
+        return Gradient(self._gradient.cpu().numpy(), total)
 
     def loss(self, batch: Samples) -> Loss:
         """Run the forward pass on one micro-batch, in the module's current mode."""

@@ -16,7 +16,8 @@ from hydra_node.training.tasks.base import Task
 
 MEASURE_SECONDS = 0.5
 CPU_ACTIVATION_BYTES = 1 << 29  # larger micro-batches are no faster on a CPU
-VECTORS = 6  # model-sized buffers alive during a step: optimizer state, contribution, shards, result
+# Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2
+VECTORS = 10
 
 
 class InsufficientMemoryError(HydraError):

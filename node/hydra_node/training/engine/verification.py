@@ -10,6 +10,7 @@ import hashlib
 import itertools
 import math
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
@@ -76,12 +77,16 @@ class Reference:
         double.load(model.vector())
         double.micro_batch_size = model.micro_batch_size
         self.gradient = _gradient(double, batch, 0)
-        self._probes = probe(double, batch, self.gradient, seed, PERTURBATION[model.task.spec.precision])
+        self._probe = partial(probe, double, batch, seed=seed, size=PERTURBATION[model.task.spec.precision])
+        self._probes: Iterator[float] | None = None
         self._changes: list[float] = []
 
     def sensitivity(self, probes: int = PROBES) -> float:
         """Return the largest relative change of the gradient in the first `probes` probes, computed on demand."""
         while len(self._changes) < probes:
+            if self._probes is None:
+                self.gradient = self.gradient.copy()  # probes overwrite the model's buffer
+                self._probes = self._probe(self.gradient)
             self._changes.append(next(self._probes))
         return max(self._changes[:probes], default=0.0)
 
@@ -146,7 +151,7 @@ def _gradient(model: FlatModel, batch: Samples, sign: int) -> Array:
     model.micro_batch_size = max(1, min(size, len(batch)) // 2)
     try:
         with _ProbeMode(next(model.module.parameters()).dtype, sign):
-            return model.gradient(batch).vector
+            return model.backward(batch).vector
     finally:
         model.micro_batch_size = size
 
