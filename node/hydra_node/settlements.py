@@ -61,6 +61,7 @@ REASONS = {
     "unposted": ("they were not posted on chain", _STAY_ONLINE),
     "missing": ("validators could not fetch the evidence", _STAY_ONLINE),
     "unverified": ("the audit could not confirm them", "no stake is at risk; check the device or use --device cpu"),
+    "capped": ("too many audits of this machine were inconclusive", "no stake is lost; next time try --device cpu"),
     "banned": ("a ban voids unsettled work", "to check or appeal, see: hydra-validator verify --help"),
     "unfunded": ("the job's escrow is exhausted", "ask the sponsor to top it up"),
 }

@@ -100,6 +100,8 @@ class Trainer:
         self._on_step = on_step
         self._history = client.history
         self._banned = False
+        self._capped = asyncio.Event()
+        self._steps = 0
         self._explained: Event | None = None
         self._retry_at: dict[int, float] = {}
         self._samples_per_s = float("inf")
@@ -219,23 +221,27 @@ class Trainer:
         self._report("benchmark", text, fields)
 
     async def _train_when_allowed(self, job: Job) -> int:
-        """Train while the machine is available, leaving the swarm during pauses."""
+        """Train while the machine is available, leaving the swarm during pauses and once work is no longer paid."""
         availability = self._options.availability
-        while True:
+        while not self._capped.is_set():
             if reason := availability.current_pause_reason():
                 self._report("paused", f"paused: {reason}", {"reason": reason})
                 await availability.until(allowed=True)
                 self._report("resumed", "resumed", {})
             training = asyncio.create_task(self._train(job), name="train")
             paused = asyncio.create_task(availability.until(allowed=False), name="availability")
+            tasks = [training, paused, asyncio.create_task(self._capped.wait(), name="capped")]
             try:
-                await asyncio.wait([training, paused], return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             finally:
-                paused.cancel()
-                training.cancel()
-                await asyncio.wait([training, paused])
+                for task in tasks:
+                    task.cancel()
+                await asyncio.wait(tasks)
             if not training.cancelled():
                 return training.result()
+        reason, remedy = settlements.REASONS["capped"]
+        self._report("capped", f"left job {job.job_id}: {reason} ({remedy})", {"job": job.job_id})
+        return self._steps
 
     def _folder(self, job_id: int) -> Path:
         return self._options.folder / f"job-{job_id}"
@@ -251,10 +257,15 @@ class Trainer:
             worker=options.worker,
             samples_per_s=self._samples_per_s,
             report=self._report,
-            on_step=self._on_step,
+            on_step=self._observe,
         )
         with session:
             return await session.run()
+
+    def _observe(self, step: StepReport) -> None:
+        self._steps = step.step + 1
+        if self._on_step is not None:
+            self._on_step(step)
 
     async def _follow_settlements(self, job_id: int) -> None:
         """Explain each new settlement and delete the contributions that it shows to be undrawn, until canceled."""
@@ -267,6 +278,8 @@ class Trainer:
             try:
                 await self._explain(latest[0])
                 await asyncio.to_thread(self._discard_undrawn, job_id, latest[0])
+                if await asyncio.to_thread(self._is_capped, latest[0]):
+                    self._capped.set()
             except (HydraError, OSError) as error:
                 self._report("settlement_unavailable", f"job {job_id}: {error}", {"job": job_id})
             seen = latest
@@ -275,6 +288,10 @@ class Trainer:
         backed = settlements.documents(self._history, self._host.ipfs, settled)
         if undrawn := settlements.majority(backed, lambda document: document.statement(self._client.address).undrawn):
             discard_evidence(self._host.store, job_id, undrawn)
+
+    def _is_capped(self, settled: Event) -> bool | None:
+        backed = settlements.documents(self._history, self._host.ipfs, settled)
+        return settlements.majority(backed, lambda each: "capped" in each.statement(self._client.address).unpaid)
 
     async def _explain(self, settled: Event) -> settlements.SettlementDocument:
         job_id, number, last = (settled.args[name] for name in ("jobId", "round", "last"))

@@ -192,3 +192,16 @@ async def test_final_model_survives_a_crash_before_posting(tmp_path: Path) -> No
         await trainer.end()
         await (await world.train(A, job=job)).wait_for(is_("awaiting_settlement"))
         assert str(await final_checkpoint(world.client(0), world.host.ipfs, job)) == model
+
+
+async def test_a_trainer_over_the_inconclusive_cap_is_told_leaves_and_claims(tmp_path: Path) -> None:
+    async with World.start(tmp_path) as world:
+        job, (stays, leaves) = await begin(world, 100_000, A, B)
+        await leaves.wait_for(at(2))
+        statements = [{"account": wallet(B).address.lower(), "unpaid": {"capped": 30}}]
+        await asyncio.to_thread(world.settle, job, {B: HYDRA}, last=False, trainers=statements)
+        await leaves.wait_for(is_("capped"))
+        await stays.wait_for(at(leaves.steps()[-1]["step"] + 5))
+        await asyncio.to_thread(world.settle, job, {B: HYDRA}, trainers=statements)
+        assert (await leaves.wait_for(is_("claimed")))["amount_wei"] == HYDRA
+        assert await leaves.end() == 0

@@ -192,11 +192,13 @@ class World:
         client.training.open_training(job, terms)
         return job
 
-    def settle(self, job: int, paid: dict[int, int], *, cheats: tuple[int, ...] = (), last: bool = True) -> None:
-        """Attest the accounts' rewards as the only validator (blocking)."""
+    def settle(
+        self, job: int, paid: dict[int, int], *, cheats: tuple[int, ...] = (), last: bool = True, **fields: Any
+    ) -> None:
+        """Attest the accounts' rewards as the only validator (blocking), adding `fields` to the document."""
         client = self.client(VALIDATOR)
         tree = RewardTree(job, [Reward(wallet(who).address.lower(), wei, bytes(32)) for who, wei in paid.items()])
-        cid = self.host.ipfs.put_node({"leaves": tree.leaves()})
+        cid = self.host.ipfs.put_node({"leaves": tree.leaves(), **fields})
         number = client.training.settled_rounds(job)
         named = [wallet(who).address for who in cheats]
         client.training.attest(job, number, tree.root, tree.total, named, last, str(cid))

@@ -20,7 +20,7 @@ from hydra_node.training.config.spec import parameter_count
 from hydra_validator.audit.downloads import Downloads
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.findings import Findings
-from hydra_validator.audit.replay import PAID
+from hydra_validator.audit.replay import PAID, Verdict
 from hydra_validator.audit.sampling import block_after
 from hydra_validator.audit.settlement import Settlement, Terms, Work, settle
 from hydra_validator.audit.spool import Spool
@@ -183,7 +183,7 @@ def work_of(findings: Findings, trainers: Roster) -> list[Work]:
     for key in {**judgements, **findings.held}:
         status, count = findings.held.get(key) or ("credited", judgements[key].samples)
         if status in {"credited", "pending"} and judgements[key].verdict not in PAID:
-            status = "unverified"
+            status = "capped" if judgements[key].verdict is Verdict.CAPPED else "unverified"
         if count:
             samples[key[1]].setdefault(status, {})[key[0]] = count
     return [

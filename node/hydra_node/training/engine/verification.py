@@ -24,7 +24,7 @@ from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.optim.optimizers import Vector
 
-# Largest relative change of a weight in a probe. In fp32 its effect is about 20 times that of rounding.
+# Largest relative change of a weight in a probe. In fp32 its effect is about 40 times that of rounding.
 PERTURBATION = {"fp32": 2.0**-16, "bf16": 2.0**-7}
 PROBES = 8  # a pair misses a ReLU flip with a probability of a few percent, so four pairs almost never do
 ACCEPT_MARGIN, REJECT_MARGIN = 2, 4  # multiples of the sensitivity that are added to the thresholds

@@ -12,6 +12,8 @@ import pytest
 from hydra_node.collective.protocol import record
 from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.tensor import sharding
+from hydra_node.jobs.admission import Roster
+from hydra_node.p2p.identity import PeerId
 from hydra_node.testing.adversaries.gradients import Adversary
 from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.data.samples import Samples
@@ -19,8 +21,9 @@ from hydra_node.training.engine import compute, verification
 from hydra_node.training.journal.journal import JournalEntry
 from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.certified_log import CertifiedLog, Promise
-from hydra_validator.audit.findings import left_out
+from hydra_validator.audit.findings import find, left_out
 from hydra_validator.audit.replay import MAX_INCONCLUSIVE, PAID, Auditor, Replay, Verdict
+from hydra_validator.audit.rounds import work_of
 from hydra_validator.audit.sampling import drawn
 from hydra_validator.audit.spool import Spool
 from tests.support.validator.training_round import SWARM, Posted, Swarm, Vector, identities, samples, spec
@@ -108,6 +111,14 @@ def test_inconclusive_work_is_paid_up_to_a_cap_and_never_slashed(rate: float) ->
 def test_a_capped_trainer_is_still_slashed_for_a_false_gradient() -> None:
     swarm = trained(spoil=lambda step, _, vector: vector * np.float32(1.0009 if step < 7 else -1))
     assert audit(swarm, posted(swarm)).counts(swarm.peers[0]) == {"inconclusive": 3, "capped": 4, "contradicted": 1}
+
+
+def test_the_settlement_names_capped_work_and_no_offense() -> None:
+    swarm = trained(spoil=lambda _step, _peer, vector: vector * np.float32(1.0009))
+    material, peer = posted(swarm), swarm.peers[0]
+    found = find(Auditor(load_task(swarm.job), DATA, material.spool.get), material, promises(swarm))
+    [work] = work_of(found, Roster({PeerId(peer): "0xa"}, {}))
+    assert (work.unpaid, work.offence) == ({"capped": 5 * 4}, "")
 
 
 def test_a_late_conviction_gives_the_same_result_as_an_early_one() -> None:
