@@ -3,8 +3,8 @@
     python -m benchmarks.finetune --model MODEL --data PATH [--json OUT] [--minutes 15] [options of job create]
 
 The job runs through the command line on a private devnet: three honest trainers, of which one is killed and restarted,
-a cheating trainer and two validators, with mixed CPU kernels. The cheat negates its gradients in a short final round,
-when the learning rate is nearly zero, so this measures its detection and not the damage that it could do earlier.
+a cheating trainer and two validators, with mixed CPU kernels. The cheat inflates its gradients by 30% until it is
+banned. That hardly changes the result, so this measures detection and not the damage that other attacks could do.
 
 `plain` starts from the same weights and trains on the same rows in each step. `start`, `plain` and `hydra` (the
 exported folder) are evaluated by the same code on the same held-out rows. `paid_fraction` is the payment on chain over
@@ -32,7 +32,7 @@ from benchmarks.support.plain_finetune import PlainModel
 from hydra_node import allocator
 from hydra_node.console import session
 from hydra_node.demo import finetune_job, workspace
-from hydra_node.demo.cluster import Cluster, Node, Outcome
+from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
 from hydra_node.demo.finetune import progress
 from hydra_node.demo.finetune_job import JobData
 from hydra_node.demo.participants import HYDRA
@@ -41,12 +41,13 @@ from hydra_node.errors import HydraError
 from hydra_node.training.tasks.registry import load_task
 
 KERNELS = "ATEN_CPU_CAPABILITY"
-KILLED, CHEAT = Node("killed", env={KERNELS: "avx2"}), Node("cheat")
+KILLED, CHEAT = Node("killed", env={KERNELS: "avx2"}), Node("cheat", ("--adversary", "inflate@0"))
 HONEST = (Node("trainer-a"), Node("trainer-b", env={KERNELS: "default"}), KILLED)
 VALIDATORS = (Node("validator-a"), Node("validator-b", env={KERNELS: "avx2"}))
 TRAINING_SHARE = 0.25  # of the total time; the rest is startup, audits, the baseline and evaluation
-CHEATING_STEPS = 3
-UNITS = {"loss": "nats", "slashed": "HYDRA", "time": "s"}
+ROUNDS = 6
+RESTART_SECONDS = 120
+UNITS = {"loss": "nats", "slashed": "HYDRA", "paid": "HYDRA", "time": "s"}
 
 
 class Report:
@@ -67,21 +68,18 @@ class Report:
         result.write(self.path, "finetune", self.rows, packages, checks=self.checks, **self.details)
 
 
-def rounds(steps: int) -> tuple[int, int]:
-    """Return the steps per round and the cheat's first step. It forges a whole round, so that any draw catches it."""
-    length = max(math.ceil(steps / 3), (steps - CHEATING_STEPS) // 2)
-    return length, (steps - 1) // length * length
-
-
 async def run_job(folder: Path, options: Sequence[str], minutes: float, report: Report) -> JobData:
     listener = partial(progress, report.note)
     async with Cluster.start(folder, [*HONEST, CHEAT], VALIDATORS, listener, cleanup=True) as cluster:
         schedule, options = await finetune_job.fit_job(cluster, options, 60 * minutes * TRAINING_SHARE)
-        round_steps, cheat_from = rounds(schedule.steps)
-        report.note(f"{schedule}; the cheat starts at step {cheat_from}")
-        cluster.trainers = [*HONEST, replace(CHEAT, arguments=("--adversary", f"sign-flip@{cheat_from}"))]
+        report.note(str(schedule))
+        if SPONSOR in cluster.supervisor.participants:
+            # A job on little data would end before the killed trainer is back.
+            speed = (await cluster.event(SPONSOR, "plan"))["samples_per_s"] * (len(HONEST) - 1)
+            limit = f"--cpu-limit={min(1, max(0.05, schedule.steps * schedule.batch / speed / RESTART_SECONDS)):.2f}"
+            cluster.trainers = [replace(node, arguments=(*node.arguments, limit)) for node in cluster.trainers]
         started = time.monotonic()
-        await cluster.open_job("--round-steps", str(round_steps), *options)
+        await cluster.open_job("--round-steps", str(math.ceil(schedule.steps / ROUNDS)), *options)
         await cluster.until(lambda: (cluster[KILLED.name].last("step") or {}).get("credited"), "a first contribution")
         report.note("killing and restarting a trainer")
         await cluster.kill_and_restart(KILLED.name)
@@ -111,7 +109,7 @@ def add_payments(outcome: Outcome, killed: str, report: Report) -> None:
     paid = sum(each.paid for each in honest) / sum(each.owed for each in honest)
     samples = sum(each.samples for each in outcome.accounts.values())
     report.add("hydra", paid_fraction=paid, slashed=slashed / HYDRA, samples=samples, steps_after_restart=returned)
-    report.add("cheat", caught=int(cheat.slashed > 0), slashed=cheat.slashed / HYDRA)
+    report.add("cheat", caught=int(cheat.slashed > 0), slashed=cheat.slashed / HYDRA, paid=cheat.paid / HYDRA)
 
 
 def initial_adapters(folder: Path, data: JobData) -> dict[str, torch.Tensor]:

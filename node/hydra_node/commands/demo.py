@@ -76,7 +76,7 @@ def demo_finetune(
 ) -> None:
     """Fine-tune a pretrained model as a paid job on this machine.
 
-    Starts a private chain, two trainers and a validator, trains for about a minute, and shows the model's outputs
+    Starts a private chain, two trainers and a validator, runs a short job, and shows the model's outputs
     before and after. Other options are passed to job create. Exits with status 1 unless all work is paid.
 
     Example: hydra-node demo-finetune --model facebook/dinov2-small --data photos/

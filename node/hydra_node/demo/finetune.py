@@ -21,7 +21,7 @@ from hydra_node.demo.finetune_job import JobData
 from hydra_node.devnet.supervisor import Event
 from hydra_node.jobs.planning.options import Note
 
-TRAINING_SECONDS = 40
+TRAINING_SECONDS = 30
 OPENINGS = ("", "hello, ", "please help, ", "quick question: ", "good morning, ")
 PRODUCTS = ("lamp", "jacket", "phone", "order", "kettle", "desk")
 INTENTS = {
@@ -84,7 +84,7 @@ def progress(note: Note, name: str, event: Event) -> None:
     """Pass the events that show a job's progress to `note`."""
     kind = event.get("event", "")
     if kind == "step" and name == "trainer-a" and event["step"] % 5 == 0:
-        note(f"step {event['step']}: loss {event['loss']}, {event['contributors']} trainers")
+        note(f"step {event['step']}: loss {event['loss'] or '-'}, {event['contributors']} trainers")
     elif kind in {"job_created", "joined", "trained", "audited", "claimed"} or (name, kind) == (SPONSOR, "note"):
         note(f"{name}: {event.get('message', kind.replace('_', ' '))}")
 

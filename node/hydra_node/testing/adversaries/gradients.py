@@ -83,6 +83,7 @@ def _drift(inputs: StepInputs) -> Gradient:
 ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
     "sign-flip": _scaled(-1.0),
     "scale": _scaled(100.0),
+    "inflate": _scaled(1.3),  # too little to be clipped
     "random": _random,
     "stale": lambda inputs: inputs.compute(inputs.stale_parameters, inputs.samples),
     "label-flip": _label_flip,
