@@ -44,7 +44,8 @@ KERNELS = "ATEN_CPU_CAPABILITY"
 KILLED, CHEAT = Node("killed", env={KERNELS: "avx2"}), Node("cheat", ("--adversary", "inflate@0"))
 HONEST = (Node("trainer-a"), Node("trainer-b", env={KERNELS: "default"}), KILLED)
 VALIDATORS = (Node("validator-a"), Node("validator-b", env={KERNELS: "avx2"}))
-TRAINING_SHARE = 0.25  # of the total time; the rest is startup, audits, the baseline and evaluation
+WORK_SHARE = 0.75  # of the total time; the rest is startup and settlement
+PASSES = 3  # over each sample: the job, the baseline, and about one for audits and evaluation
 ROUNDS = 6
 RESTART_SECONDS = 120
 UNITS = {"loss": "nats", "slashed": "HYDRA", "paid": "HYDRA", "time": "s"}
@@ -71,7 +72,8 @@ class Report:
 async def run_job(folder: Path, options: Sequence[str], minutes: float, report: Report) -> JobData:
     listener = partial(progress, report.note)
     async with Cluster.start(folder, [*HONEST, CHEAT], VALIDATORS, listener, cleanup=True) as cluster:
-        schedule, options = await finetune_job.fit_job(cluster, options, 60 * minutes * TRAINING_SHARE)
+        cluster.stall_seconds = max(cluster.stall_seconds, 60 * minutes)
+        schedule, options = await finetune_job.fit_job(cluster, options, 60 * minutes * WORK_SHARE, PASSES)
         report.note(str(schedule))
         if SPONSOR in cluster.supervisor.participants:
             # A job on little data would end before the killed trainer is back.

@@ -82,9 +82,11 @@ class PlainModel:
         head = [] if rank and self.generative else [each for each in model.parameters() if each not in backbone]
         if rank:
             linear = {name: each for name, each in model.named_modules() if isinstance(each, torch.nn.Linear | Conv1D)}
-            targets = [name for name, layer in linear.items() if layer.weight in backbone]
+            output = model.get_output_embeddings()
+            transposed = any(isinstance(layer, Conv1D) for layer in linear.values())
+            targets = [name for name, layer in linear.items() if layer.weight in backbone and layer is not output]
             self.model = peft.get_peft_model(
-                model, peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=targets)
+                model, peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=targets, fan_in_fan_out=transposed)
             )
             unexpected = self.model.load_state_dict(adapters, strict=False).unexpected_keys
             assert not unexpected, unexpected

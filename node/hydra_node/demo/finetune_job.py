@@ -29,7 +29,8 @@ from hydra_node.training.data.samples import Samples
 ModelKind = Literal["encoder", "decoder", "vision"]
 
 MIN_STEPS, MAX_STEPS, MAX_EPOCHS = 8, 60, 4
-PARAMETERS_PER_SECOND = 20e6  # that one process exchanges, hashes, stores and updates
+PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
+DISK_BYTES_PER_PARAMETER = 10  # per process and step, while audits lag behind training
 _ANY_IMAGE_SIZE = ("dinov", "resnet", "convnext", "regnet", "mobilenet")
 
 
@@ -73,8 +74,10 @@ def model_options(model: str, given: Sequence[str], note: Note, *, full: bool) -
     return kind, [*options, *given]
 
 
-async def fit_job(cluster: Cluster, options: Sequence[str], seconds: float) -> tuple[Schedule, list[str]]:
-    """Complete `job create` options, using a dry run, so that training alone takes about `seconds`."""
+async def fit_job(
+    cluster: Cluster, options: Sequence[str], seconds: float, passes: int = 1
+) -> tuple[Schedule, list[str]]:
+    """Complete `job create` options, using a dry run, so that `passes` over its samples take about `seconds`."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     for name, kind in (("--steps", int), ("--batch", int), ("--epochs", float), ("--validation-split", float)):
         parser.add_argument(name, type=kind)
@@ -82,18 +85,19 @@ async def fit_job(cluster: Cluster, options: Sequence[str], seconds: float) -> t
     schedule = Schedule(given.steps, given.batch, given.validation_split)
     if not all(schedule):
         await cluster.command("job", "create", *rest, "--audit-rate", "0", "--dry-run")
-        schedule = _schedule(cluster, await cluster.event(SPONSOR, "plan"), given, seconds)
+        schedule = _schedule(cluster, await cluster.event(SPONSOR, "plan"), given, seconds, passes)
     return schedule, [*rest, *(f"--{name.replace('_', '-')}={value}" for name, value in schedule._asdict().items())]
 
 
-def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds: float) -> Schedule:
+def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds: float, passes: int) -> Schedule:
     trainers, rows = len(cluster.trainers), plan["train_samples"] + plan["validation_samples"]
     budget = seconds * min(trainers, os.cpu_count() or 1)
-    # Every process handles and stores a vector per step. This may take 40% of the time and a third of the free disk.
+    # Every process handles and stores a vector per step. This may take half of the time and 60% of the free disk.
     elements = plan["spec"]["model"]["size"] * (trainers + len(cluster.validators))
     step_cost, min_batch = elements / PARAMETERS_PER_SECOND, 2 * trainers
-    limit = min(MAX_STEPS, 0.4 * budget / step_cost, shutil.disk_usage(cluster.folder).free / 3 / (4 * elements))
-    samples = min((budget - limit * step_cost) * plan["samples_per_s"], MAX_EPOCHS * rows)
+    disk_steps = 0.6 * shutil.disk_usage(cluster.folder).free / (DISK_BYTES_PER_PARAMETER * elements)
+    limit = min(MAX_STEPS, 0.5 * budget / step_cost, disk_steps)
+    samples = min((budget - limit * step_cost) * plan["samples_per_s"] / passes, MAX_EPOCHS * rows)
     split = given.validation_split or min(0.2, max(16, samples / 6) / rows)
     if given.epochs:
         samples = given.epochs * rows * (1 - split)

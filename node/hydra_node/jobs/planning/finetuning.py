@@ -66,7 +66,9 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     rows = held_out + rows_needed(options, defaults, len(data) - held_out)
     prepared = _preprocess(ipfs, data, rows, preprocessor, seed=options.seed, note=note)
     if rows < len(data):
-        held_out, options = held_out * len(prepared) // rows, replace(options, epochs=1)
+        # A few long documents may give many samples, although the split is less than one of them.
+        share = held_out or (options.validation_split or 0) * len(data)
+        held_out, options = int(share * len(prepared) // rows), replace(options, epochs=1)
     else:
         held_out = validation_size(options, defaults, len(prepared))
 

@@ -117,14 +117,12 @@ def measure(model: FlatModel, spec: TrainingSpec, samples: SampleSource) -> Prof
     """Measure single-threaded throughput with doubling batch sizes. Blocks for half a second or a few batches."""
     single_threaded()
     model.gradient(samples.draw_first(spec, 1))  # warmup: the first call includes torch's lazy initialization
-    count, busy = 1, 0.0
+    count, enough = 1, max(4, min(16, model.micro_batch_size))  # several, because samples differ in length
     while True:
         batch = samples.draw_first(spec, count)
         started = time.perf_counter()
         model.gradient(batch)
         busy = time.perf_counter() - started
-        if (busy >= MEASURE_SECONDS / 2 and count >= min(16, model.micro_batch_size)) or count >= min(
-            len(samples), spec.global_batch
-        ):
+        if (busy >= MEASURE_SECONDS / 2 and count >= enough) or count >= min(len(samples), spec.global_batch):
             return Profile(count / max(busy, 1e-9), model.micro_batch_size)
         count = min(2 * count, len(samples), spec.global_batch)

@@ -1,0 +1,54 @@
+"""The benchmark's independent baseline sees the same tokens, targets and trainable parameters as a job."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from hydra_node.console.dataset_source import offline_ipfs
+from hydra_node.console.node_options import NodeOptions
+from hydra_node.datasets import local
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.jobs.job import open_samples, open_task
+from hydra_node.jobs.planning import planner
+from hydra_node.jobs.planning.options import TrainingOptions
+from hydra_node.storage.ipld.cid import Cid
+
+TURNS = [{"role": "user", "content": "hi"}, {"role": "assistant", "content": "hello"}]
+ROWS = {
+    "a few long documents": [{"text": f"document {n} " * 200} for n in range(9)],
+    "completions": [{"prompt": f"twice {n}?", "completion": f"it is {2 * n}"} for n in range(30)],
+    "conversations": [{"messages": TURNS * (1 + n % 2)} for n in range(30)],
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ROWS)
+def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
+    import tokenizers
+    import transformers
+
+    from benchmarks.finetune import initial_adapters
+    from benchmarks.support.plain_finetune import PlainModel
+    from hydra_node.demo.cluster import Outcome
+    from hydra_node.demo.finetune_job import _read_data
+
+    base, initial, file = tmp_path / "base", tmp_path / "initial", tmp_path / "rows.jsonl"
+    vocabulary = {token: n for n, token in enumerate(sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet()))}
+    transformers.GPT2Tokenizer(vocab=vocabulary, merges=[]).save_pretrained(base)
+    config = transformers.AutoConfig.for_model("gpt2", vocab_size=257, n_embd=8, n_layer=1, n_head=1)
+    transformers.AutoModelForCausalLM.from_config(config).save_pretrained(base)
+    file.write_text("\n".join(map(json.dumps, ROWS[kind])))
+    options = TrainingOptions(lora=2, steps=1, batch=2, max_length=64, validation_split=0.1)
+    with offline_ipfs(NodeOptions("", data_dir=tmp_path)) as ipfs:
+        source = local.create(ipfs, str(file), ReadOptions(), license_name="none", report=print)
+        spec = planner.draft(ipfs, str(base), source, options, print)
+        ipfs.get(Cid.parse(spec.weights), initial, 1 << 20)
+        data = _read_data(ipfs, spec, Outcome(1, [], {}))
+        _, held_out = open_samples(ipfs, open_task(ipfs, spec)).split(spec)
+        plain = PlainModel(initial, data)
+        for row, sample in zip(data.held_out, held_out.batches(1), strict=True):
+            expected = {"input_ids": sample.features[0, 0].tolist(), "labels": sample.labels[0].tolist()}
+            assert plain._language_example(*row) == expected
+    plain.train(initial_adapters(initial, data), print)
+    assert sum(each.numel() for each in plain.model.parameters() if each.requires_grad) == plain.settings.size
