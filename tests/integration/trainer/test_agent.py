@@ -74,7 +74,7 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
         assert len(models) == 1
         model = await asyncio.to_thread(world.host.ipfs.cat, Cid.parse(models.pop()))
         loaded = await asyncio.to_thread(load, world.client(0), world.host.ipfs, job)
-        alone = await asyncio.to_thread(train_single, spec, loaded.samples, loaded.samples)
+        alone = await asyncio.to_thread(train_single, loaded.task, loaded.samples, loaded.samples)
         together = read_checkpoint(load_task(spec), model)
         # AdamW's normalization amplifies rounding errors in tiny gradients, so the tolerance cannot be tighter.
         assert np.linalg.norm(together - alone.parameters) <= 2e-2 * np.linalg.norm(alone.parameters)
