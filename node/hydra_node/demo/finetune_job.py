@@ -62,7 +62,7 @@ def model_options(model: str, given: Sequence[str], note: Note, *, full: bool) -
     """
     name = json.loads((locate(model, note)[0] / "config.json").read_bytes()).get("model_type", "")
     kind: ModelKind = "encoder"
-    options = ["--model", model, "--reward", "100 HYDRA", "--post-seconds", "10"]
+    options = ["--model", model, "--reward", "100 HYDRA"]
     if name in modeling_auto.MODEL_FOR_IMAGE_CLASSIFICATION_MAPPING_NAMES:
         kind = "vision"
         options += ["--image-size", "112"] if name.startswith(_ANY_IMAGE_SIZE) else []
