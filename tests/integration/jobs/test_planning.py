@@ -27,7 +27,7 @@ from hydra_node.storage.kubo.server import KuboRpcServer
 from hydra_node.training.config.model_config import PluginSpec
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.baseline import train_single
-from hydra_node.training.engine.calibration import UnauditableJobError
+from hydra_node.training.engine.calibration import UnauditableJobError, check_calibration
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.evaluate import checkpoint, evaluate, load_exported
 from hydra_node.training.models import factory
@@ -243,6 +243,15 @@ def test_hostile_config_allocates_and_downloads_nothing(ipfs, draft, tmp_path, c
             task.build()
     else:
         assert task.build().config._attn_implementation == "sdpa"
+
+
+def test_machine_whose_library_computes_another_model_declines_the_job(ipfs, draft, monkeypatch):
+    task = open_task(ipfs, planner.finalize(ipfs, draft("bert", TEXTS, lora=2)).spec)
+    samples, _ = open_samples(ipfs, task).split(task.spec)
+    check_calibration(FlatModel(task), samples)
+    monkeypatch.setitem(transformers.activations.ACT2FN, "gelu", transformers.activations.QuickGELUActivation)
+    with pytest.raises(UnauditableJobError, match=r"sponsor's versions .*transformers"):
+        check_calibration(FlatModel(task), samples)
 
 
 def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path):

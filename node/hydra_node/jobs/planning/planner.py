@@ -3,6 +3,7 @@
 import math
 import tempfile
 from collections import deque
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -132,7 +133,13 @@ def finalize(ipfs: IpfsClient, spec: TrainingSpec) -> Plan:
     pin_inputs(ipfs, spec)
     _check_samples(spec, samples, train)
     model = profiler.build_model_within_memory(task, train, "cpu", None, vectors=0)
-    spec = spec.model_copy(update={"tolerance": calibration.calibrate(model, train)})
+    software = ", ".join(f"{name} {version(name)}" for name in ("hydra-node", "torch", "transformers", "peft"))
+    measured = {
+        "tolerance": calibration.calibrate(model, train),
+        "gradient_sketch": calibration.gradient_sketch(model, train),
+        "provenance": spec.provenance.model_copy(update={"software": software}),
+    }
+    spec = spec.model_copy(update=measured)
     speed = profiler.measure(model, spec, train).samples_per_s
     return Plan(spec, len(train), len(validation), train.draw_first(spec, 32), speed, input_bytes(ipfs, spec))
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable
 from typing import Annotated, Literal, Self
 
-from pydantic import Field, ValidationError, model_validator
+from pydantic import Field, FiniteFloat, ValidationError, model_validator
 
 from hydra_node.errors import HydraError, first_validation_error
 from hydra_node.training.config.model_config import Fraction, FrozenConfig, ModelSpec, PretrainedSpec, Size
@@ -91,7 +91,7 @@ class Provenance(FrozenConfig):
     """The sponsor's statement of where a job's inputs came from, for the model card. It does not affect training.
 
     `dataset` is the CID of the data before preprocessing, `model` a hub or folder name, and `job` the earlier job whose
-    result this one starts from, if any.
+    result this one starts from, if any. `software` lists the sponsor's library versions.
     """
 
     model: _Line = ""
@@ -99,6 +99,7 @@ class Provenance(FrozenConfig):
     model_license: _Line = ""
     dataset: _Line = ""
     job: int = Field(default=0, ge=0)
+    software: _Line = ""
 
 
 class TrainingSpec(FrozenConfig):
@@ -124,6 +125,8 @@ class TrainingSpec(FrozenConfig):
             Deadlines for evidence follow from it.
         shares: Policy that sizes the local batches.
         precision: "bf16" enables autocast; parameters, reductions and optimizer state stay float32.
+        gradient_sketch: Random projections of the sponsor's first gradient. Trainers and auditors whose
+            libraries build a different model cannot reproduce them, and decline the job.
         tolerance: Audit thresholds; defaults to the minimum for the precision.
         validation_split: Fraction of the dataset that is used for evaluation and never trained on.
         codec: Quantization of vectors on the wire; "bf16" and "int8" send a half and a quarter of the bytes.
@@ -150,6 +153,7 @@ class TrainingSpec(FrozenConfig):
     shares: Literal["equal", "throughput", "waterfill", "rl"] = "rl"
     precision: Literal["fp32", "bf16"] = "fp32"
     tolerance: Tolerance = MIN_TOLERANCE["fp32"]
+    gradient_sketch: tuple[FiniteFloat, ...] = Field(default=(), max_length=64)
     validation_split: Fraction = 0.0
     codec: Literal["fp32", "bf16", "int8"] = "fp32"
     clip: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 4.0

@@ -10,9 +10,10 @@ from hydra_node.errors import HydraError
 from hydra_node.training.config.spec import MAX_TOLERANCE, MIN_TOLERANCE, Tolerance
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.verification import REJECT_MARGIN, Reference, relative_error
+from hydra_node.training.engine.verification import REJECT_MARGIN, Array, Reference, relative_error
 
 BATCH_SIZES = (2, 8, 32)  # a larger batch is tried only if the smaller one is ill-conditioned
+SKETCH_SIZE = 16
 HEADROOM = 20  # accept threshold over measured error: other machines and later steps are noisier
 MAX_ACCEPT = 3e-3  # larger float32 errors are specific to a batch, and covered by its sensitivity
 
@@ -64,9 +65,35 @@ def check_calibration(model: FlatModel, samples: SampleSource) -> None:
         UnauditableJobError: Gradients are not reproducible within the job's tolerance.
     """
     spec = model.task.spec
-    if spec.audit_rate:
-        with _calibration_state(model):
-            _measure(model, samples.draw_first(spec, BATCH_SIZES[0]), spec.tolerance)
+    if not spec.audit_rate:
+        return
+    with _calibration_state(model):
+        _, reference = _measure(model, samples.draw_first(spec, BATCH_SIZES[0]), spec.tolerance)
+    expected = np.array(spec.gradient_sketch)
+    if expected.size and relative_error(_sketch(reference, expected.size), expected) > spec.tolerance.accept:
+        raise UnauditableJobError(
+            "this machine's software computes a different gradient than the sponsor's",
+            remedy=f"install the sponsor's versions ({spec.provenance.software or 'unknown'}), and of any plug-in",
+        )
+
+
+def gradient_sketch(model: FlatModel, samples: SampleSource) -> tuple[float, ...]:
+    """Return the value for `TrainingSpec.gradient_sketch`; empty if the job has no audits."""
+    spec = model.task.spec
+    if not spec.audit_rate:
+        return ()
+    with _calibration_state(model):
+        reference = Reference(model, samples.draw_first(spec, BATCH_SIZES[0]), b"calibration")
+    return tuple(_sketch(reference, SKETCH_SIZE).tolist())
+
+
+def _sketch(reference: Reference, size: int) -> Array:
+    """Return a count sketch of the gradient (Charikar et al. 2002), which roughly preserves L2 distances."""
+    stream, sums = np.random.PCG64(0), []
+    for part in (reference.gradient[start::size] for start in range(size)):
+        signs = np.asarray(stream.random_raw(len(part) // 8 + 1)).view(np.int8)[: len(part)] < 0
+        sums.append(np.where(signs, part, -part).sum())
+    return np.array(sums)
 
 
 @contextlib.contextmanager

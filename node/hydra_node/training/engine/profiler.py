@@ -35,14 +35,26 @@ class Profile(NamedTuple):
     micro_batch_size: int
 
 
-def state_bytes(spec: TrainingSpec, vectors: int = VECTORS) -> int:
-    """Return the memory of the model, its gradient and `vectors` more copies of its trainable parameters."""
+def state_bytes(spec: TrainingSpec, vectors: int | None = None) -> int:
+    """Return the memory of the model, its gradient and `vectors` more copies; by default, a trainer's peak."""
+    if vectors is None:
+        return max(state_bytes(spec, VECTORS), state_bytes(spec, 1) + reference_bytes(spec) if spec.audit_rate else 0)
     return 4 * (total_parameter_count(spec) + (1 + vectors) * parameter_count(spec))
 
 
-def check_memory(spec: TrainingSpec, memory_limit: int | None, vectors: int = VECTORS) -> None:
-    """Raise InsufficientMemoryError if the model cannot fit, judging by the spec alone."""
+def reference_bytes(spec: TrainingSpec) -> int:
+    """Return the memory of the float64 model and gradients that calibration and disputed audits need."""
+    return 12 * total_parameter_count(spec) + 24 * parameter_count(spec)
+
+
+def check_memory(spec: TrainingSpec, memory_limit: int | None, vectors: int | None = None) -> None:
+    """Raise InsufficientMemoryError if `state_bytes` are not available."""
     _require(spec, state_bytes(spec, vectors), _free_memory(memory_limit))
+
+
+def check_reference_memory(spec: TrainingSpec) -> None:
+    """Raise InsufficientMemoryError if `reference_bytes` are not available."""
+    _require(spec, reference_bytes(spec), _free_memory(None))
 
 
 def build_model_within_memory(

@@ -22,6 +22,7 @@ from torch.overrides import TorchFunctionMode
 from hydra_node.training.config.spec import Tolerance
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.profiler import check_reference_memory
 from hydra_node.training.optim.optimizers import Vector
 
 # Largest relative change of a weight in a probe. In fp32 its effect is about 40 times that of rounding.
@@ -72,6 +73,7 @@ class Reference:
     """The float64 gradient of a batch at the model's current parameters, on which all machines agree."""
 
     def __init__(self, model: FlatModel, batch: Samples, seed: bytes) -> None:
+        check_reference_memory(model.task.spec)
         device = "cpu" if model.device.type == "mps" else str(model.device)  # MPS has no float64
         double = FlatModel.of(model.task, device, dtype=torch.float64)
         double.load(model.vector())
