@@ -59,12 +59,14 @@ async def verify(client: ChainClient, ipfs: IpfsClient, job_id: int, report: Rep
     event, job = settled[-1], await asyncio.to_thread(load, client, ipfs, job_id)
     # Judge by the evidence that the validators had, or a trainer could discredit them by providing it afterward.
     backed = settlements.documents(client.history, ipfs, event, DOCUMENT_SECONDS)
-    for declared in await asyncio.to_thread(lambda: {document.missing for document, _ in backed}) or [()]:
-        async with rounds.downloads(job, report, declared) as downloads:
-            found = await _rebuild(rounds, rounds.evidence(job, downloads, report, device), event)
-        if found.holds:
+    declared, found = await asyncio.to_thread(lambda: [document.missing for document, _ in backed]), []
+    for ignored in dict.fromkeys([*declared, ()]):
+        async with rounds.downloads(job, report, ignored) as downloads:
+            found.append(await _rebuild(rounds, rounds.evidence(job, downloads, report, device), event))
+        if found[-1].holds:
             break
-    return found
+    # Any backer can make a declaration, so one may justify the result but never disprove it.
+    return max(found, key=lambda each: (each.holds, each.missing))
 
 
 async def _rebuild(rounds: Rounds, evidence: Evidence, event: Event) -> Comparison:

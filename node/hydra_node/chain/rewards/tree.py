@@ -7,6 +7,7 @@ strings, because DAG-CBOR integers are limited to 64 bits.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -123,11 +124,15 @@ def _reward(entry: object) -> Reward:
     account, cumulative, evidence = entry.get("account"), entry.get("cumulative"), entry.get("evidence")
     if not (
         isinstance(account, str)
+        # Other spellings have the same leaf hash, but would count as different accounts.
+        and re.fullmatch("0x[0-9a-fA-F]{40}", account)
         and isinstance(cumulative, str)
         and cumulative.isascii()
         and cumulative.isdecimal()
         and len(cumulative) <= 78
+        and int(cumulative) < 2**256
         and isinstance(evidence, bytes)
+        and len(evidence) == 32
     ):
         raise InvalidRewardsError(
             "a leaf of the document is malformed", expected="account, cumulative (decimal), evidence"
