@@ -2,13 +2,14 @@
 
 import asyncio
 import json
+import logging
 import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import columns, sharded
-from hydra_node.jobs.final_checkpoint import final_checkpoint
+from hydra_node.jobs.final_checkpoint import audit_warnings, final_checkpoint
 from hydra_node.jobs.job import MODEL_EXTRA_BYTES, load_spec, open_samples, open_task
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
@@ -20,24 +21,29 @@ from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch, read
 from hydra_node.training.tasks.builtin import WEIGHTS_FILE
 
 MAX_EVALUATED = 10_000
+_log = logging.getLogger(__name__)
 
 Metrics = dict[str, dict[str, float]]
 """The `loss`, `accuracy` and number of `samples` on the validation split, `before` and `after` training."""
 
 
 class TrainedModel(NamedTuple):
-    """A finished job's spec and the CID of its trained parameters."""
+    """A finished job's spec, the CID of its trained parameters and the audit's warnings."""
 
     job_id: int
     spec: TrainingSpec
     checkpoint: Cid
+    warnings: tuple[str, ...] = ()
 
 
 async def find_model(client: ChainClient, ipfs: IpfsClient, job_id: int) -> TrainedModel:
     """Look up a job's result. Raises NoModelError, InvalidJobError, StorageError."""
     checkpoint = await final_checkpoint(client, ipfs, job_id)
     spec, _ = await asyncio.to_thread(load_spec, client, ipfs, job_id)
-    return TrainedModel(job_id, spec, checkpoint)
+    warnings = await asyncio.to_thread(audit_warnings, client, ipfs, job_id)
+    for warning in warnings:
+        _log.warning("job %d: %s", job_id, warning)
+    return TrainedModel(job_id, spec, checkpoint, warnings)
 
 
 def write_weights(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> None:
@@ -119,6 +125,7 @@ def _model_card(trained: TrainedModel, data_license: str, metrics: Metrics) -> s
         "Training": f"{spec.steps:,} steps of {spec.global_batch:,} samples",
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
         "Audit rate": f"{spec.audit_rate:g}",
+        "Audit warnings": "; ".join(trained.warnings),
         "Initial weights CID": spec.weights,
         "Trained parameters CID": trained.checkpoint,
         "Spec SHA-256": spec.digest().hex(),

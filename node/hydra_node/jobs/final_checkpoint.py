@@ -1,7 +1,6 @@
 """Retrieve a finished job's model: the checkpoint at which the validators' replay arrived."""
 
 import asyncio
-import logging
 from collections import Counter
 
 from hydra_node import settlements
@@ -13,8 +12,6 @@ from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.journal.journal import MAX_SEGMENT, InvalidJournalError, read_segment
 
-_log = logging.getLogger(__name__)
-
 
 class NoModelError(HydraError):
     """No final checkpoint was posted, or none has a majority."""
@@ -23,7 +20,7 @@ class NoModelError(HydraError):
 async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Cid:
     """Return the CID of the audited model, which validators serve. Raises NoModelError, StorageError.
 
-    Until the job is settled, warn and return the checkpoint that most of its unbanned trainers posted.
+    Until the job is settled, return the checkpoint that most of its unbanned trainers posted.
     """
     history = client.history
     await asyncio.to_thread(history.refresh)
@@ -49,17 +46,34 @@ async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -
             remedy=f"see: hydra-node job show {job_id}",
         )
     cid, votes = Counter(cids).most_common(1)[0]
-    if 2 * votes <= len(cids):
-        raise NoModelError(f"no majority among the {len(set(cids))} different models posted for job {job_id}")
-    _log.warning("job %d is not settled yet, so its model has not been audited", job_id)
+    if 2 * votes <= len(cids) + found.count(""):
+        raise NoModelError(
+            f"no model of job {job_id} has a majority of its trainers", remedy="wait until it is settled"
+        )
     return Cid.parse(cid)
 
 
-def _posted_cid(client: ChainClient, ipfs: IpfsClient, job_id: int, posted: Event) -> str:
-    """Return a record's checkpoint CID; empty if it has none, is unavailable or is from a banned trainer."""
+def audit_warnings(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[str, ...]:
+    """Return the reasons why a job's model may contain false work. Blocking; raises StorageError."""
+    history, found = client.history, []
+    if not ((rounds := settlements.settled_rounds(history, job_id)) and rounds[-1].args["last"]):
+        found.append("the job is not settled, so the model is only what most of its trainers claim")
+    elif not settlements.majority(settlements.documents(history, ipfs, rounds[-1]), _fully_checked):
+        found.append("validators could not check some of the work that the model includes")
+    if history.find("TrainerBanned", jobId=job_id):
+        found.append("the model includes the work that cheating trainers contributed before their ban")
+    return tuple(found)
+
+
+def _fully_checked(document: settlements.SettlementDocument) -> bool:
+    return not any(each.unpaid.keys() - {"banned", "unfunded"} for each in document.trainers)
+
+
+def _posted_cid(client: ChainClient, ipfs: IpfsClient, job_id: int, posted: Event) -> str | None:
+    """Return a record's checkpoint CID, which may be empty; None if it is unavailable or from a banned trainer."""
     try:
         data = ipfs.cat(Cid.parse(str(posted.args["cid"])), MAX_SEGMENT)
         checkpoint = read_segment(data, bytes(posted.args["digest"])).checkpoint
     except (StorageError, InvalidJournalError):
-        return ""
-    return "" if client.training.is_banned(job_id, str(posted.args["trainer"])) else checkpoint
+        return None
+    return None if client.training.is_banned(job_id, str(posted.args["trainer"])) else checkpoint

@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from hydra_node.jobs.final_checkpoint import NoModelError, final_checkpoint
+from hydra_node import settlements
+from hydra_node.jobs.final_checkpoint import NoModelError, audit_warnings, final_checkpoint
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
@@ -65,3 +66,21 @@ async def test_banned_trainers_are_ignored() -> None:
     store: Any = Store()
     with pytest.raises(NoModelError):
         await final_checkpoint(chain([posted(store, "eve", 0, model="bafy")], banned="eve"), store, 2)
+
+
+async def test_one_trainer_cannot_name_the_model_while_the_others_are_training() -> None:
+    store: Any = Store()
+    with pytest.raises(NoModelError):
+        await final_checkpoint(
+            chain([posted(store, "ada", 0), posted(store, "eve", 0, model=str(cid_of(MODEL)))]), store, 2
+        )
+
+
+@pytest.mark.parametrize("unpaid", [{}, {"missing": 4}, {"unposted": 4}])
+def test_unchecked_work_is_reported_with_the_model(unpaid: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> None:
+    store: Any = Store()
+    assert "not settled" in audit_warnings(chain([]), store, 2)[0]
+    document = settlements.SettlementDocument([], (settlements.TrainerStatement("eve", unpaid=unpaid),))
+    monkeypatch.setattr(settlements, "settled_rounds", lambda *_: [SimpleNamespace(args={"last": True})])
+    monkeypatch.setattr(settlements, "documents", lambda *_: [(document, 1.0)])
+    assert len(audit_warnings(chain([]), store, 2)) == len(unpaid)
