@@ -23,6 +23,8 @@ from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, Mal
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 
+EXIT_MARGIN = 0.1  # fraction of a job's lifetime that is reserved for settling before the sponsor can withdraw
+
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
@@ -30,7 +32,7 @@ _log = logging.getLogger(__name__)
 class TrainerStatement(msgspec.Struct, frozen=True):
     """A trainer's cumulative entry in a settlement.
 
-    `unpaid` counts samples by a key of `REASONS`. `undrawn` lists recent steps whose contributions can be deleted.
+    `unpaid` counts samples by a key of `REASONS`. `undrawn` lists the record IDs of recent deletable contributions.
     """
 
     account: str
@@ -61,6 +63,7 @@ REASONS = {
     "unposted": ("they were not posted on chain", _STAY_ONLINE),
     "missing": ("validators could not fetch the evidence", _STAY_ONLINE),
     "unverified": ("the audit could not confirm them", "no stake is at risk; check the device or use --device cpu"),
+    "diverged": ("work in their pay period began from a wrong state", "no stake is lost; a peer may have sent it"),
     "capped": ("too many audits of this machine were inconclusive", "no stake is lost; next time try --device cpu"),
     "banned": ("a ban voids unsettled work", "to check or appeal, see: hydra-validator verify --help"),
     "unfunded": ("the job's escrow is exhausted", "ask the sponsor to top it up"),
@@ -81,6 +84,11 @@ class SettlementDocument(msgspec.Struct, frozen=True):
     def tree(self, settled: Event) -> RewardTree:
         """Return the reward tree. Raises InvalidRewardsError unless it has the settled root."""
         return RewardTree.from_document(settled.args["jobId"], {"leaves": self.leaves}, bytes(settled.args["root"]))
+
+
+def closing_time(opened: Event) -> int:
+    """Return the chain time at which validators end a job at the latest, given its `JobOpened` event."""
+    return int(opened.args["exitTime"] - EXIT_MARGIN * (opened.args["exitTime"] - opened.timestamp))
 
 
 def settled_rounds(history: EventStore, job_id: int) -> list[Event]:

@@ -13,6 +13,7 @@ from hydra_node.errors import HydraError
 EXIT_SECONDS = 7 * 24 * 3600
 """Maximum time that funds stay locked after the last window closes."""
 MAX_WINDOWS_SECONDS = 365 * 24 * 3600
+MAX_POST_SECONDS = 6 * 3600  # trainers refuse jobs whose last rounds could outlast the escrow
 DURATION_MARGIN = 4
 
 
@@ -38,14 +39,14 @@ def check_campaign(client: ChainClient, terms: CampaignTerms, reward: int) -> No
     client.submissions.call("openCampaign", 0, terms)
 
 
-def _check_window(name: str, seconds: int) -> None:
-    if not 0 < seconds <= MAX_WINDOWS_SECONDS:
-        raise InvalidTermsError(f"{name} of {seconds} s is out of range", expected=f"1 s to {MAX_WINDOWS_SECONDS} s")
+def _check_window(name: str, seconds: int, limit: int = MAX_WINDOWS_SECONDS) -> None:
+    if not 0 < seconds <= limit:
+        raise InvalidTermsError(f"{name} of {seconds} s is out of range", expected=f"1 s to {limit} s")
 
 
 def check_training(client: ChainClient, terms: TrainingTerms, reward: int, samples: int) -> None:
     """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid for a job of `samples` in total."""
-    _check_window("posting window (--post-seconds)", terms.post_seconds)
+    _check_window("posting window (--post-seconds)", terms.post_seconds, MAX_POST_SECONDS)
     if terms.penalty > terms.min_stake:
         raise InvalidTermsError(
             f"the penalty of {format_hydra(terms.penalty)} exceeds the minimum stake",

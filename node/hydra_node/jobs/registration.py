@@ -5,9 +5,13 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import current_phase
 from hydra_node.chain.enums import Role, State
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.errors import HydraError
 from hydra_node.jobs.admission import sign_binding
 from hydra_node.p2p.identity import Identity
+from hydra_node.settlements import closing_time
+
+SETTLE_SECONDS = 3600  # minimum time for the last audit and attestations
 
 
 class RegistrationError(HydraError):
@@ -48,6 +52,29 @@ def require_open(client: ChainClient, job_id: int) -> None:
             f"job {job_id}: {current_phase(client, job_id)}",
             expected="a job that is open for trainers",
             remedy="see: hydra-node job list",
+        )
+
+
+def require_payable(client: ChainClient, job_id: int, samples: int) -> None:
+    """Raise RegistrationError unless a job can pay for `samples` before its refund, or this wallet has joined it.
+
+    The contract accepts any terms, so a sponsor could otherwise keep both the model and the reward.
+    """
+    if any(client.training.trainer_peer(job_id, client.address)):
+        return
+    require_open(client, job_id)
+    job, terms = client.escrow.job(job_id), client.training.terms(job_id)
+    if job.deposited < (pay := samples * terms.rate_per_sample):
+        raise RegistrationError(
+            f"job {job_id} is funded with {format_hydra(job.deposited)}",
+            expected=f"{format_hydra(pay)} for its {samples:,} samples",
+            remedy="join another job",
+        )
+    closes = closing_time(client.history.find("JobOpened", "JobEscrow", jobId=job_id)[0])
+    if chain_time(client.rpc) >= closes or closes + 2 * terms.post_seconds + SETTLE_SECONDS > job.exit_time:
+        raise RegistrationError(
+            f"job {job_id} can be refunded at {format_timestamp(job.exit_time)}, too early to settle new work",
+            remedy="join another job",
         )
 
 

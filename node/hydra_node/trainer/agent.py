@@ -20,7 +20,7 @@ from hydra_node.jobs.planning.estimate import check_disk
 from hydra_node.logs import bind_context
 from hydra_node.storage.errors import StorageError
 from hydra_node.trainer.availability import Availability
-from hydra_node.trainer.posting import Reporter, discard_evidence
+from hydra_node.trainer.posting import JournalInfo, PostRefusedError, Reporter, SegmentPoster, discard_evidence
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
 from hydra_node.training.config.spec import describe_model
@@ -28,6 +28,7 @@ from hydra_node.training.engine import profiler
 from hydra_node.training.engine.calibration import check_calibration
 from hydra_node.training.engine.compute import single_threaded
 from hydra_node.training.engine.workload import StepReport, WorkerOptions
+from hydra_node.training.journal.journal import Journal
 
 JOB_RETRY_SECONDS = 20.0  # before retrying a job that failed to load
 
@@ -195,6 +196,7 @@ class Trainer:
         spec, _ = await asyncio.to_thread(load_spec, self._client, self._host.ipfs, job_id)
         profiler.check_memory(spec, self._options.worker.memory_limit)
         if not self._folder(job_id).exists():
+            await asyncio.to_thread(registration.require_payable, self._client, job_id, spec.steps * spec.global_batch)
             size = await asyncio.to_thread(input_bytes, self._host.ipfs, spec)
             check_disk(spec, size, self._host.directory)
             text = f"job {job_id}: fetching {size / 1e6:,.1f} MB for {describe_model(spec)}"
@@ -239,9 +241,19 @@ class Trainer:
                 await asyncio.wait(tasks)
             if not training.cancelled():
                 return training.result()
+            await self._post_partial_round(job)
         reason, remedy = settlements.REASONS["capped"]
         self._report("capped", f"left job {job.job_id}: {reason} ({remedy})", {"job": job.job_id})
         return self._steps
+
+    async def _post_partial_round(self, job: Job) -> None:
+        """Post the work of an interrupted session, because the job may end before the next one."""
+        info = JournalInfo(job.job_id, str(self._host.peer_id), job.spec.steps, job.spec.round_steps)
+        with await asyncio.to_thread(Journal, self._folder(job.job_id) / "journal") as journal:
+            try:
+                await SegmentPoster(self._host.ipfs, self._client, journal, info, self._report).finish("")
+            except PostRefusedError as error:
+                self._report("post_refused", str(error), {"job": job.job_id})
 
     def _folder(self, job_id: int) -> Path:
         return self._options.folder / f"job-{job_id}"

@@ -125,7 +125,7 @@ class SegmentPoster:
         return tuple(cids)
 
     def _post(self, first: int, last: int, checkpoint: str) -> None:
-        job_id = self._info.job_id
+        job_id, revision = self._info.job_id, self._journal.revision(first, last)
         # Store the files first, so that they are available as soon as the record appears on chain.
         segment = self._journal.segment(
             first,
@@ -146,17 +146,17 @@ class SegmentPoster:
             # A duplicate means that a previous process crashed between the transaction and `mark_posted`.
             if error.error_name != "DuplicateRecord":
                 raise
-        self._journal.mark_posted(Posted(first, last, segment.digest, cid))
+        self._journal.mark_posted(Posted(first, last, segment.digest, cid), revision)
         fields = {"first": first, "last": last, "cid": cid, "digest": segment.digest.hex()}
         self._report("record_posted", f"steps {first} to {last} posted", fields)
 
 
 def discard_evidence(store: BlockStore, job_id: int, undrawn: Iterable[int] | None = None) -> int:
-    """Delete a job's posted vectors, or only the contributions to `undrawn` steps, and return the bytes freed."""
+    """Delete a job's posted vectors, or only the contributions with `undrawn` record IDs; return the bytes freed."""
     if undrawn is None:
         return tags.discard(store, lambda name: name.startswith(f"journal/{job_id}/"))
-    prefix, steps = f"journal/{job_id}/contribution/", set(map(str, undrawn))
-    return tags.discard(store, lambda name: name.startswith(prefix) and steps >= set(name[len(prefix) :].split(",")))
+    prefix, ids = f"journal/{job_id}/contribution/", set(map(str, undrawn))
+    return tags.discard(store, lambda name: name.startswith(prefix) and ids >= set(name[len(prefix) :].split(",")))
 
 
 async def _run_to_completion(work: Coroutine[Any, Any, None]) -> None:

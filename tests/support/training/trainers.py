@@ -181,7 +181,7 @@ class World:
             exit_time=chain_time(client.rpc) + 86_400,
         )
         terms = TrainingTerms(
-            rate_per_sample=HYDRA // 100,
+            rate_per_sample=min(HYDRA // 100, 1_000 * HYDRA // (spec.steps * spec.global_batch)),
             min_stake=STAKE,
             penalty=PENALTY,
             audit_fee=0,

@@ -3,8 +3,10 @@
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from hydra_node.chain.enums import State
-from hydra_node.jobs.registration import open_jobs
+from hydra_node.jobs.registration import RegistrationError, open_jobs, require_payable
 from hydra_node.p2p.identity import Identity
 
 ME = Identity.generate()
@@ -38,3 +40,21 @@ def test_jobs_in_progress_come_before_newer_jobs() -> None:
     joined = {1: ME.public_key, 2: ME.public_key, 3: ME.public_key, 4: stranger}
     client = chain(states=states, joined=joined, reached={1: 59, 2: STEPS - 1})
     assert open_jobs(client, ME) == [1, 6, 5, 4, 2]
+
+
+@pytest.mark.parametrize("change", [{"deposited": 99}, {"exit_time": 600}, {"post_seconds": 10**6}, {"now": 950_000}])
+def test_a_job_that_cannot_pay_is_refused(change: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> None:
+    job = SimpleNamespace(
+        state=State.COLLECTING, deposited=100, rate_per_sample=1, exit_time=10**6, post_seconds=60, now=0
+    )
+    joined: dict[int, bytes] = {}
+    client = chain(states={}, joined=joined, reached={})
+    client.rpc = client.escrow.job = client.training.terms = lambda _: job
+    client.history.find = lambda *_, **__: [SimpleNamespace(timestamp=0, args={"exitTime": job.exit_time})]
+    monkeypatch.setattr("hydra_node.jobs.registration.chain_time", lambda _: job.now)
+    require_payable(client, 1, 100)
+    vars(job).update(change)
+    with pytest.raises(RegistrationError, match="join another job"):
+        require_payable(client, 1, 100)
+    joined[1] = ME.public_key
+    require_payable(client, 1, 100)  # it may still have a reward to claim

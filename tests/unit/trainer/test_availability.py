@@ -6,6 +6,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from hydra_node.trainer.agent import Trainer, TrainerOptions
+from hydra_node.training.journal.journal import Journal
+from tests.unit.trainer.test_posting import INFO, FakeBackend, fill
 
 
 class FakeAvailability:
@@ -26,9 +28,10 @@ class FakeAvailability:
 class StubTrainer(Trainer):
     """Blocks in its first session and completes the second."""
 
-    def __init__(self, owner: FakeAvailability, report: Any) -> None:
-        stub: Any = SimpleNamespace(history=None, deployment=SimpleNamespace(address=lambda name: name))
-        options = TrainerOptions(Path("nowhere"), availability=owner)  # type: ignore[arg-type]  # duck-typed
+    def __init__(self, owner: FakeAvailability, folder: Path, report: Any) -> None:
+        self.backend = FakeBackend()
+        stub: Any = SimpleNamespace(history=None, peer_id=INFO.peer, ipfs=self.backend, training=self.backend)
+        options = TrainerOptions(folder, availability=owner)  # type: ignore[arg-type]  # duck-typed
         super().__init__(stub, stub, options, report)
         self.begun = asyncio.Event()
         self.handed_over = False
@@ -36,6 +39,8 @@ class StubTrainer(Trainer):
     async def _train(self, job: Any) -> int:
         if self.handed_over:
             return 7
+        with Journal(self._folder(job.job_id) / "journal") as journal:
+            fill(journal, range(2))
         try:
             self.begun.set()
             await asyncio.Event().wait()
@@ -44,10 +49,13 @@ class StubTrainer(Trainer):
         raise AssertionError("unreachable")
 
 
-async def test_trainer_pauses_and_resumes() -> None:
+async def test_trainer_posts_its_partial_round_pauses_and_resumes(tmp_path: Path) -> None:
+    loop = asyncio.get_running_loop()
     owner, reported = FakeAvailability(), asyncio.Queue[str]()
-    trainer = StubTrainer(owner, lambda kind, text, fields: reported.put_nowait(kind))
-    job: Any = None
+    trainer = StubTrainer(
+        owner, tmp_path, lambda kind, text, fields: loop.call_soon_threadsafe(reported.put_nowait, kind)
+    )
+    job: Any = SimpleNamespace(job_id=INFO.job_id, spec=INFO)
     ended = asyncio.create_task(trainer._train_when_allowed(job))
     async with asyncio.timeout(10):
         assert await reported.get() == "paused"
@@ -56,7 +64,8 @@ async def test_trainer_pauses_and_resumes() -> None:
         await trainer.begun.wait()
         owner.allowed.clear()
         owner.forbidden.set()
-        assert [await reported.get(), await reported.get()] == ["resumed", "paused"]
+        assert [await reported.get() for _ in range(3)] == ["resumed", "record_posted", "paused"]
+        assert [post[:2] for post in trainer.backend.posts] == [(0, 1)]
         assert trainer.handed_over
         owner.forbidden.clear()
         owner.allowed.set()

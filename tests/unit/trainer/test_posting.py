@@ -1,6 +1,7 @@
 """Segments are stored and posted exactly once, despite failures and restarts."""
 
 import asyncio
+import hashlib
 import os
 import tracemalloc
 from collections.abc import Iterable
@@ -15,7 +16,7 @@ from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.storage.ipld.unixfs import FileWriter, cid_of
 from hydra_node.trainer.posting import JournalInfo, PostRefusedError, SegmentPoster, discard_evidence
-from hydra_node.training.journal.journal import FILE_BYTES, Journal, JournalEntry, read_segment
+from hydra_node.training.journal.journal import FILE_BYTES, Journal, JournalEntry, read_segment, record_id
 
 INFO = JournalInfo(7, "12D3", 12, 4)
 
@@ -51,6 +52,10 @@ class FakeBackend:
 def fill(journal: Journal, steps: range) -> None:
     for step in steps:
         journal.append(JournalEntry(step, b"record%d" % step, b"", b"sent", b"result", bytes(32), bytes(32)))
+
+
+def ids(*records: bytes) -> list[int]:
+    return [record_id(hashlib.sha256(record).digest()) for record in records]
 
 
 def poster(backend: Any, journal: Journal) -> SegmentPoster:
@@ -199,10 +204,38 @@ async def test_disk_space_is_freed_as_evidence_becomes_unnecessary(tmp_path: Pat
             for step in range(4):
                 result = os.urandom(FILE_BYTES)
                 sent = os.urandom(FILE_BYTES) if step else result  # a sole contribution equals the result
-                journal.append(JournalEntry(step, b"record", b"", sent, result, bytes(32), bytes(32)))
+                journal.append(JournalEntry(step, b"%d" % step, b"", sent, result, bytes(32), bytes(32)))
             await SegmentPoster(host.ipfs, chain, journal, INFO, lambda *_: None).finish("")
         assert (tmp_path / "journal").stat().st_size < 2000
         assert discard_evidence(host.store, INFO.job_id + 1) == 0
-        assert discard_evidence(host.store, INFO.job_id, [0, 1, 3]) // FILE_BYTES == 2
+        assert discard_evidence(host.store, INFO.job_id, ids(b"0", b"1", b"3")) // FILE_BYTES == 2
         assert discard_evidence(host.store, INFO.job_id) // FILE_BYTES == 5
         assert host.store.usage().blocks == 1, "only the segment document remains"
+
+
+async def test_steps_that_are_replaced_during_a_post_are_posted_again(tmp_path: Path) -> None:
+    class Slow(FakeBackend):
+        def post_record(self, *args: Any, **kwargs: Any) -> None:
+            if not self.posts:
+                journal.roll_back(2)
+                journal.append(JournalEntry(2, b"again", b"", b"new", b"result", bytes(32), bytes(32)))
+            super().post_record(*args, **kwargs)
+
+    backend = Slow()
+    with Journal(tmp_path / "journal") as journal:
+        fill(journal, range(4))
+        await poster(backend, journal).finish("")
+        assert journal.unposted(4, ended=True) == []
+    assert b"sentsentnew" in backend.stored.values()
+
+
+async def test_a_settlement_from_before_a_rollback_does_not_delete_the_repeated_step(tmp_path: Path) -> None:
+    chain: Any = SimpleNamespace(training=SimpleNamespace(post_record=lambda *_, **__: None))
+    async with Host.start(tmp_path / "host") as host:
+        with Journal(tmp_path / "journal") as journal:
+            for version in (b"old", b"new"):
+                journal.roll_back(0)
+                journal.append(JournalEntry(0, version, b"", version, b"result", bytes(32), bytes(32)))
+                await SegmentPoster(host.ipfs, chain, journal, INFO, lambda *_: None).finish("")
+        discard_evidence(host.store, INFO.job_id, ids(b"old"))
+        assert host.store.has(cid_of(b"new")) and not host.store.has(cid_of(b"old"))

@@ -43,6 +43,7 @@ class Promise:
 
     `records` holds the record digests of the steps that it claims, or None while its document is missing. `seed` draws
     the contributions to audit. The post belongs to pay period number `period`, and `closes` it if it is the last one.
+    `states` holds the digest of the state from which the peer says it computed each step.
     """
 
     peer: str
@@ -51,6 +52,7 @@ class Promise:
     records: Mapping[int, bytes] | None = None
     period: int = 0
     closes: bool = False
+    states: Mapping[int, bytes] = field(default_factory=dict)
 
 
 def assign_periods(promises: Iterable[Promise], period_steps: int) -> list[Promise]:
@@ -181,7 +183,7 @@ class CertifiedLog:
             ]
             start = totals[peer, promise.period]
             total = totals[peer, promise.period] = start + sum(step.weights[peer] for step in claimed)
-            draws = period_draws(seed, peer, total)
+            picked, candidates = period_draws(seed, peer, start, {step.step: step.weights[peer] for step in claimed})
             for step in claimed:
                 first, *possible = sums.setdefault(step.step, [seed, *(p.seed for p in unread if step.step in p.steps)])
                 shown[step.step, peer] = Shown(
@@ -190,10 +192,11 @@ class CertifiedLog:
                     here=step.digests[peer] in self.spool,
                     period=promise.period,
                     share=step.weights[peer] / max(1, total),
-                    picked=any(start <= draw < start + step.weights[peer] for draw in draws),
+                    picked=step.step in picked,
+                    candidate=step.step in candidates,
+                    state=promise.states.get(step.step, b""),
                     possible_sums=tuple(possible),
                 )
-                start += step.weights[peer]
         return shown
 
     def vouched(self, step: Step, owner: str) -> bool:

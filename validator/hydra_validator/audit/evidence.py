@@ -51,6 +51,7 @@ class Evidence:
         self._promises: Sequence[Promise] = ()
         self._unread: tuple[bytes, ...] = ()
         self._records: dict[tuple[bytes, int], Mapping[int, bytes]] = {}  # `Promise.records` by post
+        self._states: dict[tuple[bytes, int], Mapping[int, bytes]] = {}  # `Promise.states` by post
         self._sources: dict[bytes, list[File]] = {}  # by vector digest
         self._unreliable: set[str] = set()  # trainers that provided a wrong file
 
@@ -87,7 +88,13 @@ class Evidence:
     def _to_promises(self, posts: Sequence[Event], peers: Mapping[str, str]) -> list[Promise]:
         peer_of = {wallet.lower(): peer for peer, wallet in peers.items()}
         promises = [
-            Promise(peer_of.get(_trainer(post), ""), _steps(post), self._seed(post), self._records.get(_key(post)))
+            Promise(
+                peer_of.get(_trainer(post), ""),
+                _steps(post),
+                self._seed(post),
+                self._records.get(_key(post)),
+                states=self._states.get(_key(post), {}),
+            )
             for post in posts
         ]
         return assign_periods(promises, period_steps(self.job.spec.audit_rate))
@@ -123,6 +130,7 @@ class Evidence:
             for index, digest in enumerate(digests[: count * len(cids)]):
                 source = File(file.trainer, cids[index // count], count * self._spool.width)
                 self._sources.setdefault(digest, []).append(source)
+        self._states[_key(post)] = {entry.step: entry.pre_digest[:32] for entry in document.entries}
         return {e.step: hashlib.sha256(e.record).digest() for e in document.entries if e.sent}, contents.faults
 
     def _needed(self) -> list[list[bytes]]:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from hydra_node.training.journal.journal import record_id
 from hydra_validator.audit.certified_log import CertifiedLog, Promise
 from hydra_validator.audit.replay import Auditor, Replay, Shown, Step, Verdict
 from hydra_validator.audit.sampling import drawn
@@ -19,10 +20,10 @@ class Findings:
         replay: The verdict on each contribution to a replayed step.
         offences: A description of each cheater's offense, by peer ID.
         left_out: How often each leader excluded a peer's assigned work, by peer ID. This exposes censorship.
-        held: Why a contribution cannot be paid yet ("pending", "missing" or "unposted"), and its samples.
+        held: Why a contribution is not paid ("pending", "missing", "unposted" or "diverged"), and its samples.
         awaited: Peers that can still earn more by posting or providing evidence.
         missing: Digests of the documents and vectors that the audit needs but does not have.
-        undrawn: Contributions that no draw can select any more.
+        undrawn: Contributions that no draw can select any more, with the `record_id` of their step.
         newest_post: Index of the first post that claims the latest claimed step.
     """
 
@@ -32,7 +33,7 @@ class Findings:
     held: Mapping[Key, tuple[str, int]]
     awaited: frozenset[str]
     missing: tuple[bytes, ...]
-    undrawn: tuple[Key, ...]
+    undrawn: Mapping[Key, int]
     newest_post: int
 
 
@@ -41,8 +42,8 @@ def find(auditor: Auditor, log: CertifiedLog, promises: Sequence[Promise]) -> Fi
     steps, replayable, rate = log.certified(), log.chain(), auditor.spec.audit_rate
     shown = log.shown(steps, promises)
     replay = auditor.judge(replayable, shown)
-    held = _held(steps, shown, promises, replay.steps, rate)
-    # Trainers post in order, so a step before a trainer's latest claim was lost in a crash and is not worth waiting for.
+    held = _held(steps, shown, promises, replay, rate)
+    # Trainers post in order, so a step before a trainer's latest claim was lost in a crash and will not come.
     posted = {peer: step + 1 for step, peer in sorted(shown)}
     awaited = {
         peer for (step, peer), (why, n) in held.items() if n and (why == "missing" or step >= posted.get(peer, 0))
@@ -52,13 +53,16 @@ def find(auditor: Auditor, log: CertifiedLog, promises: Sequence[Promise]) -> Fi
         steps[n].digests[peer] for (n, peer), each in shown.items() if not each.here and each.needed(n, peer, rate)
     ]
     incomplete = {promise.peer for promise in promises if promise.records is None or promise.steps.stop > len(steps)}
-    undrawn = [
-        (step, peer)
+    undrawn = {
+        (step, peer): record_id(steps[step].digest)
         for (step, peer), each in shown.items()
         if not (
-            peer in incomplete or each.needed(step, peer, rate) or drawn(each.possible_sums, step, "", rate, of="sum")
+            peer in incomplete
+            or each.candidate
+            or each.needed(step, peer, rate)
+            or drawn(each.possible_sums, step, "", rate, of="sum")
         )
-    ]
+    }
     return Findings(
         replay=replay,
         offences=_offences(log, steps, replay),
@@ -66,7 +70,7 @@ def find(auditor: Auditor, log: CertifiedLog, promises: Sequence[Promise]) -> Fi
         held=held,
         awaited=frozenset(awaited),
         missing=tuple(missing),
-        undrawn=tuple(undrawn),
+        undrawn=undrawn,
         newest_post=_first_claim(promises, steps[max(shown)[0]]) if shown else -1,
     )
 
@@ -87,8 +91,11 @@ def _offences(log: CertifiedLog, steps: Sequence[Step], replay: Replay) -> dict[
 
 
 def _held(
-    steps: Sequence[Step], shown: Mapping[Key, Shown], promises: Sequence[Promise], replayed: int, rate: float
+    steps: Sequence[Step], shown: Mapping[Key, Shown], promises: Sequence[Promise], replay: Replay, rate: float
 ) -> dict[Key, tuple[str, int]]:
+    replayed = replay.steps
+    # Anyone can claim to have had another state, so that must cost as much as withholding.
+    diverged = {(key[1], shown[key].period) for key, j in replay.judgements.items() if j.verdict is Verdict.DIVERGED}
     closed = {(each.peer, each.period) for each in promises if each.closes}
     closed -= {(each.peer, each.period) for each in promises if each.steps.stop > replayed}
     blocked = {
@@ -102,6 +109,8 @@ def _held(
     def reason(step: int, peer: str) -> str:
         if (each := shown.get((step, peer))) is None:
             return "missing" if peer in unread else "unposted"
+        if (peer, each.period) in diverged:
+            return "diverged"
         if (peer, each.period) in blocked or (peer in unread and each.period >= unread[peer]):
             return "missing"
         if step >= replayed or (not each.here and each.sums_drawn(step, rate)):

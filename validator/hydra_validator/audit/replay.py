@@ -43,6 +43,7 @@ class Verdict(StrEnum):
     CAPPED = "capped"  # inconclusive or undrawn, after its sender exceeded MAX_INCONCLUSIVE
     UNAVAILABLE = "unavailable"
     WITHHELD = "withheld"
+    DIVERGED = "diverged"  # wrong, but computed from another state, which a malicious donor may have supplied
     CONTRADICTED = "contradicted"
     FORFEITED = "forfeited"  # not checked, because an earlier gradient of its sender is contradicted
 
@@ -79,6 +80,8 @@ class Shown:
         share: Its fraction of the period's samples at the time of the post.
         picked: Whether one of the period's draws selected it.
         possible_sums: Seeds of earlier posts whose documents are missing. One of them may yet replace `sums`.
+        candidate: Whether it could be picked after a rollback of later steps.
+        state: Digest of the state from which its sender says it was computed.
     """
 
     seeds: tuple[bytes, ...]
@@ -88,6 +91,8 @@ class Shown:
     share: float = 0.0
     picked: bool = False
     possible_sums: tuple[bytes, ...] = ()
+    candidate: bool = False
+    state: bytes = b""
 
     def gradient_drawn(self, step: int, peer: str, rate: float) -> bool:
         """Return whether the gradient is recomputed."""
@@ -214,12 +219,12 @@ class Auditor:
         if not self._right_state[step.digest]:
             # After a takeover with a false state, honest gradients differ from the replayed ones.
             return Judgement(Verdict.UNAVAILABLE, count)
-        return self._recomputed[step.digest, peer, min(shown.seeds)]
+        return self._recomputed[step.digest, peer, min(shown.seeds) + shown.state]
 
     def _auditable(self, step: Step, shown: Mapping[tuple[int, str], Shown]) -> dict[str, bytes]:
         """Return the audit seed of each peer whose gradient is drawn and can be checked."""
         return {
-            peer: min(held.seeds)
+            peer: min(held.seeds) + held.state
             for peer in step.contributors
             if (held := shown.get((step.step, peer))) is not None
             and held.here
@@ -253,7 +258,10 @@ class Auditor:
             if step.digest not in self._right_state:
                 self._right_state[step.digest] = step.state_digest in {b"", state.digest()}
             for peer, seed in pending(step):
-                found = self._recomputed[step.digest, peer, seed] = self._recompute(state, step, peer, seed)
+                found = self._recompute(state, step, peer, seed)
+                if found.verdict is Verdict.CONTRADICTED and shown[step.step, peer].state not in {b"", state.digest()}:
+                    found = Judgement(Verdict.DIVERGED, found.samples, found.error)
+                self._recomputed[step.digest, peer, seed] = found
                 if found.verdict is Verdict.CONTRADICTED:
                     convicted[peer] = step.step
             state.apply(self._vector(step.result), sampler_state)

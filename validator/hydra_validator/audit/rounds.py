@@ -29,7 +29,6 @@ from hydra_validator.watch import Report, Watch, position
 
 GRACE_WINDOWS = 10  # minimum wait for absent trainers after the last step, in posting windows
 GRACE_FRACTION = 0.25  # additional wait, as a fraction of the training time
-EXIT_MARGIN = 0.1  # fraction of a job's lifetime that is reserved for settling before the sponsor can withdraw
 EXTRA_PAID_ROUNDS = 2  # rounds with an audit fee beyond those that the steps need
 FINAL_SECONDS = 900  # age at which a block is safe from reorgs
 _STAKE_EVENTS = ("Staked", "WithdrawRequested", "Withdrawn", "Slashed")
@@ -84,7 +83,7 @@ class Rounds:
     def deadline(self, job: Job, findings: Findings, before: Event | None = None) -> int:
         """Return the chain time after which the job ends despite missing work, or 0 if there is nothing to wait for."""
         (opened,) = self._watch.find("JobOpened", "JobEscrow", jobId=self._job_id)
-        latest = int(opened.args["exitTime"] - EXIT_MARGIN * (opened.args["exitTime"] - opened.timestamp))
+        latest = settlements.closing_time(opened)
         if findings.replay.steps < job.spec.steps:
             return latest
         if not findings.awaited - {*findings.offences, *self._roster(before).banned}:
@@ -196,7 +195,7 @@ def work_of(findings: Findings, trainers: Roster) -> list[Work]:
             counts=findings.replay.counts(peer),
             offence=findings.offences.get(peer, ""),
             left_out=findings.left_out.get(peer, {}),
-            undrawn=[step for step, who in findings.undrawn if who == peer],
+            undrawn=[record for (_, who), record in findings.undrawn.items() if who == peer],
         )
         for peer, wallet in sorted({**trainers.trainers, **trainers.banned}.items())
     ]

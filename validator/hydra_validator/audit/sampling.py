@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
@@ -19,9 +19,24 @@ def drawn(seeds: Iterable[bytes], step: int, peer: str, rate: float, *, of: str 
     return any(_uniform(seed, of, step, peer) < rate for seed in seeds)
 
 
-def period_draws(seed: bytes, peer: str, samples: int) -> list[int]:
-    """Return the positions drawn, with replacement, among the `samples` of a pay period so far."""
-    return [int(_uniform(seed, f"period/{draw}", samples, peer) * samples) for draw in range(PERIOD_DRAWS)]
+def period_draws(seed: bytes, peer: str, earlier: int, samples: Mapping[int, int]) -> tuple[set[int], set[int]]:
+    """Draw from a pay period by weighted reservoir sampling, with replacement.
+
+    Args:
+        earlier: The period's samples before this post.
+        samples: The post's samples by step, in ascending order.
+
+    Returns:
+        The drawn steps of the post, and all steps that would be drawn if a rollback shortened it.
+    """
+    picked, candidates, total = {}, set(), earlier
+    for step, count in samples.items():
+        total += count
+        for draw in range(PERIOD_DRAWS):
+            if _uniform(seed, f"period/{draw}", step, peer) * total < count:
+                picked[draw] = step
+                candidates.add(step)
+    return set(picked.values()), candidates
 
 
 def remaining_rate(rate: float, share: float) -> float:

@@ -34,7 +34,7 @@ class Work:
     """A trainer's audited work.
 
     `credited` and `pending` count the accepted samples of closed and open pay periods by step, and `unpaid` all others
-    by reason. `offence` describes proven cheating. `undrawn` lists the steps whose contributions are no longer needed.
+    by reason. `offence` describes proven cheating. `undrawn` lists the record IDs of deletable contributions.
     """
 
     wallet: str
@@ -164,7 +164,7 @@ def _statement(
         "samples": samples,
         "samples_paid": paid,
         "unpaid": {"banned": samples - paid} if account in cheats else dict(+unpaid),
-        "undrawn": sorted(entry.undrawn)[-max_undrawn:],
+        "undrawn": list(entry.undrawn)[-max_undrawn:],
         "verdicts": dict(entry.counts),
         "left_out": dict(entry.left_out),
     }

@@ -7,7 +7,7 @@ from hydra_node.storage.errors import StorageError
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid, Codec
 
-_MAX_BYTES = 16 * 1024
+_MAX_BYTES = 32 * 1024
 
 
 def node(name: str, file: Cid) -> dag.Node:

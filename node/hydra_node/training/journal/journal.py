@@ -224,9 +224,18 @@ class Journal:
         for step in [step for step in self._unposted if first <= step <= last]:
             self._reclaimable_bytes += self._unposted.pop(step)
 
-    def mark_posted(self, posted: Posted) -> None:
-        """Record that a segment is on chain, so that a restart does not repost it. Must not be called concurrently."""
+    def revision(self, first: int, last: int) -> object:
+        """Return a value that changes when any of steps first..last is appended or rolled back."""
+        return [self._offsets.get(step) for step in range(first, last + 1)]
+
+    def mark_posted(self, posted: Posted, revision: object = None) -> None:
+        """Record that a segment is on chain, so that a restart does not repost it. Must not be called concurrently.
+
+        Raises InvalidJournalError if its steps have changed since the given `revision`.
+        """
         with self._lock:
+            if revision not in (None, self.revision(posted.first, posted.last)):
+                raise InvalidJournalError("a rollback replaced steps while they were being posted")
             self._release(posted.first, posted.last)
             # If the disk is full, the next run reposts the segment and learns that it is already on chain.
             with contextlib.suppress(OSError):
@@ -308,11 +317,11 @@ class Journal:
         return [(steps[0], steps[-1]) for number, steps in sorted(rounds.items()) if ended or number < complete]
 
     def files(self, first: int, last: int, kind: Literal["result", "contribution"]) -> Iterator[dict[int, memoryview]]:
-        """Yield the vectors of each of a segment's files by step, one file at a time."""
+        """Yield the vectors of each of a segment's files by `record_id`, one file at a time."""
         file: dict[int, memoryview] = {}
         for entry in self.entries(first, last):
             if vector := getattr(entry, kind):
-                file[entry.step] = vector
+                file[record_id(hashlib.sha256(entry.record).digest())] = vector
                 if len(file) >= vectors_per_file(len(vector)):
                     yield file
                     file = {}
@@ -371,6 +380,11 @@ class Journal:
             self._offsets[record.step] = offset
             if size := memoryview(record.result).nbytes + memoryview(record.contribution).nbytes:
                 self._unposted[record.step] = size
+
+
+def record_id(digest: bytes) -> int:
+    """Abbreviate a step record's digest. Unlike the step number, the result is not reused after a rollback."""
+    return int.from_bytes(digest[:8])
 
 
 def vectors_per_file(width: int) -> int:

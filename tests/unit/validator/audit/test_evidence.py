@@ -62,8 +62,8 @@ class Store:
 class Audit:
     """One auditor of a small job, and the trainers' posts."""
 
-    def __init__(self, rate: float = 1.0) -> None:
-        self.swarm = Swarm(spec(audit_rate=rate), DATA, identities(3))
+    def __init__(self, rate: float = 1.0, **options: Any) -> None:
+        self.swarm = Swarm(spec(audit_rate=rate), DATA, identities(3), **options)
         self.swarm.train(8)
         self.store = Store()
         self.told: list[tuple[str, str]] = []
@@ -227,8 +227,9 @@ async def test_only_drawn_contributions_are_fetched_and_the_others_may_be_delete
         audit.post(Posted(msgspec.structs.replace(posted.document, results=results, contributions=sent), posted.files))
     assert await audit.fetch() == 0
     undrawn = set((await audit.evidence.judge()).undrawn)
-    assert undrawn == {key for key, cid in files.items() if cid not in audit.store.asked}
-    assert 12 <= len(undrawn) <= 21
+    unfetched = {key for key, cid in files.items() if cid not in audit.store.asked}
+    assert 12 <= len(unfetched) <= 21
+    assert undrawn <= unfetched and 2 * len(undrawn) >= len(unfetched), "the rest could be drawn after a rollback"
 
 
 async def test_a_trickling_trainer_delays_only_its_own_pay(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -265,3 +266,20 @@ async def test_nobody_posts_in_the_name_of_another() -> None:
     assert await audit.fetch() == 0
     assert [kind for kind, _ in audit.told] == ["segment_refused"]
     assert (await audit.evidence.judge()).replay.steps == 0
+
+
+@pytest.mark.parametrize("misled", [False, True])
+async def test_a_trainer_that_was_given_a_false_state_is_not_slashed_and_gains_nothing(misled: bool) -> None:
+    victim = str(identities(3)[1].peer_id)
+    audit = Audit(spoil=lambda step, peer, vector: -vector if (step, peer) == (5, victim) else vector)
+    entries = audit.swarm.entries[victim]
+    if misled:
+        entries[5] = msgspec.structs.replace(entries[5], pre_digest=bytes(32))
+    for peer in audit.swarm.peers:
+        audit.upload(posted := audit.swarm.segment(peer))
+        audit.post(posted)
+    await audit.fetch()
+    found = await audit.evidence.judge()
+    assert set(found.offences) == (set() if misled else {victim})
+    assert found.held == {(step, victim): ("diverged", 4) for step in range(8) if misled}
+    assert not found.awaited

@@ -440,3 +440,17 @@ def test_a_leader_who_leaves_somebody_out_is_seen_in_the_records() -> None:
     steps = [dataclasses.replace(step, contributors=(leader, other)) for step in posted(swarm).chain()[:5]]
     steps += [dataclasses.replace(step, leader=other) for step in posted(swarm).chain()[5:]]
     assert left_out(steps) == {victim: {leader: 5}}
+
+
+def test_a_rollback_draws_no_contribution_that_was_released_for_deletion() -> None:
+    swarm = trained()
+    material = posted(swarm)
+    auditor, steps = Auditor(load_task(spec(audit_rate=0.1)), DATA, material.spool.get), material.chain()
+    for seed in range(5):
+        posts = promises(swarm, seed=bytes([seed]))
+        deleted = set(find(auditor, material, posts).undrawn)
+        assert deleted
+        for kept in range(len(steps)):
+            assert not deleted & {
+                key for key, each in material.shown(steps[:kept], posts).items() if each.needed(*key, 0.1)
+            }
