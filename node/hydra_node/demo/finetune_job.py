@@ -19,6 +19,7 @@ from hydra_node.demo.facts import MissingDataError
 from hydra_node.devnet.supervisor import Event
 from hydra_node.host import Host
 from hydra_node.jobs.planning.base_model import locate
+from hydra_node.jobs.planning.estimate import PARAMETERS_PER_SECOND
 from hydra_node.jobs.planning.options import MAX_DEFAULT_BATCH, Note
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
@@ -29,7 +30,6 @@ from hydra_node.training.data.samples import Samples
 ModelKind = Literal["encoder", "decoder", "vision"]
 
 MIN_STEPS, MAX_STEPS, MAX_EPOCHS = 8, 60, 4
-PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
 DISK_BYTES_PER_PARAMETER = 10  # per process and step, while audits lag behind training
 _ANY_IMAGE_SIZE = ("dinov", "resnet", "convnext", "regnet", "mobilenet")
 

@@ -82,8 +82,13 @@ class Evidence:
 
     def _get_auditor(self) -> Auditor:
         if self._auditor is None:
-            self._auditor = Auditor(self.job.task, self.job.samples, self._spool.get, device=self._device)
+            job = self.job
+            self._auditor = Auditor(job.task, job.samples, self._spool.get, self._device, progress=self._progress)
         return self._auditor
+
+    def _progress(self, step: int, steps: int) -> None:
+        job_id = self.job.job_id
+        self._report("replaying", f"job {job_id}: replaying step {step} of {steps}", {"job": job_id, "step": step})
 
     def _to_promises(self, posts: Sequence[Event], peers: Mapping[str, str]) -> list[Promise]:
         peer_of = {wallet.lower(): peer for peer, wallet in peers.items()}

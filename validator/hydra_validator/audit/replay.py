@@ -7,6 +7,7 @@ match within the job's tolerance, and sums bit for bit.
 from __future__ import annotations
 
 import tempfile
+import time
 import weakref
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 
 Vector = NDArray[np.float32]
 
+PROGRESS_SECONDS = 15.0
 KEPT_STATES = 3  # late evidence resumes from one of these instead of step 0
 MAX_INCONCLUSIVE = 3  # inconclusive contributions that a trainer is paid for in one job
 
@@ -135,11 +137,18 @@ class Replay:
 class Auditor:
     """Judges the contributions to one job. Repeated calls reuse earlier results.
 
-    `vector` gives contributions and results by digest, each of the length of the parameters.
+    `vector` gives contributions and results by digest, each of the length of the parameters. During long
+    replays, `progress` periodically receives the current step and the number of steps.
     """
 
     def __init__(
-        self, task: Task, samples: SampleSource, vector: Callable[[bytes], Vector], device: str = "cpu"
+        self,
+        task: Task,
+        samples: SampleSource,
+        vector: Callable[[bytes], Vector],
+        device: str = "cpu",
+        *,
+        progress: Callable[[int, int], None] = lambda step, steps: None,
     ) -> None:
         # Imported lazily, so that an idle validator does not load torch.
         from hydra_node.training.engine import calibration, compute, profiler
@@ -149,6 +158,7 @@ class Auditor:
         self.spec = spec = task.spec
         self._samples = samples
         self._vector = vector
+        self._progress = progress
         self._model = profiler.build_model_within_memory(task, samples, device, None)
         calibration.check_calibration(self._model, samples)
         self._order = Sampler(spec.seed, len(samples))
@@ -249,7 +259,11 @@ class Auditor:
         if not places:
             return ""
         state, stopped = self._state_before(steps, places[0]), ""
+        reported = time.monotonic()
         for step in steps[state.step : places[-1] + 1]:
+            if time.monotonic() > reported + PROGRESS_SECONDS:
+                self._progress(step.step, len(steps))
+                reported = time.monotonic()
             try:
                 sampler_state = state.sampler_state.after(step.ranges, step.contributors, self.spec.global_batch)
             except InvalidPlanError as bad:

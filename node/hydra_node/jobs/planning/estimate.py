@@ -10,6 +10,7 @@ from hydra_node.training.config.deterrence import PERIOD_DRAWS
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 
 LAN_SPEED = 100e6  # bytes per second
+PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
 AUDIT_BUDGET_PERCENT = 10
 EXTRA_ROUNDS = 2  # validators are also paid for the rounds that late posts need
 _WIRE_BYTES = {"fp32": 4, "bf16": 2, "int8": 1}
@@ -46,7 +47,7 @@ def estimate(spec: TrainingSpec, samples_per_s: float, input_bytes: int, validat
     reduced = spec.steps * _WIRE_BYTES[spec.codec] * size * 2 * (trainers - 1) / trainers
     upload = reduced + validators * (spec.steps / trainers + drawn) * 4 * size
     disk = input_bytes + (spec.steps + drawn + 3 * min(spec.round_steps, spec.steps) + _STATE_VECTORS) * 4 * size
-    compute = spec.steps * spec.global_batch / (samples_per_s * trainers)
+    compute = spec.steps * (spec.global_batch / (samples_per_s * trainers) + size / PARAMETERS_PER_SECOND)
     durations = (compute + (upload + input_bytes) / speed for speed in (LAN_SPEED, spec.min_link_speed))
     return Estimate(*map(math.ceil, (*durations, input_bytes, upload, disk)))
 
