@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
@@ -34,7 +35,12 @@ class HydraError(Exception):
             parts.append(f"expected {self.expected}")
         if self.remedy:
             parts.append(self.remedy)
-        return "; ".join(parts)
+        return printable("; ".join(parts))
+
+
+def printable(text: str) -> str:
+    """Escape surrogates and control characters except tabs and newlines, so that text cannot control a terminal."""
+    return re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]", lambda match: ascii(match[0])[1:-1], text)
 
 
 def first_validation_error(error: ValidationError, fields: Iterable[str]) -> tuple[str, str]:

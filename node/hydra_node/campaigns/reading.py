@@ -29,7 +29,7 @@ def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int
     Raises:
         InvalidDataError: The data is not suitable for a campaign.
     """
-    columns = tuple(table.infer_columns().values())
+    columns = tuple(table.infer_columns(keep_unused=False).values())
     inputs, labels = with_role(columns, "input"), with_role(columns, "label")
     if not labels or (inputs[0].kind == "text" and len(inputs) > 1):
         raise InvalidDataError(

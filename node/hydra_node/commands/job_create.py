@@ -295,7 +295,7 @@ async def _draft(
         reject_conflicts(context, "a dataset CID", *_READ_OPTIONS, "license_name")
         cid = Cid.parse(data)
     else:
-        read = ReadOptions(**{name: given[name] for name in _READ_OPTIONS})
+        read = ReadOptions(**{name: given[name] for name in _READ_OPTIONS}, keep_unused=False)
         cid = await asyncio.to_thread(local.create, ipfs, data, read, license_name=given["license_name"], report=note)
         provisional.add(str(cid))
     options = TrainingOptions(**{field.name: given[field.name] for field in fields(TrainingOptions)})
@@ -337,7 +337,7 @@ def _show_plan(output: Output, client: ChainClient, plan: Plan, terms: TrainingT
     tolerance = f"paid within a relative error of {spec.tolerance.accept:g}, slashed beyond {spec.tolerance.reject:g}"
     lines = {
         "model": describe_model(spec),
-        "data": f"{plan.train:,} training and {plan.validation:,} validation samples, readable by anyone",
+        "data": f"{plan.train:,} training and {plan.validation:,} validation samples; all rows become public",
         "training": f"{spec.steps:,} steps of {spec.global_batch:,} samples ({samples / plan.train:.3g} epochs), "
         f"learning rate {spec.optimizer.lr:g}{', dropout off, BatchNorm frozen' if pretrained else ''}",
         "audits": f"at least {100 * spec.audit_rate:g}% of the work; {tolerance}" if spec.audit_rate else "none",

@@ -17,6 +17,7 @@ from typing import Any
 import typer
 
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.errors import printable
 
 _PIPE_WIDTH = 1_000
 """Table width when stdout is not a terminal, so that addresses are never wrapped."""
@@ -45,7 +46,7 @@ class Output:
             sys.stdout.write(json.dumps({"event": kind, **fields}, default=str) + "\n")
             sys.stdout.flush()
         elif text:
-            typer.echo(text)
+            typer.echo(printable(text))
 
     @contextlib.contextmanager
     def if_interrupted(self, text: str, **fields: Any) -> Iterator[None]:
@@ -78,12 +79,14 @@ class Output:
             # Wrap long cells: a truncated address is useless.
             table.add_column(label(column), overflow="fold")
         for row in rows:
-            table.add_row(*(escape(format_value(name, cell)) for name, cell in zip(columns, row, strict=True)))
+            table.add_row(
+                *(escape(printable(format_value(name, cell))) for name, cell in zip(columns, row, strict=True))
+            )
         Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
     def note(self, text: str) -> None:
         """Print a line of information. In JSON mode it goes to stderr, so that stdout holds only events."""
-        typer.echo(text, err=self.as_json)
+        typer.echo(printable(text), err=self.as_json)
 
     def reporter(self) -> Callable[[str, str, dict[str, Any]], None]:
         """Return a progress callback that takes (kind, text, fields)."""

@@ -41,7 +41,7 @@ def create(ipfs: IpfsClient, source: str, options: ReadOptions, *, license_name:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
     """
     with open_table(source, options, report) as table:
-        columns = table.infer_columns()
+        columns = table.infer_columns(keep_unused=options.keep_unused)
         rows = (row for _, row in table.rows(columns))
         return sharded.write(ipfs, tuple(columns.values()), rows, license_name=license_name)
 

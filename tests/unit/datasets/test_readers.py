@@ -47,6 +47,12 @@ def tarred(files, kind=tarfile.REGTYPE) -> bytes:
     return file.getvalue()
 
 
+def parquet(columns, names=None) -> bytes:
+    features = names and {"label": {"_type": "ClassLabel", "names": names}}
+    table = pa.table(columns, metadata={"huggingface": json.dumps({"info": {"features": features}})})
+    return encoded(lambda file: pq.write_table(table, file, compression="zstd", store_schema=bool(names)))
+
+
 CSV = b"a,label\n1.5,0\n3,1\n"
 A = {"a": [1.5, 3], "label": ["0", "1"]}
 CHAT = [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}]
@@ -93,6 +99,21 @@ VALID: dict[str, tuple] = {
     "vehicles.zip": (zipped({"cafe\u0301\\a.png": RED, "train\\a.PNG": BLUE}), PETS | {"label": ["café", "train"]}),
     "metadata.zip": (zipped({"metadata.csv": "file_name,label\na.png,cat\nb.png,dog", "a.png": RED, "b.png": BLUE}),
                      {"file_name": [RED, BLUE], "label": ["cat", "dog"]}),
+    "kaggle_images.zip": (zipped({"train.csv": "image_id,label\na.png,cat\nb.png,dog", "x/a.png": RED,
+                                  "x/b.png": BLUE}), {"image_id": [RED, BLUE], "label": ["cat", "dog"]}),
+    "kaggle.zip": (zipped({"train.csv": CSV, "sample_submission.csv": "id,label\n1,0"}), A),
+    "eval.zip": (zipped({"train/cat/a.png": RED, "train/dog/a.png": BLUE, "eval/cat/a.png": RED}), PETS),
+    "excel.csv": ("sep=;\r\na;label\r\n1,5;0\r\n  \r\n3;1\r\n", A),
+    "r.csv": ("rownames,a,label\n1,1.5,0\n2,3,1", A),
+    "sms.csv": ("messages,label\nhi,a", {"messages": ["hi"], "label": ["a"]}),
+    "null_text.parquet": (parquet({"text": ["a", None]}), {"text": ["a", ""]}),
+    "integer_names.parquet": (parquet({"a": [1.5, 3], "label": [0, 1]}, [0, 1]), A),
+    "homonyms.parquet": (parquet({"a": [1.5, 3], "label": [0, 1]}, ["bat"] * 2), A | {"label": ["bat (0)", "bat (1)"]}),
+    "speakers.jsonl": (json.dumps({"chat": [CHAT[0] | {"role": "Human"}, CHAT[1] | {"role": "model"}]}),
+                       {"chat": [CHAT]}),
+    "trl.jsonl": (json.dumps({"prompt": CHAT[:1], "completion": CHAT[1:]}),
+                  {"prompt": [CHAT[:1]], "completion": [CHAT[1:]]}),
+    "size.jsonl": ('{"text": "a", "meta": {"bytes": 1}}', {"text": ["a"]}),
 }  # fmt: skip
 
 
@@ -134,6 +155,17 @@ INVALID: dict[str, tuple] = {
     "absolute.tgz": (tarred({"/a.csv": CSV}), "escapes"),
     "link.tgz": (tarred({"a.csv": b""}, tarfile.SYMTYPE), "link"),
     "corrupt.zip": (zipped({"cat/a.png": RED[:45], "cat/b.png": RED, "dog/c.jpg": b""}), "cat/a.png.*dog/c.jpg"),
+    "concatenated.csv": (CSV + CSV, "line 4: the header is repeated"),
+    "german_thousands.csv": ("a;b;label\n1,5;1.200;0\n3;950;1", "line 2, column 'b': ambiguous"),
+    "absent_text.jsonl": ('{"text": "a"}\n{"txt": "b"}', "line 2, column 'text'"),
+    "surrogate_key.jsonl": ('{"\\ud83d": 1, "label": 0}', "line 1"),
+    "weight.jsonl": (json.dumps({"messages": [CHAT[0], CHAT[1] | {"weight": 0}]}), "message 2"),
+    "function.jsonl": (json.dumps({"messages": [CHAT[0], CHAT[1] | {"function_call": {"name": "f"}}]}), "message 2"),
+    "date.parquet": (parquet({"text": pa.array([2**31 - 1], pa.date32())}), "cannot be read"),
+    "dictionary.parquet": (parquet({"text": pa.DictionaryArray.from_arrays([0] * 200, ["a" * 50_000])}), "bomb"),
+    "header.npz": (zipped({"X.npy": b"\x93NUMPY\x01\x00\x04\x00{'a("}), "cannot be read"),
+    "endless.npz": (npz(X=np.empty((10**15, 0))), "shapes"),
+    "terminal.zip": (zipped({"cat/\x1b[2J.png": b""}), r"cat/\\x1b\[2J"),
     "stray.zip": (zipped({"cat/a.png": RED, "b.png": RED}), "b.png.*no label"),
 }
 
@@ -158,7 +190,7 @@ def test_errors_name_the_location(tmp_path, monkeypatch, name):
     ],
 )
 def test_roles(tmp_path, header, options, expected):
-    data, _ = create(write_files(tmp_path, {"a.csv": f"{header}\n{header}"}), **options)
+    data, _ = create(write_files(tmp_path, {"a.csv": f"{header}\n{header.upper()}"}), **options)
     roles = {column.name: column.role for column in data.columns}
     assert [roles.get(name, "dropped") for name in header.split(",")] == expected.split()
 
@@ -211,6 +243,19 @@ def test_files_that_are_left_out_are_reported(tmp_path):
     assert "dog/a.mov" in report and "system files" in report
 
 
+def test_unused_columns_are_left_out_or_reported_as_published(tmp_path):
+    path = write_files(tmp_path, {"a.csv": "email,text,label\nme@example.com,hi,a"})
+    assert "'email': not used for training, but published" in create(path)[1]
+    data, report = create(path, keep_unused=False)
+    assert list(data) == [{"text": "hi", "label": 0}] and "'email': not used for training, left out" in report
+
+
+def test_links_that_leave_the_folder_are_reported(tmp_path):
+    write_files(tmp_path, {"private": "secret", "data/a.txt": "a"})
+    (tmp_path / "data/b.txt").symlink_to(tmp_path / "private")
+    assert "1 linked file(s) from outside the folder" in create(tmp_path / "data")[1]
+
+
 def test_image_paths_cannot_leave_the_folder(tmp_path):
     write_files(tmp_path, {"private.png": RED, "data/metadata.csv": "file_name,label\n../private.png,cat"})
     with pytest.raises(InvalidDataError, match="line 2, column 'file_name'"):
@@ -230,3 +275,15 @@ def test_hub_repository_layouts(tmp_path, monkeypatch, files, expected):
     monkeypatch.setattr("datasets.config.HF_DATASETS_CACHE", tmp_path / "cache")
     repository = write_files(tmp_path / "repository", files)
     assert named_values(create(sources.download(str(repository), "", tmp_path / "a.parquet", print))[0]) == expected
+
+
+@pytest.mark.parametrize("through", ["image", "card"])
+def test_hub_dataset_cannot_read_local_files(tmp_path, monkeypatch, through):
+    monkeypatch.setattr("datasets.config.HF_DATASETS_CACHE", tmp_path / "cache")
+    private = write_files(tmp_path, {"private.csv": CSV})
+    image = pa.array([{"path": str(private)}], pa.struct({"bytes": pa.binary(), "path": pa.string()}))
+    table = pa.table({"a": image}, metadata={"huggingface": '{"info": {"features": {"a": {"_type": "Image"}}}}'})
+    card = f"---\nconfigs:\n- config_name: default\n  data_files: {private}\n---\n" if through == "card" else ""
+    files = {"train.parquet": encoded(lambda file: pq.write_table(table, file)), "README.md": card}
+    with pytest.raises(InvalidDataError, match="outside"):
+        sources.download(str(write_files(tmp_path / "repository", files)), "", tmp_path / "a.parquet", print)

@@ -23,6 +23,7 @@ class ReadOptions:
         encoding: Encoding of text files.
         scale: Divisor of numbers and arrays. By default, numbers are standardized and arrays are unchanged.
         classes: Number of classes, if labels are indices and some do not occur.
+        keep_unused: Whether to store the columns that training does not use.
     """
 
     label: str = ""
@@ -36,3 +37,4 @@ class ReadOptions:
     encoding: str = ""
     scale: float | None = None
     classes: int | None = None
+    keep_unused: bool = True

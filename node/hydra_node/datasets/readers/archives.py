@@ -7,7 +7,6 @@ import stat
 import tarfile
 import tempfile
 import zipfile
-import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path, PureWindowsPath
@@ -30,7 +29,6 @@ FREE_BYTES = 64 * 1024 * 1024
 """Expansion that is allowed at any compression ratio."""
 _FILE_BYTES = 4096
 _ZIP_UTF8 = 0x800
-_ARCHIVE_ERRORS = (zipfile.BadZipFile, tarfile.TarError, zlib.error, lzma.LZMAError)
 
 
 @contextmanager
@@ -38,7 +36,9 @@ def reading(name: str) -> Iterator[None]:
     """Translate I/O and parser errors to an InvalidDataError that names the file."""
     try:
         yield
-    except (OSError, EOFError, ValueError, LookupError, RuntimeError, pa.ArrowException, *_ARCHIVE_ERRORS) as error:
+    except InvalidDataError:
+        raise
+    except Exception as error:  # parsers raise many exception types on corrupt input
         raise InvalidDataError(f"{name} cannot be read ({' '.join(str(error).split())})") from error
 
 

@@ -18,12 +18,13 @@ import pyarrow.parquet as pq
 
 from hydra_node.datasets.columns import MAX_ROW_BYTES
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import Report
+from hydra_node.datasets.readers import Report, archives
 
 MAX_CLASSES = 50_000
 MAX_JSON_BYTES = 256 * 1024 * 1024
 TEXT_CHARACTERS = 16_384
 _BUFFER_BYTES = 1024 * 1024
+_MAX_PARQUET_RATIO = 2000  # dictionaries store a repeated value, such as a system prompt, only once
 _BOMS = {"utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)}
 _STRAY_QUOTE = re.compile(r'(?:^|\t)(?!"(?:[^"\t]|"")*+"(?:[\t\r\n]|$))"')
 
@@ -89,11 +90,14 @@ def read_csv(file: File) -> Records:
     file.context.decimal_comma |= reader.dialect.delimiter == ";"
     line = 1
     try:
-        header = [name.strip() or f"Unnamed: {i}" for i, name in enumerate(next(filter(None, reader), []))]
+        first = next((row for row in reader if row and row != ["sep=", ""]), [])  # Excel's delimiter hint
+        header = [name.strip() or f"Unnamed: {i}" for i, name in enumerate(first)]
         _require_unique(header)
         line = reader.line_num + 1
         for values in reader:
-            if any(values):
+            if values == first and len(first) > 1:
+                raise InvalidDataError(f"{file.name}, line {line}: the header is repeated", remedy="remove the line")
+            if any(map(str.strip, values)):
                 if len(values) != len(header):
                     raise ValueError(f"{len(values)} fields, but the header has {len(header)}")
                 yield f"{file.name}, line {line}", dict(zip(header, values, strict=True))
@@ -168,22 +172,36 @@ def read_parquet(file: File) -> Records:
         _require_unique(source.schema_arrow.names)
         info = json.loads((source.schema_arrow.metadata or {}).get(b"huggingface", "{}")).get("info", {})
         classes = {
-            name: dict(enumerate(feature["names"]))
-            for name, feature in info.get("features", {}).items()
+            name: _class_names(feature["names"])
+            for name, feature in (info.get("features") or {}).items()
             if isinstance(feature, dict) and feature.get("_type") == "ClassLabel" and name in source.schema_arrow.names
         }
         file.context.names |= {name: tuple(names.values()) for name, names in classes.items()}
         size = min(256, 1 + _BUFFER_BYTES * source.metadata.num_rows // (1 + parquet_bytes(file.path)))
-        batches = source.iter_batches(size, use_threads=False)
-        for number, row in enumerate((row for batch in batches for row in batch.to_pylist()), 1):
+        limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
+        for number, row in enumerate(_bounded_rows(source.iter_batches(size, use_threads=False), limit), 1):
             yield f"{file.name}, row {number}", row | {name: names.get(row[name]) for name, names in classes.items()}
+
+
+def _class_names(names: list[Any]) -> dict[int, str]:
+    """Keep classes with the same name apart, such as ImageNet's two "crane" classes."""
+    counts = Counter(names)
+    return {i: f"{name} ({i})" if counts[name] > 1 else str(name) for i, name in enumerate(names)}
+
+
+def _bounded_rows(batches: Iterator[Any], limit: int) -> Iterator[dict[str, Any]]:
+    for batch in batches:
+        limit -= batch.nbytes
+        if limit < 0:
+            raise ValueError(f"possible decompression bomb: it expands over {_MAX_PARQUET_RATIO} times; use JSON Lines")
+        yield from batch.to_pylist()
 
 
 def read_npz(file: File) -> Records:
     """Read an extracted .npz archive, with one column per array. Integer labels `y` are class indices."""
     arrays = {path.stem: np.asarray(np.load(path, mmap_mode="r")) for path in sorted(file.path.glob("*.npy"))}
     shapes = {name: array.shape for name, array in arrays.items()}
-    if len({shape[:1] for shape in shapes.values()}) != 1 or not all(shapes.values()):
+    if len({shape[:1] for shape in shapes.values()}) != 1 or not all(a.ndim and a.nbytes for a in arrays.values()):
         raise InvalidDataError(f"{file.name} has arrays of shapes {shapes}", expected="X (n, ...) and y (n,)")
     if (y := arrays.get("y")) is not None and y.size == len(y) > 0:
         arrays["y"] = y.ravel()

@@ -57,7 +57,7 @@ class Profile:
         """Account for a value. Raises ValueError or TypeError if it is malformed."""
         if type(value) is str:
             self._add_scalar(value, where)
-        elif isinstance(value, bytes) or (isinstance(value, dict) and "bytes" in value):
+        elif isinstance(value, bytes) or (isinstance(value, dict) and isinstance(value.get("bytes"), bytes)):
             self._add_image(to_image(value), where)
         elif isinstance(value, list | dict | np.ndarray):
             self._add_nested(value, where)

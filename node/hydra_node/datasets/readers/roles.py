@@ -26,9 +26,9 @@ _PAIRS = (
     ("question", "sentence"),
     ("question", "answer"),
 )
-_PROMPTS = ("system", "instruction", "context", "prompt", "question", "problem", "query", "input")
+_PROMPTS = ("system", "system_prompt", "instruction", "context", "prompt", "question", "problem", "query", "input")
 _COMPLETIONS = (("completion", "response", "output"), ("solution",), ("answer",))
-_INDEX = re.compile(r"(?i:id|idx|index|uuid)|Unnamed: \d+|__index_level_\d+__")
+_INDEX = re.compile(r"(?i:id|idx|index|uuid|rownames)|Unnamed: \d+|__index_level_\d+__")
 _KEY = re.compile(r".*([_ ](?i:id)|[a-z]I[dD])")
 
 Profiles = dict[str, Profile]
@@ -60,15 +60,21 @@ def find_label(profiles: Profiles, options: ReadOptions) -> str:
 def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     """Return the roles for conversations or for prompts with completions, if the data has them."""
     explicit = options.prompt or options.completion
-    chats = _named(profiles, ("messages", "conversations")) or _of_kind(profiles, "messages")
+    labeled = _named(profiles, LABELS[0])
+    named = [] if labeled else _named(profiles, ("messages", "conversations"))
+    paired = len(_named(profiles, ("prompt", "completion"))) == 2
+    chats = named or ([] if paired else _of_kind(profiles, "messages"))
     if options.messages or (chats and not explicit):
         return _given(profiles, options.messages or _single(chats, "--messages"), "messages", "input")
-    if not explicit and (_named(profiles, LABELS[0]) or not _named(profiles, _PROMPTS) or _of_kind(profiles, "image")):
+    if not explicit and (labeled or not _named(profiles, _PROMPTS) or _of_kind(profiles, "image")):
         return {}
     completion = options.completion or _one(profiles, _COMPLETIONS, "--completion")
     prompt = options.prompt or ",".join(name for name in _named(profiles, _PROMPTS) if name != completion)
     if prompt and completion:
-        return _given(profiles, prompt, "text", "prompt") | _given(profiles, completion, "text", "completion")
+        roles = _given(profiles, prompt, "text", "prompt") | _given(profiles, completion, "text", "completion")
+        for name in roles.keys() & _of_kind(profiles, "messages"):
+            roles[name] = "messages", roles[name][1]
+        return roles
     if explicit:
         raise _unclear("the prompt or completion", profiles, "both --prompt and --completion")
     return {}
@@ -95,7 +101,7 @@ def _inputs(profiles: Profiles, *, labeled: bool) -> Roles:
 
 def _is_identifier(name: str, profile: Profile) -> bool:
     unique = len(profile.names) >= min(profile.max_names, profile.counts["number"] + profile.counts["word"])
-    return bool(_INDEX.fullmatch(name) or (unique and _KEY.fullmatch(name)))
+    return profile.kind != "image" and bool(_INDEX.fullmatch(name) or (unique and _KEY.fullmatch(name)))
 
 
 def _given(profiles: Profiles, option: str, kind: Kind, role: Role) -> Roles:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 
 from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, abbreviate
@@ -21,10 +22,12 @@ _IMAGES = (".jpg", ".jpeg", ".jfif", ".png", ".bmp", ".gif", ".webp", ".tif", ".
 _KINDS = dict.fromkeys(TABLES, "table") | dict.fromkeys(_IMAGES, "image") | {".txt": "text", ".md": "text"}
 _SYSTEM_FILE = re.compile(r"\..*|__MACOSX|Thumbs\.db|desktop\.ini|@eaDir|\$RECYCLE\.BIN|Icon\r", re.I)
 _DOCUMENTATION = re.compile(r"(readme|licen[cs]e|dataset_infos?|dataset_dict|state)\.(md|txt|json)", re.I)
-_SPLIT = re.compile(r"(?<![a-z])(train|test|val|dev)(?:ing|id|idation)?(?![a-z])", re.I)
+_SPLIT = re.compile(r"(?<![a-z])(train|test|val|dev|eval)(?:ing|id|idation|uation)?(?![a-z])", re.I)
 _METADATA = re.compile(r"(metadata|labels|train|test)\.(csv|tsv|jsonl|parquet)", re.I)
 _HUB_NAME = re.compile(r"\w[\w.-]*/[\w.-]+(:[\w.-]+)?")
 _PATH_COLUMNS = ("file_name", "filename", "file", "image", "image_path", "path")
+_NAME_COLUMNS = ("id", "img", "Image", "image_id", "image_name", "img_path", "filepath", "file_path", "photo")
+"""Columns that hold image paths only if the source has images."""
 
 
 class Source:
@@ -46,6 +49,12 @@ class Source:
             self._is_folder = path.is_dir()
             self._root = (path if self._is_folder else path.parent).resolve()
             paths = self._select(list(self._walk(Path())) if self._is_folder else [Path(path.name)], split)
+            if self._is_folder:
+                self._report_files(paths)
+        names = Counter(each.name for each in self._unlisted)
+        self._by_name = {each.name: self._root / each for each in self._unlisted if names[each.name] == 1}
+        if self._unlisted:
+            self._path_columns |= set(_NAME_COLUMNS) - {*options.drop, options.text, options.label}
         self._labels = {} if self._kind == "table" else _folder_labels(paths, report)
         self._files = {each: self._open(each) for each in paths}
 
@@ -66,6 +75,15 @@ class Source:
                 else:
                     yield from formats.read_text(file)
         self._leave_out(self._unlisted, "images that no row refers to")
+
+    def _report_files(self, paths: list[Path]) -> None:
+        if self._kind == "table":
+            self.context.report(f"reading {len(paths):,} table(s): {abbreviate(list(map(str, paths)))}")
+        targets = ((self._root / path).resolve() for path in (*paths, *self._unlisted))
+        if outside := [str(each) for each in targets if not each.is_relative_to(self._root)]:
+            self.context.report(
+                f"reading {len(outside):,} linked file(s) from outside the folder: {abbreviate(outside)}"
+            )
 
     def _walk(self, folder: Path) -> Iterator[Path]:
         for entry in sorted((self._root / folder).iterdir(), key=lambda each: unicodedata.normalize("NFC", each.name)):
@@ -103,7 +121,7 @@ class Source:
         splits = {path: _split_of(path, by_name=by_name) for path in paths}
         found = Counter(filter(None, splits.values()))
         # A lone "train" folder among other folders is a class.
-        if split == "all" or (not split and len(found) < 2):
+        if split == "all" or (not split and len(found) < 2 and not (self._kind == "table" and "train" in found)):
             return paths
         wanted = _split_of(Path(split or "train"), by_name=True)
         if wanted not in found:
@@ -129,6 +147,7 @@ class Source:
         name = os.path.normpath(self._root / table.parent / value.replace("\\", "/"))
         spellings = map(Path, (name, unicodedata.normalize("NFC", name), unicodedata.normalize("NFD", name)))
         path = next((each for each in spellings if each.is_relative_to(self._root) and each.is_file()), None)
+        path = path or self._by_name.get(value)
         if path is None:
             raise InvalidDataError(
                 f"{where}: there is no image {value!r} in the data's folder", remedy="fix the path or --drop the column"
@@ -179,6 +198,8 @@ def download(name: str, split: str, target: Path, report: Report) -> Path:
     repository, _, config = name.partition(":")
     try:
         builder = datasets.load_dataset_builder(repository, config or None)
+        for files in (builder.config.data_files or {}).values():
+            _require_hosted(files, repository)
         if builder.name == "csv" and builder.info.features is None:
             # By default, pandas would turn "NA" into a missing value and "007" into 7.
             builder.config.converters = dict.fromkeys(range(MAX_COLUMNS), str)
@@ -191,10 +212,34 @@ def download(name: str, split: str, target: Path, report: Report) -> Path:
         stream = datasets.concatenate_datasets([splits[each] for each in wanted])
         with pq.ParquetWriter(target, stream.features.arrow_schema, compression="none") as writer:
             for batch in stream.with_format("arrow").iter(256):
-                writer.write_table(embed_table_storage(datasets.table.table_cast(batch, writer.schema)))
+                table = datasets.table.table_cast(batch, writer.schema)
+                for column in table.columns:
+                    _require_hosted(_linked_files(column.combine_chunks()), repository)
+                writer.write_table(embed_table_storage(table))
     except Exception as error:  # `datasets` passes on the errors of its HTTP client, file systems and parsers
         raise InvalidDataError(
             f"{name} is not a local path, and loading it from the hub failed ({' '.join(str(error).split())})",
             expected="a path, OWNER/NAME or OWNER/NAME:CONFIG",
         ) from error
     return target
+
+
+def _linked_files(array: Any) -> Iterator[str]:
+    """Yield the paths of images and other media, at any depth, whose bytes are not in the Arrow array."""
+    if isinstance(array, pa.StructArray):
+        fields = dict(zip(array.type.names, array.flatten(), strict=True))
+        if {"bytes", "path"} <= fields.keys():
+            yield from fields["path"].filter(fields["bytes"].is_null()).drop_null().to_pylist()
+        for field in fields.values():
+            yield from _linked_files(field)
+    elif isinstance(array, pa.ListArray | pa.LargeListArray | pa.FixedSizeListArray):
+        yield from _linked_files(array.values)
+
+
+def _require_hosted(paths: Iterable[str], repository: str) -> None:
+    """`datasets` opens any path or URL that a repository names, and the contents would be published."""
+    for path in paths:
+        file = re.sub(r"^((zip|tar|gzip)://[^:]*::)*", "", path)
+        inside = Path(repository).is_dir() and Path(file).resolve().is_relative_to(Path(repository).resolve())
+        if "::" in file or not (inside or file.startswith("hf://datasets/")):
+            raise ValueError(f"it refers to {path!r}, which is outside the hub")

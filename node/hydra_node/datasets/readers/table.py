@@ -23,7 +23,7 @@ MAX_IMAGE_SIDE = 128
 _PROGRESS_SECONDS = 10
 _SHOWN = 30
 _NOTES = {
-    "location": "contain GPS coordinates, which datasets keep and campaigns remove",
+    "location": "contain GPS coordinates, which datasets and jobs publish and campaigns remove",
     "message fields": "have message fields besides role and content, which are left out",
 }
 
@@ -58,17 +58,22 @@ class Table:
             raise InvalidDataError(f"{self.name} has no rows")
         roles.require_columns(options.drop, self.profiles)
         self.profiles = {name: each for name, each in self.profiles.items() if name not in options.drop}
-        self._missing = {""}.union(*(each.placeholders for each in self.profiles.values() if each.kind == "number"))
+        numbers = [each for each in self.profiles.values() if each.kind == "number"]
+        self._missing = {""}.union(*(each.placeholders for each in numbers))
+        self._has_decimal_commas = any("comma" in each.first for each in numbers)
         self.report(f"read {self.count:,} row(s) from {self.name}")
 
-    def infer_columns(self) -> dict[str, Column]:
+    def infer_columns(self, *, keep_unused: bool) -> dict[str, Column]:
         """Return the typed columns by name, and report them."""
         try:
             assigned = roles.assign(self.profiles, self.options)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
         for name, profile in self.profiles.items():
-            assigned.setdefault(name, ("image" if profile.kind == "image" else "text", "unused"))
+            if keep_unused:
+                assigned.setdefault(name, ("image" if profile.sizes else "text", "unused"))
+            elif name not in assigned:
+                self.report(f"  {name!r}: not used for training, left out")
         columns = {name: self._column(name, kind, role) for name, (kind, role) in assigned.items()}
         plain = [column for column in columns.values() if column.kind == "number" and not column.missing]
         hidden = {column.name for column in plain[_SHOWN:]}
@@ -81,11 +86,13 @@ class Table:
         for name, column in columns.items():
             self._check(name, column)
         converters = [(name, column.name, values.converter(column)) for name, column in columns.items()]
+        # Exporters write an empty text as null.
+        nulls = {name: "" for name, column in columns.items() if column.kind == "text" and column.role != "unused"}
         for where, record in self._records("converted"):
             row = {}
             for name, target, convert in converters:
                 try:
-                    row[target] = convert(record.get(name))
+                    row[target] = convert(nulls.get(name) if record.get(name, "") is None else record.get(name))
                 except (ValueError, TypeError) as error:
                     raise _invalid(where, name, error) from error
             yield where, row
@@ -108,6 +115,8 @@ class Table:
                 if name not in self.profiles:
                     if len(self.profiles) == MAX_COLUMNS:
                         raise InvalidDataError(f"{where}: more than {MAX_COLUMNS:,} columns", remedy="use .npz")
+                    if name.encode(errors="replace").decode() != name:
+                        raise _invalid(where, name, "the name is not valid Unicode")
                     self.profiles[name] = Profile(MAX_CLASSES) if name.lower() in labels else Profile()
                 try:
                     if name not in self.options.drop:
@@ -118,7 +127,7 @@ class Table:
     def _check(self, name: str, column: Column) -> None:
         """Reject problems that only the entire column reveals."""
         corrupt, first = self.profiles[name].corrupt, self.profiles[name].first
-        if corrupt:
+        if corrupt and column.kind == "image":
             raise InvalidDataError(
                 f"{len(corrupt):,} unreadable image(s) in column {name!r}: {'; '.join(corrupt[:_SHOWN])}",
                 remedy="remove or replace them",
@@ -127,6 +136,8 @@ class Table:
         decimal = ("comma" in first or self._source.context.decimal_comma) and "point" not in first
         if column.kind == "number" and comma and not decimal:
             raise _invalid(comma, name, "ambiguous comma: use one decimal separator and no thousands separators")
+        if column.kind == "number" and "point" in first and self._has_decimal_commas:
+            raise _invalid(first["point"], name, "ambiguous point: other columns have decimal commas")
         if column.kind in ("text", "category") and column.role != "unused":
             for form in sorted(first.keys() & {"nested", "array", "messages", "image"}):
                 raise _invalid(first[form], name, "got a list, object or file instead of a single value")
@@ -167,7 +178,7 @@ class Table:
         profile = self.profiles[column.name]
         counts = profile.counts
         if column.role == "unused":
-            return f"  {column.name!r}: not used for training"
+            return f"  {column.name!r}: not used for training, but published with the dataset (see --drop)"
         facts = [column.role, column.describe()]
         if column.kind in ("number", "array"):
             facts.append(f"from {profile.low:g} to {profile.high:g}")

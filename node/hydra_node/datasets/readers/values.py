@@ -18,7 +18,7 @@ MISSING = frozenset({"", "NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NULL
 MAX_NAME = 200
 _NUMBER = re.compile(r"[-+]?((\d+\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+]?\d+)?|inf|infinity)", re.A | re.I)
 _MAX_FLOAT32 = float(np.finfo(np.float32).max)
-_SPEAKERS = {"human": "user", "gpt": "assistant"}
+_SPEAKERS = {"human": "user"} | dict.fromkeys(("gpt", "chatgpt", "bing", "bard", "model", "bot", "ai"), "assistant")
 
 
 def to_text(value: Any) -> str:
@@ -57,7 +57,7 @@ def converter(column: Column) -> Callable[[Any], Any]:
         result = None if value is None else convert(value)
         if result is None and not optional:
             raise ValueError(f"the row has no {column.kind if column.role == 'input' else column.role}")
-        return "" if result is None and column.role == "prompt" else result
+        return "" if result is None and (column.role, column.kind) == ("prompt", "text") else result
 
     return checked
 
@@ -102,10 +102,18 @@ def _to_messages(value: Any) -> list[dict[str, str]]:
     messages = []
     for number, turn in enumerate(turns, 1):
         role, content = turn.get("role", turn.get("from")), turn.get("content", turn.get("value"))
-        if isinstance(content, list) and all(isinstance(part, dict) and part.get("text") for part in content):
+        if isinstance(content, list) and all(
+            isinstance(part, dict) and part.get("text") is not None for part in content
+        ):
             content = "".join(part["text"] for part in content)
-        if not (isinstance(role, str) and isinstance(content, str)) or turn.get("tool_calls"):
+        if (
+            not (isinstance(role, str) and isinstance(content, str))
+            or turn.get("tool_calls")
+            or turn.get("function_call")
+        ):
             raise ValueError(f"message {number} must have a role and text content, and no tool calls")
+        if turn.get("weight") == 0 and _SPEAKERS.get(role, role) == "assistant":
+            raise ValueError(f"message {number} has weight 0, but every assistant message is trained on")
         (role + content).encode()  # rejects unpaired surrogates
-        messages.append({"role": _SPEAKERS.get(role, role), "content": content})
+        messages.append({"role": _SPEAKERS.get(role.lower(), role.lower()), "content": content})
     return messages
