@@ -1,15 +1,19 @@
-"""glibc malloc tuning.
+"""glibc malloc tuning, and a limit on allocations.
 
 Every training step allocates the same large buffers. By default glibc returns each one to the kernel when it is freed,
 so the next step faults in and zeroes new pages, which takes about 20% of the step time.
 """
 
+import contextlib
 import ctypes
 import gc
+import resource
 import sys
+from collections.abc import Iterator
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 """Parameters of `mallopt`, from glibc's malloc.h."""
+_DATA_LIMIT = resource.getrlimit(resource.RLIMIT_DATA)
 
 
 def retain_freed_memory() -> None:
@@ -32,3 +36,21 @@ def release_freed_memory() -> None:
     gc.collect()
     if sys.platform == "linux" and hasattr(library := ctypes.CDLL(None), "malloc_trim"):
         library.malloc_trim(0)
+
+
+@contextlib.contextmanager
+def bounded_allocations() -> Iterator[None]:
+    """Make allocations beyond 90% of the available memory raise, before the kernel kills the process.
+
+    For work whose size an untrusted job controls. The limit applies to all threads, and only on Linux. A limit that
+    the operator has set takes precedence.
+    """
+    import psutil
+
+    if sys.platform == "linux" and _DATA_LIMIT[0] == resource.RLIM_INFINITY:
+        limit = psutil.Process().memory_info().data + int(0.9 * psutil.virtual_memory().available)
+        resource.setrlimit(resource.RLIMIT_DATA, (limit, _DATA_LIMIT[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_DATA, _DATA_LIMIT)

@@ -121,7 +121,7 @@ def _model_card(trained: TrainedModel, data_license: str, metrics: Metrics) -> s
         "Base model license": (origin.model_license or "unknown") if origin.model else "",
         "Continued from job": origin.job,
         "Dataset CID": origin.dataset or spec.dataset,
-        "Dataset license": data_license,
+        "Dataset license": columns.abbreviate([data_license]),  # untrusted: one short line
         "Training": f"{spec.steps:,} steps of {spec.global_batch:,} samples",
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
         "Audit rate": f"{spec.audit_rate:g}",

@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+import sys
 import threading
 from concurrent.futures import Future
 from importlib.metadata import EntryPoint, EntryPoints
 from pathlib import Path
 
 import numpy as np
+import psutil
 import pytest
 import torch
 import transformers
@@ -231,6 +233,8 @@ def test_mismatched_request_is_refused_with_the_reason(draft, kind, data, option
         ({"model_type": "mine", "auto_map": {"AutoConfig": "evil/repo--code.Config"}}, "never run remote code"),
         ({"quantization_config": {"quant_method": "fp8"}}, "not supported"),
         ({"_attn_implementation_internal": "evil/kernel", "attn_implementation": "evil/kernel"}, ""),
+        ({"attribute_map": {"x": "_attn_implementation_internal"}, "x": "evil/kernel"}, ""),
+        ({"model_type": "detr", "backbone": "evil/repo", "use_timm_backbone": False}, "backbone by name"),
     ],
 )
 def test_hostile_config_allocates_and_downloads_nothing(ipfs, draft, tmp_path, change, reason):
@@ -252,6 +256,48 @@ def test_machine_whose_library_computes_another_model_declines_the_job(ipfs, dra
     monkeypatch.setitem(transformers.activations.ACT2FN, "gelu", transformers.activations.QuickGELUActivation)
     with pytest.raises(UnauditableJobError, match=r"sponsor's versions .*transformers"):
         check_calibration(FlatModel(task), samples)
+
+
+@pytest.mark.parametrize(("file", "key"), [("tokenizer_config", "vocab"), ("special_tokens_map", "vocab_file")])
+def test_tokenizer_cannot_publish_the_sponsors_files(draft, tmp_path, file, key):
+    folder, private = save_model("bert", tmp_path / "model"), tmp_path / "private"
+    private.write_text("[UNK]\nsecret\n")
+    (folder / "tokenizer.json").unlink()
+    (folder / f"{file}.json").write_text(json.dumps({key: str(private)}))
+    with pytest.raises(HydraError, match="outside the model"):
+        draft(str(folder), TEXTS)
+
+
+def test_model_with_several_chat_templates_can_be_loaded(ipfs, draft, tmp_path):
+    tokenizer = transformers.AutoTokenizer.from_pretrained(save_model("llama", tmp_path))
+    tokenizer.chat_template = {"default": tokenizer.chat_template, "tool_use": "tools"}
+    tokenizer.save_pretrained(tmp_path)
+    assert initial_loss(ipfs, draft(str(tmp_path), ANSWERS)) > 0
+
+
+def test_class_names_are_not_taken_for_loader_settings(ipfs, draft):
+    label = Column("label", "category", "label", names=("__label__a", "quantization_config"))
+    spec = draft("bert", ([TEXTS[0][0], label], TEXTS[1]))
+    assert tuple(open_task(ipfs, spec).build().config.label2id) == label.names
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces RLIMIT_DATA")
+def test_sample_too_large_for_the_machine_is_never_allocated(ipfs, draft, monkeypatch):
+    task = open_task(ipfs, draft("llama", ANSWERS))
+    memory = psutil.virtual_memory()._replace(available=1 << 28)
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: memory)
+    monkeypatch.setattr(task, "loss", lambda *_: torch.empty(1 << 29))
+    with pytest.raises(HydraError, match="memory"):
+        profiler.build_model_within_memory(task, open_samples(ipfs, task), "cpu", None)
+    torch.empty(1 << 27)  # the limit is lifted again
+
+
+def test_oversized_columns_are_refused_before_they_are_encoded(ipfs, draft, monkeypatch):
+    columns = [Column(str(n), "text", shape=(1 << 26,)) for n in range(1000)]
+    task = open_task(ipfs, draft("mlp", TABLE))
+    monkeypatch.delattr("hydra_node.datasets.features._encode")
+    with pytest.raises(HydraError, match="features per sample"):
+        task.collate(columns, [{column.name: "" for column in columns}])
 
 
 def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path):

@@ -70,7 +70,7 @@ def test_invalid_time_range_is_rejected(text: str) -> None:
 def test_memory_limit_reduces_micro_batch_size_with_the_same_gradient(monkeypatch: pytest.MonkeyPatch) -> None:
     class Process:
         def memory_info(self) -> Any:
-            return type("Memory", (), {"rss": 50_000_000})
+            return type("Memory", (), {"data": 1 << 40, "rss": 50_000_000})
 
     monkeypatch.setattr("psutil.Process", Process)
     free = FlatModel.of(load_task(SPEC))

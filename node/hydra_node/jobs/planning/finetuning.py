@@ -75,7 +75,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     with tempfile.TemporaryDirectory(prefix="hydra-") as temporary:
         with pretrained.library_errors("save the initial weights"):
             model.save_pretrained(temporary, max_shard_size=SHARD_SIZE)
-            preprocessor.processor.save_pretrained(temporary)
+            preprocessor.processor.save_pretrained(temporary, save_jinja_files=False)  # no subfolder
         weights = ipfs.add(Path(temporary))
     adapted = pretrained.select_trainable(model, options.lora, options.head_only, options.seed)
     size = sum(parameter.numel() for parameter in trainable_parameters(adapted).values())

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from pydantic import TypeAdapter
 
 from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import feature_shape
 from hydra_node.jobs import export
 from hydra_node.jobs.job import input_bytes, open_samples, open_task, pin_inputs
@@ -92,7 +93,7 @@ def _continue(
         export.write_weights(ipfs, earlier, Path(folder))
         if isinstance(old.model, PretrainedSpec):
             spec = draft(ipfs, folder, data.cid, options, note)
-        elif data.columns != sharded.open_dataset(ipfs, Cid.parse(old.dataset)).columns:
+        elif _used_columns(data) != _used_columns(sharded.open_dataset(ipfs, Cid.parse(old.dataset))):
             raise InvalidRequestError(
                 f"the data's columns, classes or normalization differ from those of job {earlier.job_id}",
                 remedy=f"compare with: hydra-node dataset show {old.dataset}",
@@ -102,6 +103,10 @@ def _continue(
             spec = _draft_builtin(data, options, weights=str(ipfs.add(Path(folder))), **same)
     origin = old.provenance.model_copy(update={"dataset": str(data.cid), "job": earlier.job_id})
     return spec.model_copy(update={"provenance": origin})
+
+
+def _used_columns(data: sharded.Dataset) -> list[Column]:
+    return [column for column in data.columns if column.role != "unused"]
 
 
 def _draft_builtin(data: sharded.Dataset, options: TrainingOptions, **fields: Any) -> TrainingSpec:

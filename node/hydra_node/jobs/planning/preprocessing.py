@@ -4,6 +4,7 @@ Trainers and auditors read the resulting integers, so their gradients do not dep
 image codecs or on chat templates that print the date, and invalid rows are found before anything is escrowed.
 """
 
+import json
 import os
 from abc import ABC, abstractmethod
 from collections import Counter
@@ -93,6 +94,9 @@ class Preprocessor(ABC):
 class _TextPreprocessor(Preprocessor):
     def _load(self, folder: Path, options: TrainingOptions) -> None:
         config = self._model.config
+        for file in (folder / "tokenizer_config.json", folder / "special_tokens_map.json"):
+            if file.exists():
+                _refuse_outside_files(file, json.loads(file.read_bytes()))
         self.processor = tokenizer = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
         if len(tokenizer) <= len(tokenizer.all_special_ids):
             raise InvalidRequestError(f"{folder} has no tokenizer", remedy="add it with tokenizer.save_pretrained()")
@@ -263,6 +267,21 @@ PREPROCESSORS: dict[TaskName, type[Preprocessor]] = {
     "text-classification": TextClassificationPreprocessor,
     "image-classification": ImagePreprocessor,
 }
+
+
+def _refuse_outside_files(config: Path, value: Any) -> None:
+    """Tokenizers open paths given in many of their settings, and the job would publish the contents as a vocabulary."""
+    if isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            _refuse_outside_files(config, each)
+    elif isinstance(value, str):
+        # Unlike Path.is_file, this accepts strings that are too long for a path.
+        for path in filter(os.path.isfile, (Path(value), config.parent / value)):
+            if not path.parent.samefile(config.parent):
+                raise InvalidRequestError(
+                    f"{config} refers to {value!r}, a file outside the model's folder",
+                    remedy="remove that setting, or choose another model",
+                )
 
 
 def _messages(role: str, values: Sequence[Any]) -> list[dict[str, str]]:

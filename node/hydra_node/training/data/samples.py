@@ -94,6 +94,16 @@ class LazySamples(SampleSource):
         return self.read(indices) if len(indices) else self.read(np.zeros(1, np.int64)).take(indices)
 
 
+def check_feature_count(spec: TrainingSpec, shape: tuple[int, ...]) -> None:
+    """Raise InvalidSamplesError unless a sample of `shape` can be reshaped for the spec's model."""
+    if np.prod(shape) != np.prod(spec.shape):
+        raise InvalidSamplesError(
+            f"the dataset has {int(np.prod(shape))} features per sample",
+            expected=f"{int(np.prod(spec.shape))} for the spec's shape {list(spec.shape)}",
+            remedy="correct shape, or choose another dataset",
+        )
+
+
 def for_spec(
     spec: TrainingSpec, features: npt.NDArray[np.floating] | npt.NDArray[np.integer], labels: npt.NDArray[np.integer]
 ) -> Samples:
@@ -101,13 +111,7 @@ def for_spec(
     count = len(labels)
     if count == 0 or len(features) != count:
         raise InvalidSamplesError(f"got {len(features)} samples and {count} labels", expected="equal, nonzero counts")
-    per_sample = int(np.prod(features.shape[1:]))
-    if per_sample != int(np.prod(spec.shape)):
-        raise InvalidSamplesError(
-            f"the dataset has {per_sample} features per sample",
-            expected=f"{int(np.prod(spec.shape))} for the spec's shape {list(spec.shape)}",
-            remedy="correct shape, or choose another dataset",
-        )
+    check_feature_count(spec, features.shape[1:])
     scaled = np.asarray(features, dtype=np.float32).reshape(count, *spec.shape) * np.float32(spec.scale)
     if not np.isfinite(scaled).all():
         raise InvalidSamplesError("features contain NaN or infinite values")

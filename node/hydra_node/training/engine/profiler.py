@@ -7,6 +7,7 @@ import psutil
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
+from hydra_node.allocator import bounded_allocations
 from hydra_node.errors import HydraError
 from hydra_node.training.config.spec import TrainingSpec, parameter_count, total_parameter_count
 from hydra_node.training.data.samples import Samples, SampleSource
@@ -81,7 +82,7 @@ def build_model_within_memory(
         per_sample = 2 * max(1, activation_bytes(model, task.largest(samples.draw_first(spec, 1))))
     except (torch.OutOfMemoryError, MemoryError) as error:
         raise InsufficientMemoryError(f"the model does not fit on {device}", remedy="choose another job") from error
-    except (RuntimeError, ValueError, IndexError, TypeError) as error:
+    except (RuntimeError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, AssertionError) as error:
         raise ModelFailedError(f"the model fails on one sample of shape {list(spec.shape)}: {error}") from error
     reserved, free = 4 * vectors * model.size, _free_memory(memory_limit)
     if model.device.type == "cuda":
@@ -109,6 +110,7 @@ def _require(spec: TrainingSpec, needed: int, free: int) -> None:
         )
 
 
+@bounded_allocations()
 def activation_bytes(model: FlatModel, samples: Samples) -> int:
     """Return the activation memory saved for the backward pass, in bytes, without holding on to it."""
     parameters = {parameter.untyped_storage().data_ptr() for parameter in model.module.parameters()}

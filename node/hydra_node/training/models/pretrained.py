@@ -4,6 +4,7 @@ transformers never sees a path or a hub name from a job, so a job cannot make it
 """
 
 import contextlib
+import dataclasses
 import itertools
 import json
 import re
@@ -29,6 +30,12 @@ _ARCHITECTURES = {
 _LOADER_SETTING = re.compile(
     r"_.*|.*_implementation|use_.*kernels?|.*name_or_path|auto_map|custom_pipelines|transformers_weights|fusion_config"
 )
+# A config sets every key as an attribute. Replacing `attribute_map` would make any key an alias of a loader setting.
+_CLASS_ATTRIBUTES = {
+    name
+    for name in dir(transformers.PreTrainedConfig)
+    if not isinstance(getattr(transformers.PreTrainedConfig, name), property)
+} - {"model_type", *(field.name for field in dataclasses.fields(transformers.PreTrainedConfig))}
 _MAX_LABELS = 1 << 20
 _MAX_LAYERS = 1024
 _MAX_MODULES = 200_000
@@ -58,7 +65,7 @@ def library_errors(action: str, remedy: str = "") -> Iterator[None]:
 def parse_config(document: bytes) -> Any:
     """Parse an untrusted config.json, ignoring loader settings. Raises UnsupportedModelError."""
     with library_errors("read the model's config.json"):
-        fields = json.loads(document, object_hook=_sanitize)
+        fields = _sanitize(json.loads(document))
         name = fields.get("model_type")
         if name not in transformers.CONFIG_MAPPING:
             raise UnsupportedModelError(
@@ -68,7 +75,11 @@ def parse_config(document: bytes) -> Any:
         return transformers.CONFIG_MAPPING[name].from_dict(fields)
 
 
-def _sanitize(fields: dict[str, Any]) -> dict[str, Any]:
+def _sanitize(fields: Any) -> Any:
+    if not isinstance(fields, dict):
+        return list(map(_sanitize, fields)) if isinstance(fields, list) else fields
+    if fields.get("backbone"):
+        raise UnsupportedModelError("the config refers to a backbone by name", expected="a backbone_config")
     if fields.get("quantization_config") or str(fields.get("model_type")).startswith("timm"):
         raise UnsupportedModelError(
             "quantized and timm models are not supported", remedy="choose an unquantized transformers model"
@@ -77,7 +88,11 @@ def _sanitize(fields: dict[str, Any]) -> dict[str, Any]:
     for name, limit in (("num_labels", _MAX_LABELS), ("num_hidden_layers", _MAX_LAYERS)):
         if isinstance(fields.get(name), int) and fields[name] > limit:
             raise UnsupportedModelError(f"the model's {name} is {fields[name]}", expected=f"at most {limit}")
-    return {name: value for name, value in fields.items() if not _LOADER_SETTING.fullmatch(name)}
+    return {
+        name: value if name == "label2id" else _sanitize(value)
+        for name, value in fields.items()
+        if not (_LOADER_SETTING.fullmatch(name) or name in _CLASS_ATTRIBUTES)
+    }
 
 
 def architecture(task: TaskName, config: Any) -> Any:

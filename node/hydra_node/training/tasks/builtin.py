@@ -9,9 +9,9 @@ from safetensors.torch import save
 from torch import nn
 
 from hydra_node.datasets.columns import Column, Row
-from hydra_node.datasets.features import to_features
+from hydra_node.datasets.features import feature_shape, to_features
 from hydra_node.training.config.model_config import GptSpec
-from hydra_node.training.data.samples import Samples, for_spec
+from hydra_node.training.data.samples import Samples, check_feature_count, for_spec
 from hydra_node.training.models import factory
 from hydra_node.training.tasks.base import InvalidWeightsError, Loss, Task, cross_entropy, next_token_loss
 
@@ -26,6 +26,7 @@ class BuiltinTask(Task):
         return max(1, self.spec.shape[0] - 1) if isinstance(self.spec.model, GptSpec) else 1
 
     def collate(self, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
+        check_feature_count(self.spec, feature_shape(columns))  # before padding to an untrusted size
         return for_spec(self.spec, *to_features(columns, rows))
 
     def loss(self, module: nn.Module, features: torch.Tensor, labels: torch.Tensor) -> Loss:

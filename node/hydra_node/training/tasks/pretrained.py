@@ -10,6 +10,7 @@ import torch
 from numpy.typing import NDArray
 from torch import nn
 
+from hydra_node.allocator import bounded_allocations
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.training.config.model_config import PretrainedSpec, TaskName
 from hydra_node.training.config.spec import TrainingSpec
@@ -48,6 +49,7 @@ class PretrainedTask(Task):
             if wanted and name == Path(name).name and name.endswith((".json", ".txt", ".jinja", ".model")):
                 (folder / name).write_bytes(file.read_bytes())
 
+    @bounded_allocations()
     def _build(self) -> nn.Module:
         settings = self.settings
         if "config.json" not in self.files:
