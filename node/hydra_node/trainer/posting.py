@@ -6,11 +6,13 @@ from typing import Any, Literal, NamedTuple
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.collective.tensor import vectors
 from hydra_node.errors import HydraError
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.training.journal.journal import Journal, Posted
+from hydra_node.training.journal.journal import MAX_UNCONFIRMED, Journal, Posted, UnconfirmedClaim
+from hydra_node.training.journal.unconfirmed import SavedContribution
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
 
@@ -92,6 +94,8 @@ class SegmentPoster:
         for first, last in self._journal.unposted(self._info.round_steps, ended=partial):
             if last + 1 < self._info.steps:
                 await self._post_with_retry(first, last)
+        if partial:
+            await self._post_unconfirmed()
 
     async def finish(self, checkpoint: str) -> None:
         """Post the remaining segments, with the CID `checkpoint` in the last one.
@@ -101,12 +105,19 @@ class SegmentPoster:
         remaining = self._journal.unposted(self._info.round_steps, ended=True)
         for first, last in remaining:
             await self._post_with_retry(first, last, checkpoint if (first, last) == remaining[-1] else "")
+        await self._post_unconfirmed(checkpoint)
 
-    async def _post_with_retry(self, first: int, last: int, checkpoint: str = "") -> None:
+    async def _post_unconfirmed(self, checkpoint: str = "") -> None:
+        """Claim the unconfirmed contributions that no segment has carried."""
+        while saved := self._journal.unconfirmed.up_to(self._info.steps):
+            # A post needs a range, and peers take its last step as committed, which these steps may not be.
+            await self._post_with_retry(0, 0, checkpoint, saved[-1].step)
+
+    async def _post_with_retry(self, first: int, last: int, checkpoint: str = "", claim_up_to: int = 0) -> None:
         backoff = _INITIAL_BACKOFF
         while True:
             try:
-                return await _run_to_completion(asyncio.to_thread(self._post, first, last, checkpoint))
+                return await _run_to_completion(asyncio.to_thread(self._post, first, last, checkpoint, claim_up_to))
             except PostRefusedError:
                 raise
             except (HydraError, OSError, MemoryError) as error:
@@ -124,7 +135,14 @@ class SegmentPoster:
             del file  # before the next one is read
         return tuple(cids)
 
-    def _post(self, first: int, last: int, checkpoint: str) -> None:
+    def _store_unconfirmed(self, saved: SavedContribution) -> UnconfirmedClaim:
+        data = saved.path.read_bytes()
+        cid = self._ipfs.add([memoryview(data)], pin=False)
+        self._ipfs.put_node(tags.node(f"journal/{self._info.job_id}/unconfirmed", cid))
+        return UnconfirmedClaim(saved.step, saved.pre_digest, vectors.vector_digest(vectors.from_bytes(data)), str(cid))
+
+    def _post(self, first: int, last: int, checkpoint: str, claim_up_to: int) -> None:
+        unconfirmed = self._journal.unconfirmed.up_to(max(last, claim_up_to))[:MAX_UNCONFIRMED]
         job_id, revision = self._info.job_id, self._journal.revision(first, last)
         # Store the files first, so that they are available as soon as the record appears on chain.
         segment = self._journal.segment(
@@ -135,6 +153,7 @@ class SegmentPoster:
             results=self._store(first, last, "result"),
             contributions=self._store(first, last, "contribution"),
             checkpoint=checkpoint,
+            unconfirmed=tuple(map(self._store_unconfirmed, unconfirmed)),
         )
         cid = str(self._ipfs.add(segment.document))
         try:
@@ -147,6 +166,8 @@ class SegmentPoster:
             if error.error_name != "DuplicateRecord":
                 raise
         self._journal.mark_posted(Posted(first, last, segment.digest, cid), revision)
+        for saved in unconfirmed:
+            saved.path.unlink(missing_ok=True)
         fields = {"first": first, "last": last, "cid": cid, "digest": segment.digest.hex()}
         self._report("record_posted", f"steps {first} to {last} posted", fields)
 

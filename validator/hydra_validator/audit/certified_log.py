@@ -22,7 +22,7 @@ from hydra_node.collective.protocol.record import GENESIS_VIEW, NO_DIGEST, Recor
 from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
 from hydra_node.collective.tensor.sharding import layout
 from hydra_node.p2p.identity import verify
-from hydra_node.training.journal.journal import SegmentDocument, SegmentEntry
+from hydra_node.training.journal.journal import SegmentDocument, SegmentEntry, UnconfirmedClaim
 from hydra_validator.audit.replay import Shown, Step
 from hydra_validator.audit.sampling import period_draws
 from hydra_validator.audit.spool import Spool
@@ -43,7 +43,8 @@ class Promise:
 
     `records` holds the record digests of the steps that it claims, or None while its document is missing. `seed` draws
     the contributions to audit. The post belongs to pay period number `period`, and `closes` it if it is the last one.
-    `states` holds the digest of the state from which the peer says it computed each step.
+    `states` holds the digest of the state from which the peer says it computed each step. `unconfirmed` claims
+    contributions without naming their records.
     """
 
     peer: str
@@ -53,6 +54,7 @@ class Promise:
     period: int = 0
     closes: bool = False
     states: Mapping[int, bytes] = field(default_factory=dict)
+    unconfirmed: Sequence[UnconfirmedClaim] = ()
 
 
 def assign_periods(promises: Iterable[Promise], period_steps: int) -> list[Promise]:
@@ -163,7 +165,8 @@ class CertifiedLog:
         """Return the posted contributions with their draws, by (step, peer).
 
         A contribution belongs to the first post of its sender that names the step's record, because only such a post
-        is provably younger than the work. The first such post by anyone draws the step's sums.
+        is provably younger than the work. The first such post by anyone draws the step's sums. An unconfirmed claim
+        may be older than the work, so it is always audited and takes no part in any draw.
         """
         shown: dict[tuple[int, str], Shown] = {}
         sums: dict[int, list[bytes]] = {}
@@ -197,6 +200,11 @@ class CertifiedLog:
                     state=promise.states.get(step.step, b""),
                     possible_sums=tuple(possible),
                 )
+            for claim in promise.unconfirmed:
+                if 0 <= claim.step < len(steps) and steps[claim.step].digests.get(peer) == claim.digest:
+                    here = claim.digest in self.spool
+                    audited = Shown((seed,), (), here, promise.period, picked=True, state=claim.pre_digest)
+                    shown.setdefault((claim.step, peer), audited)
         return shown
 
     def vouched(self, step: Step, owner: str) -> bool:

@@ -10,7 +10,13 @@ from hydra_node.chain.events.logs import Event
 from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
 from hydra_node.jobs.job import Job
 from hydra_node.training.config.deterrence import period_steps
-from hydra_node.training.journal.journal import MAX_SEGMENT, InvalidJournalError, read_segment, vectors_per_file
+from hydra_node.training.journal.journal import (
+    MAX_SEGMENT,
+    InvalidJournalError,
+    UnconfirmedClaim,
+    read_segment,
+    vectors_per_file,
+)
 from hydra_validator.audit.certified_log import CertifiedLog, Promise, assign_periods
 from hydra_validator.audit.downloads import Downloads, File
 from hydra_validator.audit.findings import Findings, find
@@ -52,6 +58,7 @@ class Evidence:
         self._unread: tuple[bytes, ...] = ()
         self._records: dict[tuple[bytes, int], Mapping[int, bytes]] = {}  # `Promise.records` by post
         self._states: dict[tuple[bytes, int], Mapping[int, bytes]] = {}  # `Promise.states` by post
+        self._unconfirmed: dict[tuple[bytes, int], Sequence[UnconfirmedClaim]] = {}
         self._sources: dict[bytes, list[File]] = {}  # by vector digest
         self._unreliable: set[str] = set()  # trainers that provided a wrong file
 
@@ -99,6 +106,7 @@ class Evidence:
                 self._seed(post),
                 self._records.get(_key(post)),
                 states=self._states.get(_key(post), {}),
+                unconfirmed=self._unconfirmed.get(_key(post), ()),
             )
             for post in posts
         ]
@@ -135,6 +143,9 @@ class Evidence:
             for index, digest in enumerate(digests[: count * len(cids)]):
                 source = File(file.trainer, cids[index // count], count * self._spool.width)
                 self._sources.setdefault(digest, []).append(source)
+        for claim in document.unconfirmed:
+            self._sources.setdefault(claim.digest, []).append(File(file.trainer, claim.cid, self._spool.width))
+        self._unconfirmed[_key(post)] = document.unconfirmed
         self._states[_key(post)] = {entry.step: entry.pre_digest[:32] for entry in document.entries}
         return {e.step: hashlib.sha256(e.record).digest() for e in document.entries if e.sent}, contents.faults
 

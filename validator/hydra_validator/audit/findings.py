@@ -63,6 +63,7 @@ def find(auditor: Auditor, log: CertifiedLog, promises: Sequence[Promise]) -> Fi
             or drawn(each.possible_sums, step, "", rate, of="sum")
         )
     }
+    confirmed = [step for (step, _), each in shown.items() if each.sums]
     return Findings(
         replay=replay,
         offences=_offences(log, steps, replay),
@@ -71,7 +72,7 @@ def find(auditor: Auditor, log: CertifiedLog, promises: Sequence[Promise]) -> Fi
         awaited=frozenset(awaited),
         missing=tuple(missing),
         undrawn=undrawn,
-        newest_post=_first_claim(promises, steps[max(shown)[0]]) if shown else -1,
+        newest_post=_first_claim(promises, steps[max(confirmed)]) if confirmed else -1,
     )
 
 

@@ -76,7 +76,7 @@ class Shown:
 
     Attributes:
         seeds: Seeds that draw its gradient.
-        sums: Seeds that draw the sums of its step.
+        sums: Seeds that draw the sums of its step; empty for an unconfirmed claim.
         here: Whether its vector was fetched.
         period: Number of its pay period.
         share: Its fraction of the period's samples at the time of the post.
@@ -324,9 +324,8 @@ class Auditor:
         held = [each for peer in step.contributors if (each := shown.get((step.step, peer))) is not None and each.here]
         if (
             step.digest in self._false_sums
-            or not held
             or len(held) < len(step.contributors)
-            or not held[0].sums_drawn(step.step, self.spec.audit_rate)
+            or not any(each.sums_drawn(step.step, self.spec.audit_rate) for each in held)
         ):
             return
         peers = step.contributors

@@ -168,6 +168,7 @@ class TrainingWorkload:
         count = length(ranges)
         computed, busy = await self._in_thread(lambda: _timed(lambda: self._compute(ranges)))
         if count:
+            await self._in_thread(lambda: self._save_contribution(step, computed.vector))
             await asyncio.sleep(self._options.pause_after(busy))
             if self._options.adversary is not None:
                 await asyncio.sleep(self._options.adversary.pause(step))
@@ -258,6 +259,13 @@ class TrainingWorkload:
             return self._options.adversary.gradient(training.step, training.parameters, samples, compute)
         return gradient(self._model, training.parameters, samples)
 
+    def _save_contribution(self, step: int, vector: Vector) -> None:
+        """Keep a contribution, because the swarm may commit it after this trainer is killed or disconnected."""
+        if self._journal is not None:
+            self._digest = self._digest or self.training.digest()
+            with contextlib.suppress(OSError):  # `_write` reports a full disk
+                self._journal.unconfirmed.save(step, self._digest, vector.data)
+
     def _apply(self, committed: CommittedStep) -> bytes:
         record, training = committed.record, self.training
         before = self._digest or training.digest()
@@ -277,14 +285,18 @@ class TrainingWorkload:
                 pre_digest=before,
                 post_digest=after,
             )
-            self._write(self._journal, entry)
+            # A restarted trainer may replay a step that includes a contribution of its previous process.
+            complete = bool(committed.contribution) or self._me not in record.contributors
+            self._write(self._journal, entry, complete=complete)
         return after
 
-    def _write(self, journal: Journal, entry: JournalEntry) -> None:
+    def _write(self, journal: Journal, entry: JournalEntry, *, complete: bool) -> None:
         """Append a step to the journal. Training continues if the write fails."""
         try:
             self._journal_views(journal)
             journal.append(entry)
+            if complete:
+                journal.unconfirmed.discard(entry.step)
             self._journal_failed = False
         except OSError as error:
             if not self._journal_failed:

@@ -11,7 +11,7 @@ import struct
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Literal, NamedTuple, Self
+from typing import Annotated, Literal, NamedTuple, Self
 
 import msgspec
 from msgspec import structs
@@ -19,10 +19,12 @@ from msgspec import structs
 from hydra_node.errors import HydraError
 from hydra_node.storage.disk import sync_directory
 from hydra_node.training.config.spec import MAX_ROUND_STEPS
+from hydra_node.training.journal.unconfirmed import UnconfirmedContributions
 from hydra_node.training.journal.wal import WriteAheadLog, recover
 
 MAX_SEGMENT = 1 << 26  # a document holds no vectors, so its size does not depend on the model
 FILE_BYTES = 1 << 20
+MAX_UNCONFIRMED = 4  # per segment, because each one is audited
 
 _log = logging.getLogger(__name__)
 
@@ -82,12 +84,22 @@ class SegmentEntry(msgspec.Struct, frozen=True):
     post_digest: bytes
 
 
+class UnconfirmedClaim(msgspec.Struct, frozen=True):
+    """Claims the contribution with `digest`, stored under `cid`, in case the record of `step` includes it."""
+
+    step: int
+    pre_digest: bytes
+    digest: bytes
+    cid: str
+
+
 class SegmentDocument(msgspec.Struct, frozen=True):
     """The document that a trainer uploads for a round. Its hash is posted on chain.
 
     `views` lists all known view changes. `results` are the CIDs of the files with the entries' aggregated gradients,
     and `contributions` of those with this trainer's vectors for entries with `sent`. Each file concatenates
     `vectors_per_file` vectors. `checkpoint` is the final model's CID, set only in the last segment.
+    `unconfirmed` claims may be for steps outside first..last.
     """
 
     version: int
@@ -100,6 +112,7 @@ class SegmentDocument(msgspec.Struct, frozen=True):
     results: tuple[str, ...]
     contributions: tuple[str, ...]
     checkpoint: str = ""
+    unconfirmed: Annotated[tuple[UnconfirmedClaim, ...], msgspec.Meta(max_length=MAX_UNCONFIRMED)] = ()
 
 
 class Segment(NamedTuple):
@@ -140,6 +153,7 @@ class Journal:
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
+        self.unconfirmed = UnconfirmedContributions(path.with_name(f"{path.name}.unconfirmed"))
         self._path = path
         self._lock = threading.RLock()
         self._offsets: dict[int, int] = {}
@@ -339,13 +353,14 @@ class Journal:
         results: tuple[str, ...],
         contributions: tuple[str, ...],
         checkpoint: str = "",
+        unconfirmed: tuple[UnconfirmedClaim, ...] = (),
     ) -> Segment:
         """Build the segment for steps first..last; `results` and `contributions` are the CIDs of its vector files."""
         entries = tuple(map(to_segment_entry, self.entries(first, last)))
         with self._lock:
             views = tuple(self._views)
         document = _encoder.encode(
-            SegmentDocument(1, job, peer, first, last, views, entries, results, contributions, checkpoint)
+            SegmentDocument(1, job, peer, first, last, views, entries, results, contributions, checkpoint, unconfirmed)
         )
         return Segment(first, last, document, hashlib.sha256(document).digest())
 

@@ -293,3 +293,14 @@ def test_plan_tolerates_invalid_telemetry(make: Make) -> None:
     lies: dict[str, Any] = {"a": Telemetry(5, float("nan")), "b": Telemetry(2**40, 1e-300), "c": Telemetry(-3, 1.0)}
     planned = make("a").plan(0, ("a", "b", "c"), lies)
     assert sum(stop - start for ranges in planned.values() for start, stop in ranges) == SPEC.global_batch
+
+
+async def test_a_contribution_is_on_disk_before_it_is_sent(make: Make, tmp_path: Path) -> None:
+    with Journal(tmp_path / "journal") as journal:
+        peers = {"a": make("a", journal=journal), "b": make("b")}
+        await one_step(0, peers, {})
+        sent = await peers["a"].contribute(1, peers["a"].plan(1, ("a", "b"), {})["a"])
+    with Journal(tmp_path / "journal") as journal:
+        (saved,) = journal.unconfirmed.up_to(9)
+    assert (saved.step, saved.pre_digest) == (1, peers["a"].training.digest())
+    assert saved.path.read_bytes() == sent.vector.tobytes()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import time
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -15,13 +16,15 @@ from hydra_node.jobs.job import Job
 from hydra_node.storage.errors import ContentNotFoundError, TooLargeError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
+from hydra_node.trainer.posting import JournalInfo, SegmentPoster
 from hydra_node.training.config.spec import parameter_count
-from hydra_node.training.journal.journal import FILE_BYTES
+from hydra_node.training.journal.journal import FILE_BYTES, Journal, read_segment
 from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.downloads import Downloads
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.spool import Spool
 from tests.support.validator.training_round import SWARM, Posted, Swarm, identities, samples, spec
+from tests.unit.trainer.test_posting import FakeBackend
 
 DATA = samples()
 
@@ -283,3 +286,35 @@ async def test_a_trainer_that_was_given_a_false_state_is_not_slashed_and_gains_n
     assert set(found.offences) == (set() if misled else {victim})
     assert found.held == {(step, victim): ("diverged", 4) for step in range(8) if misled}
     assert not found.awaited
+
+
+@pytest.mark.parametrize(
+    ("journaled", "forged"),
+    [((), False), ((0, 1, 2), False), ((0, 1, 2, 6, 7), False), ((0, 1, 2), True)],
+    ids=["nothing else to post", "back after the end", "back by state transfer", "forged"],
+)
+async def test_a_contribution_sent_just_before_a_kill_is_claimed_and_always_audited(
+    tmp_path: Path, journaled: tuple[int, ...], forged: bool
+) -> None:
+    killed, backend = str(identities(3)[1].peer_id), FakeBackend()
+    audit = Audit(0.01, spoil=lambda step, peer, vector: -vector if forged and (step, peer) == (3, killed) else vector)
+    entries = audit.swarm.entries[killed]
+    with Journal(tmp_path / "journal") as journal:
+        for step in journaled:
+            journal.append(entries[step])
+        for vector in (entries[0].contribution, entries[3].contribution, b""):  # only one is in the record
+            journal.unconfirmed.save(3, entries[3].pre_digest, vector)
+    with Journal(tmp_path / "journal") as journal:
+        await SegmentPoster(backend, backend, journal, JournalInfo(7, killed, 8, 4), lambda *_: None).finish("")
+        assert not journal.unconfirmed.up_to(8)
+    for peer in sorted(set(audit.swarm.peers) - {killed}):
+        audit.upload(posted := audit.swarm.segment(peer))
+        audit.post(posted)
+    for data in backend.stored.values():
+        audit.store.add(data)
+    for _, _, digest, cid in backend.posts:
+        audit.post(Posted(read_segment(backend.stored[cid], digest), posted.files))
+    assert await audit.fetch() == 0
+    found = await audit.evidence.judge()
+    assert found.replay.judgements[3, killed].verdict == ("contradicted" if forged else "verified")
+    assert found.held[3, killed][0] == "pending"
