@@ -7,13 +7,16 @@ so the next step faults in and zeroes new pages, which takes about 20% of the st
 import contextlib
 import ctypes
 import gc
-import resource
 import sys
 from collections.abc import Iterator
 
+if sys.platform == "linux":
+    import resource
+
+    _DATA_LIMIT = resource.getrlimit(resource.RLIMIT_DATA)
+
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 """Parameters of `mallopt`, from glibc's malloc.h."""
-_DATA_LIMIT = resource.getrlimit(resource.RLIMIT_DATA)
 
 
 def retain_freed_memory() -> None:
@@ -53,4 +56,5 @@ def bounded_allocations() -> Iterator[None]:
     try:
         yield
     finally:
-        resource.setrlimit(resource.RLIMIT_DATA, _DATA_LIMIT)
+        if sys.platform == "linux":
+            resource.setrlimit(resource.RLIMIT_DATA, _DATA_LIMIT)

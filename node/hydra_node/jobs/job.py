@@ -74,8 +74,10 @@ def load(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Job:
 
 def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec) -> None:
     """Download and pin a job's dataset and initial weights. Blocking; raises StorageError."""
+    # A campaign's dataset also links to rejected items and earlier versions.
+    limit = 2 * input_bytes(ipfs, spec) + (1 << 30)
     for cid in filter(None, (spec.dataset, spec.weights)):
-        ipfs.pin(Cid.parse(cid))
+        ipfs.pin(Cid.parse(cid), max_bytes=limit)
 
 
 def model_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:

@@ -1,10 +1,7 @@
 """From a model and data to a spec, its gradients and its export, compared with plain transformers."""
 
-import asyncio
 import json
 import sys
-import threading
-from concurrent.futures import Future
 from importlib.metadata import EntryPoint, EntryPoints
 from pathlib import Path
 
@@ -25,7 +22,6 @@ from hydra_node.jobs.planning.options import TrainingOptions
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.storage.kubo.server import KuboRpcServer
 from hydra_node.training.config.model_config import PluginSpec
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.baseline import train_single
@@ -34,6 +30,7 @@ from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.evaluate import checkpoint, evaluate, load_exported
 from hydra_node.training.models import factory
 from hydra_node.training.tasks.registry import load_task
+from tests.support.storage.server import serving
 from tests.support.training.pretrained import save_model
 
 LABEL = Column("label", "category", "label", names=("negative", "positive"))
@@ -58,19 +55,8 @@ TABLE = ([Column("x", "number"), LABEL], [{"x": n % 2 + n / 100, "label": n % 2}
 
 @pytest.fixture(scope="module")
 def ipfs(tmp_path_factory):
-    ready, stop = Future(), Future()
-
-    async def serve():
-        async with KuboRpcServer(BlockStore(tmp_path_factory.mktemp("store"))) as server:
-            ready.set_result(server.api)
-            await asyncio.wrap_future(stop)
-
-    thread = threading.Thread(target=asyncio.run, args=(serve(),))
-    thread.start()
-    with IpfsClient(ready.result(60)) as client:
+    with serving(BlockStore(tmp_path_factory.mktemp("store"))) as server, IpfsClient(server.api) as client:
         yield client
-    stop.set_result(None)
-    thread.join()
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import os
 import select
 import socket
 import threading
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from unittest.mock import Mock
 
 import ipfshttpclient
@@ -32,25 +32,7 @@ from hydra_node.storage.ipld.cid import Cid, Codec
 from hydra_node.storage.ipld.unixfs import CHUNK_BYTES, Kind
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.storage.kubo.server import ConnectedPeer, KuboRpcServer
-
-
-@contextmanager
-def serving(store, fetch=None, **options):
-    """Run a server on its own thread and event loop, because the clients are blocking."""
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever)
-    thread.start()
-    server = KuboRpcServer(store, fetch, **options)
-    try:
-        asyncio.run_coroutine_threadsafe(server.start(), loop).result(10)
-        try:
-            yield server
-        finally:
-            asyncio.run_coroutine_threadsafe(server.close(), loop).result(10)
-    finally:
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join(10)
-        loop.close()
+from tests.support.storage.server import serving
 
 
 @pytest.fixture
@@ -227,6 +209,24 @@ def _peer(tmp_path, data: bytes) -> tuple[BlockStore, Cid]:
         return far, unixfs.import_file(io.BytesIO(data), batch.put)
 
 
+def test_pin_stops_downloading_content_that_exceeds_its_declared_size(store):
+    blocks = {}
+    cid = unixfs.import_file(io.BytesIO(os.urandom(40 * CHUNK_BYTES)), blocks.__setitem__)
+    requests = []
+
+    async def fetch(*wanted):
+        requests.append(wanted)
+        if len(requests) > 2:
+            await asyncio.Event().wait()
+        store.put_all({each: blocks[each] for each in wanted})
+
+    with serving(store, fetch) as server, IpfsClient(server.api, timeout=20) as client:
+        for _ in range(2):
+            with pytest.raises(StorageError, match="larger than declared"):
+                client.pin(cid, max_bytes=CHUNK_BYTES)
+    assert len(requests) <= 3 and not store.pins()
+
+
 def test_missing_blocks_are_fetched_and_pins_fetch_all(tmp_path, store):
     data = os.urandom(CHUNK_BYTES * 20 + 1)
     far, cid = _peer(tmp_path, data)
@@ -284,7 +284,7 @@ def test_slow_transfer_outlasts_the_timeout_while_it_progresses(tmp_path, store,
 
     with serving(store, fetch) as server, IpfsClient(server.api, timeout=1) as client:
         getattr(client, method)(cid)
-    assert store.count_present([cid]) == 13
+    assert len(store.present_sizes([cid])) == 13
 
 
 def test_expired_transfer_is_abandoned(client):

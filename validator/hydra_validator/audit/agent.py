@@ -10,6 +10,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 from hydra_node.chain.abi.reverts import RevertedError
@@ -17,7 +18,8 @@ from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts.base import NoWalletError
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.host import Host
-from hydra_node.jobs.job import Job, end_events, load
+from hydra_node.jobs.job import Job, end_events, input_bytes, load, load_spec
+from hydra_node.jobs.planning.estimate import require_space
 from hydra_node.logs import bind_context
 from hydra_node.settlements import is_final
 from hydra_node.storage.blockstore import tags
@@ -81,7 +83,7 @@ class AuditAgent:
         watch = self._watch
         audit = self._audit_class(watch, self._host.ipfs, self._report, job_id, self._device)
         async with asyncio.TaskGroup() as group:
-            auditing = group.create_task(retry(audit.run, self._report, job_id))
+            auditing = group.create_task(retry(partial(audit.run, self._host.directory), self._report, job_id))
             await watch.until(lambda: end_events(watch.client.history, job_id) or None, "the end of the job")
             while not await asyncio.to_thread(is_final, watch.client, job_id):
                 await watch.until_time(watch.now + 1)
@@ -108,10 +110,11 @@ class JobAudit:
             raise NoWalletError("attesting requires a wallet", remedy="pass --wallet")
         self._sender = watch.client.sender
 
-    async def run(self) -> None:
-        """Attest every round until canceled, including rounds that a dispute reopens."""
+    async def run(self, folder: Path) -> None:
+        """Attest every round until canceled, including reopened ones. `folder` is the node's data directory."""
         while True:
             await self._watch.until(lambda: (self._rounds.posts() and not self._rounds.ended()) or None, "a post")
+            await asyncio.to_thread(self._check_disk, folder)
             await self._audit(await self._load_job(), self._rounds.reopened())
 
     async def _audit(self, job: Job, reopened: int) -> None:
@@ -167,6 +170,12 @@ class JobAudit:
         elif findings.missing or findings.replay.steps == job.spec.steps:
             text = f"waiting for posts or evidence until {format_timestamp(deadline)} at the latest"
             self._report_change("awaiting_evidence", text, deadline=deadline, peers=sorted(findings.awaited))
+
+    def _check_disk(self, folder: Path) -> None:
+        """Keep one job's inputs from filling the disk that all audits share."""
+        spec, _ = load_spec(self._client, self._ipfs, self._job_id)
+        if {spec.dataset, spec.weights} - {"", *map(str, self._ipfs.pins())}:
+            require_space(folder, 2 * input_bytes(self._ipfs, spec))
 
     async def _load_job(self) -> Job:
         return await asyncio.to_thread(load, self._client, self._ipfs, self._job_id)

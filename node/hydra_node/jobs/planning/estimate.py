@@ -18,7 +18,7 @@ _STATE_VECTORS = 8  # the resumable state and the pinned checkpoints
 
 
 class InsufficientDiskError(HydraError):
-    """The disk cannot hold the evidence that a trainer needs to get paid."""
+    """The disk cannot hold a job's inputs and audit evidence."""
 
 
 class Estimate(NamedTuple):
@@ -54,8 +54,12 @@ def estimate(spec: TrainingSpec, samples_per_s: float, input_bytes: int, validat
 
 def check_disk(spec: TrainingSpec, input_bytes: int, folder: Path) -> None:
     """Raise InsufficientDiskError unless `folder` has room for a trainer's files."""
-    needed, free = estimate(spec, math.inf, input_bytes, 0).disk_bytes, shutil.disk_usage(folder).free
-    if needed > free:
+    require_space(folder, estimate(spec, math.inf, input_bytes, 0).disk_bytes)
+
+
+def require_space(folder: Path, needed: int) -> None:
+    """Raise InsufficientDiskError unless `folder` has `needed` bytes free."""
+    if needed > (free := shutil.disk_usage(folder).free):
         raise InsufficientDiskError(
             f"{folder} has {free / 1e9:,.1f} GB free",
             expected=f"{needed / 1e9:,.1f} GB for the job's model, data and audit evidence",

@@ -290,9 +290,9 @@ class BlockStore:
         """Yield `root` and each descendant once. Raises BlockNotFoundError if an inner node is missing."""
         return walk_dag(root, self._links)
 
-    def count_present(self, roots: Iterable[Cid]) -> int:
-        """Return how many blocks of possibly incomplete DAGs are stored."""
-        return sum(self.has(cid) for root in roots for cid in walk_dag(root, self._available_links))
+    def present_sizes(self, roots: Iterable[Cid]) -> list[int]:
+        """Return the size of each stored block of possibly incomplete DAGs."""
+        return [self.size(cid) for root in roots for cid in walk_dag(root, self._available_links) if self.has(cid)]
 
     def _links(self, cid: Cid) -> list[Cid]:
         return decode_links(cid, self._read(cid))

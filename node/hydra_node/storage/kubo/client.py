@@ -271,8 +271,8 @@ class IpfsClient:
 
     # Pins
 
-    def pin(self, cid: Cid, *, timeout: float | None = None) -> None:
-        """Pin content recursively, fetching any missing blocks."""
+    def pin(self, cid: Cid, *, max_bytes: int = 0, timeout: float | None = None) -> None:
+        """Pin content recursively, fetching any missing blocks. The embedded node stops soon after `max_bytes`."""
         timer = _StallTimer(cid, self._seconds(timeout))
 
         def follow(client: Any, **kwargs: Any) -> None:
@@ -285,7 +285,7 @@ class IpfsClient:
             if not pinned:
                 raise StorageUnavailableError(f"pin {cid}: the storage node did not confirm the pin")
 
-        self._call(f"pin {cid}", timeout, follow, {"progress": "true"}, streamed=True)
+        self._call(f"pin {cid}", timeout, follow, {"progress": "true", "max-bytes": str(max_bytes)}, streamed=True)
 
     def unpin(self, cid: Cid, *, timeout: float | None = None) -> None:
         """Remove a pin, allowing garbage collection.

@@ -18,7 +18,7 @@ from hydra_node.errors import HydraError
 from hydra_node.storage.blockstore.fetching import Fetch, FetchingReader, FetchLeaves
 from hydra_node.storage.blockstore.pins import PinMode
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import MalformedNodeError, NotPinnedError, StorageError
+from hydra_node.storage.errors import MalformedNodeError, NotPinnedError, StorageError, TooLargeError
 from hydra_node.storage.http_listener import listen
 from hydra_node.storage.ipld import dag, dagpb, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
@@ -356,7 +356,18 @@ class KuboRpcServer:
         cids = [await self._reader.resolve(path) for path in arguments(request)]
         recursive = parse_bool(request, "recursive", True)
 
+        # An extension of Kubo's API, enforced with each progress update: a DAG's own size fields are untrusted.
+        limit = parse_uint(request, "max-bytes", 0)
+
+        async def count_blocks() -> int:
+            sizes = await asyncio.to_thread(self._store.present_sizes, cids)
+            if limit and sum(sizes) > limit:
+                raise TooLargeError(f"{cids[0]} is larger than declared", expected=f"at most {limit:,} bytes")
+            return len(sizes)
+
         async def pin_all() -> dict[str, Any]:
+            if limit:
+                await count_blocks()  # so that retries do not add to an oversized download
             for cid in cids:
                 await self._pin(cid, recursive=recursive)
             return {"Pins": [str(cid) for cid in cids]}
@@ -367,9 +378,12 @@ class KuboRpcServer:
         await response.prepare(request)
         pinning = asyncio.create_task(pin_all())
         try:
-            while (await asyncio.wait([pinning], timeout=PROGRESS_SECONDS))[1]:
-                await response.write(b'{"Progress": %d}\n' % await asyncio.to_thread(self._store.count_present, cids))
-            error = pinning.exception()
+            try:
+                while (await asyncio.wait([pinning], timeout=PROGRESS_SECONDS))[1]:
+                    await response.write(b'{"Progress": %d}\n' % await count_blocks())
+                error = pinning.exception()
+            except StorageError as failure:
+                error = failure
             result = {"Message": str(error), "Code": 0, "Type": "error"} if error else pinning.result()
             await response.write_eof(json.dumps(result).encode() + b"\n")
         except ConnectionResetError:
