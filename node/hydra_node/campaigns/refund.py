@@ -9,8 +9,8 @@ from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import display_name
 from hydra_node.chain.enums import Kind, State
-from hydra_node.chain.rewards.tree import ACTIVATION_SECONDS
-from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
+from hydra_node.chain.rewards.tree import wait_for_activation
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.errors import HydraError
 
 ENDED = (State.SETTLED, State.REFUNDED)
@@ -44,7 +44,7 @@ async def finish(client: ChainClient, job: int) -> None:
     if found.state != State.CHALLENGE:
         return
     _root, _total, active_at = await asyncio.to_thread(client.rewards.current, job)
-    await wait_until(client.rpc, active_at, ACTIVATION_SECONDS)
+    await wait_for_activation(client, job, active_at)
     source = client.quality if found.kind == Kind.CAMPAIGN else client.training
     try:
         await asyncio.to_thread(source.finish, job)

@@ -239,11 +239,7 @@ class Submitter:
 
     async def claim(self) -> int:
         """Claim this account's campaign reward and return the amount paid, in wei."""
-        tallied = self._history.find("Tallied", jobId=self._campaign)
-        if not tallied:
-            return 0
-        cid = evidence_of(self._history, tallied[-1])
-        return await claim_job(self._client, self._host.ipfs, self._campaign, cid)
+        return await claim_job(self._client, self._host.ipfs, self._campaign)
 
     async def _load_or_create_salt(self, prepared: PreparedSubmission, cid: str) -> bytes:
         key = self._key(prepared)

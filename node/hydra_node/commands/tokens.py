@@ -219,6 +219,8 @@ def claim(
         for job, amount in paid.amounts.items():
             text = f"{display_name(client.escrow.job(job).kind, job)}: {format_hydra(amount)}"
             Output(as_json).event("claimed", text, job=job, amount_wei=amount)
+        if paid.inactive:
+            raise paid.inactive[0]
         if paid.unreadable:
             raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
         if not paid.amounts:

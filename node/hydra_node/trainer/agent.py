@@ -10,8 +10,10 @@ from hydra_node import settlements
 from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import claim_when_active
+from hydra_node.chain.rpc.clock import chain_time, wait_until
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs import registration
@@ -23,7 +25,7 @@ from hydra_node.trainer.availability import Availability
 from hydra_node.trainer.posting import JournalInfo, PostRefusedError, Reporter, SegmentPoster, discard_evidence
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
-from hydra_node.training.config.spec import describe_model
+from hydra_node.training.config.spec import describe_model, parameter_count
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.calibration import check_calibration
 from hydra_node.training.engine.compute import single_threaded
@@ -31,6 +33,8 @@ from hydra_node.training.engine.workload import StepReport, WorkerOptions
 from hydra_node.training.journal.journal import Journal
 
 JOB_RETRY_SECONDS = 20.0  # before retrying a job that failed to load
+HANDOVER_SECONDS = 60.0  # on interruption, to post, and again to serve evidence in addition to its transfer time
+QUIET_SECONDS = 10.0  # without an upload, after which validators presumably have the evidence
 
 
 class BannedError(HydraError):
@@ -139,8 +143,13 @@ class Trainer:
             release_freed_memory()
             await self._await_settlement(job_id)
         except asyncio.CancelledError:
-            text = f"to resume, rerun this command with --job {job_id} before the job ends"
+            text = (
+                f"to resume, rerun this command with --job {job_id} before the job ends. Work is paid only if"
+                f" validators have its evidence: check with `hydra-node job show {job_id}`, rerun if any is unposted or"
+                " missing, and collect with `hydra-node claim`"
+            )
             self._report("interrupted", text, {"job": job_id})
+            await self._hand_over(job)
             raise
         finally:
             following.cancel()
@@ -246,14 +255,39 @@ class Trainer:
         self._report("capped", f"left job {job.job_id}: {reason} ({remedy})", {"job": job.job_id})
         return self._steps
 
-    async def _post_partial_round(self, job: Job) -> None:
-        """Post the work of an interrupted session, because the job may end before the next one."""
+    async def _hand_over(self, job: Job) -> None:
+        """Post the remaining work before exiting and serve its evidence, without which its pay period is blocked."""
+        spec, fields = job.spec, {"job": job.job_id}
+        try:
+            # Before Python 3.11.3, `asyncio.timeout` raises CancelledError in a task that is being canceled.
+            posted = await asyncio.wait_for(self._post_partial_round(job), HANDOVER_SECONDS)
+            if posted and self._history.find("Staked", role=Role.VALIDATOR):
+                self._report("handing_over", "serving the last steps to validators before exiting", fields)
+                transfer = 8 * parameter_count(spec) * spec.round_steps / spec.min_link_speed
+                await asyncio.wait_for(self._serve_until_quiet(), HANDOVER_SECONDS + transfer)
+        except (HydraError, OSError) as error:  # includes TimeoutError
+            text = f"the last steps may not have reached validators ({str(error) or 'timed out'}); rerun to be paid"
+            self._report("handover_failed", text, fields)
+
+    async def _serve_until_quiet(self) -> None:
+        """Wait for the block that seeds the audit, then for uploads to stop. Validators send no acknowledgment."""
+        rpc, uploads, sent = self._client.rpc, self._host.exchange.uploads, -1
+        await wait_until(rpc, await asyncio.to_thread(chain_time, rpc) + 1, HANDOVER_SECONDS)
+        while sent != uploads.sent:
+            sent = uploads.sent
+            await asyncio.sleep(QUIET_SECONDS)
+
+    async def _post_partial_round(self, job: Job) -> bool:
+        """Post an interrupted session's work, because the job may end before the next; return whether there was any."""
         info = JournalInfo(job.job_id, str(self._host.peer_id), job.spec.steps, job.spec.round_steps)
         with await asyncio.to_thread(Journal, self._folder(job.job_id) / "journal") as journal:
+            pending = journal.unposted(info.round_steps, ended=True) or journal.unconfirmed.up_to(info.steps)
             try:
                 await SegmentPoster(self._host.ipfs, self._client, journal, info, self._report).finish("")
             except PostRefusedError as error:
                 self._report("post_refused", str(error), {"job": job.job_id})
+                return False
+        return bool(pending)
 
     def _folder(self, job_id: int) -> Path:
         return self._options.folder / f"job-{job_id}"

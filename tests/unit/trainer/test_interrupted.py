@@ -9,18 +9,22 @@ from typing import Any
 
 import pytest
 
+from hydra_node.errors import HydraError
 from hydra_node.jobs import registration
 from hydra_node.trainer.agent import Trainer, TrainerOptions
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.journal.journal import Journal
+from tests.unit.trainer.test_posting import FakeBackend, fill
 
 
-@pytest.mark.parametrize("stopped_in", ["_train", "_await_settlement"])
-async def test_resume_hint_names_the_job(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, stopped_in: str) -> None:
+@pytest.mark.parametrize(("stopped_in", "outage"), [("_train", False), ("_train", True), ("_await_settlement", False)])
+async def test_partial_round_is_posted_and_resume_hint_names_the_job(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, stopped_in: str, outage: bool
+) -> None:
     """With `--job auto` a newer job could be taken instead."""
     reported: dict[str, str] = {}
     busy = asyncio.Event()
-    job = SimpleNamespace(
-        job_id=7, spec=SimpleNamespace(steps=9, min_trainers=2), terms=SimpleNamespace(rate_per_sample=1)
-    )
+    job = SimpleNamespace(job_id=7, spec=digits_spec("x", seed=1, steps=9), terms=SimpleNamespace(rate_per_sample=1))
 
     async def nothing(*_: Any) -> None:
         return None
@@ -39,8 +43,17 @@ async def test_resume_hint_names_the_job(monkeypatch: pytest.MonkeyPatch, tmp_pa
     parts = {"_prepare": nothing, "_find_job": found, "_benchmark": nothing, "_train": trained, stopped_in: work}
     for name, part in parts.items():
         monkeypatch.setattr(Trainer, name, part)
-    client: Any = SimpleNamespace(history=None, deployment=SimpleNamespace(address=lambda _name: "0x"))
-    host: Any = SimpleNamespace(identity=None, peer_id="peer")
+    monkeypatch.setattr("hydra_node.trainer.agent.HANDOVER_SECONDS", 0.1 if outage else 60)
+    monkeypatch.setattr("hydra_node.trainer.agent.QUIET_SECONDS", 0.01)
+    monkeypatch.setattr("hydra_node.trainer.agent.chain_time", lambda _rpc: 0)
+    monkeypatch.setattr("hydra_node.trainer.agent.wait_until", nothing)
+    with Journal(tmp_path / "job-7" / "journal") as journal:
+        fill(journal, range(2 if stopped_in == "_train" else 0))
+    backend = FakeBackend(*[HydraError("no chain")] * (99 if outage else 0))
+    history = SimpleNamespace(find=lambda name, **_: [name] if name == "Staked" else [])
+    client: Any = SimpleNamespace(history=history, training=backend, rpc=None)
+    host: Any = SimpleNamespace(identity=None, peer_id="peer", ipfs=backend)
+    host.exchange = SimpleNamespace(uploads=SimpleNamespace(sent=0))
     trainer = Trainer(host, client, TrainerOptions(tmp_path), lambda kind, text, _fields: reported.update({kind: text}))
     running = asyncio.create_task(trainer.run())
     await busy.wait()
@@ -48,3 +61,5 @@ async def test_resume_hint_names_the_job(monkeypatch: pytest.MonkeyPatch, tmp_pa
     await asyncio.wait([running])
     assert running.cancelled()
     assert "to resume, rerun this command with --job 7" in reported["interrupted"]
+    assert [post[:2] for post in backend.posts] == ([(0, 1)] if stopped_in == "_train" and not outage else [])
+    assert ("handover_failed" in reported) == outage
