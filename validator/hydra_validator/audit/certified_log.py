@@ -27,6 +27,8 @@ from hydra_validator.audit.replay import Shown, Step
 from hydra_validator.audit.sampling import period_draws
 from hydra_validator.audit.spool import Spool
 
+_MEMBER_BYTES = 2048  # several times what one member adds to a record and its certificate
+
 
 @dataclass(frozen=True, slots=True)
 class Contents:
@@ -206,6 +208,39 @@ class CertifiedLog:
                     audited = Shown((seed,), (), here, promise.period, picked=True, state=claim.pre_digest)
                     shown.setdefault((claim.step, peer), audited)
         return shown
+
+    def uncertified(self, steps: Sequence[Step], promises: Iterable[Promise]) -> list[Promise]:
+        """Return the posts that claim a record which is neither among the certified `steps` nor void.
+
+        Trainers that hold all certificates could otherwise choose how much of a post counts after seeing its seed.
+        """
+        decided = {step.digest for step in steps} | self._void()
+        return [
+            promise
+            for promise in promises
+            if any(step in promise.steps and digest not in decided for step, digest in (promise.records or {}).items())
+        ]
+
+    def _void(self) -> set[bytes]:
+        """Return the records that can no longer join the log: those of earlier epochs or after another first view."""
+        if self._log is None:
+            return set()
+        void, first = set(), record.digest(self._log.lineage[0].record)
+        abandoned = self._after[NO_DIGEST].keys() - {first}
+        while abandoned:
+            void.add(digest := abandoned.pop())
+            abandoned.update(self._after.get(digest, ()))
+        epoch_start = self._log.view.epoch * record.EPOCH_VIEWS
+        return void | {c.digest for each in self._after.values() for c in each.values() if c.record.view < epoch_start}
+
+    def document_bytes(self, round_steps: int) -> int:
+        """Return an upper bound on the total size of an honest trainer's documents for the certified log."""
+        steps = len(self.certified())
+        if self._log is None:
+            return 0
+        views = [each.record.next for each in self._log.lineage if isinstance(each.record, ViewRecord)]
+        posts = steps // round_steps + len(views)  # a trainer that leaves posts a partial round
+        return (steps + posts * len(views)) * _MEMBER_BYTES * (1 + max(len(view.members) for view in views))
 
     def vouched(self, step: Step, owner: str) -> bool:
         """Return whether `owner` summed a shard alone and voted for the result in the same attempt.

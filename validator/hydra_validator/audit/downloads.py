@@ -17,6 +17,8 @@ from hydra_validator.audit.spool import Spool
 from hydra_validator.watch import Report
 
 STALL_SECONDS = 30.0
+DELAY_BUDGET_SECONDS = 120.0  # by which all transfers of a trainer together may exceed their transfer times
+LATENCY_SECONDS = 1.0  # per file, not counted as delay
 TRANSFERS = 2  # concurrent, for online and offline trainers each; every transfer holds one file in memory
 
 
@@ -32,8 +34,9 @@ class File(NamedTuple):
 class Downloads:
     """An async context manager that fetches and pins files, one at a time for each trainer.
 
-    A trainer whose transfer stalls or exceeds `allowance(bytes)` seconds counts as offline until one succeeds. Its
-    files are then retried in the background, so it delays nobody else. Vector files are indexed in `spool` and pinned
+    A trainer whose transfer stalls or exceeds `allowance(bytes)` seconds counts as offline until one succeeds, and so
+    does one whose delays add up to DELAY_BUDGET_SECONDS until fast transfers make up for them. Its files are then
+    fetched in the background, so it delays nobody else. Vector files are indexed in `spool` and pinned
     under `tag`; segment documents stay pinned as the job's record.
     """
 
@@ -42,6 +45,8 @@ class Downloads:
     ) -> None:
         self.spool = spool
         self.finished: dict[File, bool] = {}  # whether the file was valid
+        self.sizes: dict[File, int] = {}  # of the valid files, in bytes
+        self._delays: defaultdict[str, float] = defaultdict(float)  # in seconds, by trainer
         self._ipfs, self._tag, self._allowance, self._report = ipfs, tag, allowance, report
         self._tasks: dict[File, asyncio.Task[None]] = {}
         self._errors: dict[File, Exception] = {}
@@ -66,6 +71,7 @@ class Downloads:
     def retry_offline(self) -> None:
         """Wait for offline trainers again, until their next failure."""
         self._offline.clear()
+        self._delays.clear()
 
     async def fetch(self, file: File, *, wait: bool = True) -> bool | None:
         """Return True if the file is stored, False if it is invalid, and None if it has not been provided yet.
@@ -92,23 +98,34 @@ class Downloads:
     async def _attempt(self, file: File) -> None:
         fields = {"trainer": file.trainer, "cid": file.cid}
         async with self._queues[file.trainer], self._slots[file.trainer in self._offline]:
+            started = time.monotonic()
             try:
                 fault = await asyncio.get_running_loop().run_in_executor(self._threads, self._download, file)
             except Exception as error:  # noqa: BLE001  `fetch` raises it
                 self._errors[file] = error
                 self._offline.discard(file.trainer)
             else:
-                if isinstance(fault, ContentNotFoundError):
-                    self._offline.add(file.trainer)
+                missing = isinstance(fault, ContentNotFoundError)
+                self._account(file, time.monotonic() - started, missing=missing)
+                if missing:
                     self._report("file_missing", f"evidence of {file.trainer}: {fault}", fields)
                 else:
-                    self._offline.discard(file.trainer)
                     self.finished[file] = fault is None
                     if fault:
                         self._report("file_refused", f"evidence of {file.trainer}: {fault}", fields)
         del self._tasks[file]
         async with self._changed:
             self._changed.notify_all()
+
+    def _account(self, file: File, seconds: float, *, missing: bool) -> None:
+        """Charge a transfer's delay to its trainer and decide whether to keep waiting for that trainer."""
+        delay = seconds - LATENCY_SECONDS - self._allowance(self.sizes.get(file, 0))
+        if delay < 0 or file.trainer not in self._offline:  # a background transfer delays nobody
+            self._delays[file.trainer] = max(0.0, self._delays[file.trainer] + delay)
+        if missing or self._delays[file.trainer] > DELAY_BUDGET_SECONDS:
+            self._offline.add(file.trainer)
+        else:
+            self._offline.discard(file.trainer)
 
     def _download(self, file: File) -> Exception | None:
         """Store a file, or return the error that its provider caused."""
@@ -127,4 +144,5 @@ class Downloads:
             self.spool.add(data, partial(self.read, file))
         else:
             self._ipfs.pin(cid)
+        self.sizes[file] = len(data)
         return None

@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
@@ -25,6 +24,7 @@ from hydra_validator.watch import Report
 
 FAULTS_SHOWN = 5
 MAX_REPOSTS = 3  # posts beyond this multiple of the job's steps are fetched without waiting for them
+SPARE_DOCUMENTS = 4  # of the maximum size, that a trainer may post beyond what the certified log accounts for
 _ENTRY_BYTES = 64 * 1024  # one step's record and certificate
 _VIEWS_BYTES = 16 * 1024 * 1024  # every document lists all view changes of the job
 
@@ -113,16 +113,33 @@ class Evidence:
         return assign_periods(promises, period_steps(self.job.spec.audit_rate))
 
     async def _fetch_documents(self, posts: Sequence[Event], peers: Mapping[str, str]) -> None:
-        posted: Counter[str] = Counter()
-        wanted = []
+        """Read each trainer's documents up to a budget that grows with the certified log (decision 0075)."""
+        by_trainer: dict[str, list[Event]] = {}
         for post in posts:
-            posted[_trainer(post)] += len(_steps(post))
+            by_trainer.setdefault(_trainer(post), []).append(post)
+        earned = -1
+        while earned < (earned := await asyncio.to_thread(self._log.document_bytes, self.job.spec.round_steps)):
+            wanted: set[tuple[bytes, int]] = set()
+            budget = SPARE_DOCUMENTS * _VIEWS_BYTES + earned
+            await _complete(self._download_within(budget, own, wanted) for own in by_trainer.values())
+            await self._read_documents([post for post in posts if _key(post) in wanted], peers)
+
+    async def _download_within(self, budget: int, posts: Sequence[Event], wanted: set[tuple[bytes, int]]) -> None:
+        """Download one trainer's unread documents until `budget` bytes are spent, and add their keys to `wanted`."""
+        posted = 0
+        for post in posts:
+            file, posted = _document(post), posted + len(_steps(post))
             if _key(post) not in self._records and bytes(post.args["digest"]) not in self._spool.ignored:
-                limit = min(MAX_SEGMENT, len(_steps(post)) * _ENTRY_BYTES + _VIEWS_BYTES)
-                file = File(_trainer(post), str(post.args["cid"]), limit, vectors=False)
-                wanted.append((post, file, posted[file.trainer] <= MAX_REPOSTS * self.job.spec.steps))
-        await _complete(self.downloads.fetch(file, wait=wait) for _, file, wait in wanted)
-        for post, file, _ in wanted:
+                await self.downloads.fetch(file, wait=posted <= MAX_REPOSTS * self.job.spec.steps)
+                wanted.add(_key(post))
+            # A missing document counts at its limit, so that the order of arrival does not change which are read.
+            budget -= self.downloads.sizes.get(file, file.limit)
+            if budget <= 0:
+                return
+
+    async def _read_documents(self, posts: Sequence[Event], peers: Mapping[str, str]) -> None:
+        for post in posts:
+            file = _document(post)
             if (valid := self.downloads.finished.get(file)) is not None:
                 records, faults = await asyncio.to_thread(self._add, post, file, peers) if valid else ({}, ())
                 self._records[_key(post)] = records
@@ -175,6 +192,11 @@ async def _complete(work: Iterable[Awaitable[object]]) -> None:
     for result in await asyncio.gather(*work, return_exceptions=True):
         if isinstance(result, BaseException):
             raise result
+
+
+def _document(post: Event) -> File:
+    limit = min(MAX_SEGMENT, len(_steps(post)) * _ENTRY_BYTES + _VIEWS_BYTES)
+    return File(_trainer(post), str(post.args["cid"]), limit, vectors=False)
 
 
 def _key(post: Event) -> tuple[bytes, int]:

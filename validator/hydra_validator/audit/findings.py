@@ -42,7 +42,7 @@ def find(auditor: Auditor, log: CertifiedLog, promises: Sequence[Promise]) -> Fi
     steps, replayable, rate = log.certified(), log.chain(), auditor.spec.audit_rate
     shown = log.shown(steps, promises)
     replay = auditor.judge(replayable, shown)
-    held = _held(steps, shown, promises, replay, rate)
+    held = _held(steps, shown, promises, replay, rate, uncertified=log.uncertified(steps, promises))
     # Trainers post in order, so a step before a trainer's latest claim was lost in a crash and will not come.
     posted = {peer: step + 1 for step, peer in sorted(shown)}
     awaited = {
@@ -92,7 +92,13 @@ def _offences(log: CertifiedLog, steps: Sequence[Step], replay: Replay) -> dict[
 
 
 def _held(
-    steps: Sequence[Step], shown: Mapping[Key, Shown], promises: Sequence[Promise], replay: Replay, rate: float
+    steps: Sequence[Step],
+    shown: Mapping[Key, Shown],
+    promises: Sequence[Promise],
+    replay: Replay,
+    rate: float,
+    *,
+    uncertified: Iterable[Promise],
 ) -> dict[Key, tuple[str, int]]:
     replayed = replay.steps
     # Anyone can claim to have had another state, so that must cost as much as withholding.
@@ -104,6 +110,7 @@ def _held(
         for (step, peer), each in shown.items()
         if not (each.here and step < replayed) and each.gradient_drawn(step, peer, rate)
     }
+    blocked |= {(each.peer, each.period) for each in uncertified}
     # A missing document also blocks later periods, or its author could choose between two sets of draws for them.
     unread = {each.peer: each.period for each in reversed(promises) if each.records is None}
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -20,7 +22,7 @@ from hydra_node.trainer.posting import JournalInfo, SegmentPoster
 from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.journal.journal import FILE_BYTES, Journal, read_segment
 from hydra_node.training.tasks.registry import load_task
-from hydra_validator.audit.downloads import Downloads
+from hydra_validator.audit.downloads import Downloads, File
 from hydra_validator.audit.evidence import Evidence
 from hydra_validator.audit.spool import Spool
 from tests.support.validator.training_round import SWARM, Posted, Swarm, identities, samples, spec
@@ -318,3 +320,35 @@ async def test_a_contribution_sent_just_before_a_kill_is_claimed_and_always_audi
     found = await audit.evidence.judge()
     assert found.replay.judgements[3, killed].verdict == ("contradicted" if forged else "verified")
     assert found.held[3, killed][0] == "pending"
+
+
+@pytest.mark.parametrize("hidden", [False, True], ids=["served", "revealed newest first"])
+async def test_junk_posts_are_stored_only_up_to_a_budget(monkeypatch: pytest.MonkeyPatch, hidden: bool) -> None:
+    monkeypatch.setattr("hydra_validator.audit.evidence._VIEWS_BYTES", 100)
+    audit = Audit()
+    eve, honest, _ = audit.swarm.peers
+    junk = audit.swarm.posted(eve, [], 0, 0)
+    for number in range(30):
+        audit.post(Posted(msgspec.structs.replace(junk.document, checkpoint=f"{number:50000}"), junk.files))
+    content = dict(audit.store.content)
+    if hidden:
+        audit.store.content.clear()
+    for step in range(8):  # far more than the initial budget
+        audit.upload(posted := audit.swarm.segment(honest, step, step))
+        audit.post(posted)
+    async with audit.evidence.downloads:
+        for data in reversed(content.values()):
+            audit.store.add(data)
+            await audit.fetch()
+    assert len(audit.store.pinned & content.keys()) <= 3
+    assert (await audit.counts())["verified"] == 8
+
+
+async def test_trickling_many_files_exhausts_a_time_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    audit, clock = Audit(), itertools.count(step=10)  # each file arrives within its own deadline
+    monkeypatch.setattr("hydra_validator.audit.downloads.time", SimpleNamespace(monotonic=lambda: next(clock)))
+    files = [File("eve", str(audit.store.add(b"%d" % n)), 100, vectors=False) for n in range(30)]
+    async with audit.evidence.downloads as downloads:
+        waited = [await downloads.fetch(file) for file in files]
+        assert 2 < waited.count(True) < 15
+        assert await downloads.fetch(files[0]._replace(trainer="honest"))

@@ -454,3 +454,36 @@ def test_a_rollback_draws_no_contribution_that_was_released_for_deletion() -> No
             assert not deleted & {
                 key for key, each in material.shown(steps[:kept], posts).items() if each.needed(*key, 0.1)
             }
+
+
+@pytest.mark.parametrize("taken_over", [False, True], ids=["first epoch", "after an earlier takeover"])
+def test_withholding_certificates_blocks_the_pay_period(taken_over: bool) -> None:
+    swarm = Swarm(spec(), DATA, identities(3))
+    eve = swarm.peers[0]
+    if taken_over:
+        swarm.take_over(swarm.identities[0])
+    swarm.train(8)
+    log, entries = empty(swarm), swarm.entries[eve]
+    add(log, swarm.posted(eve, [*entries[:5], *(forge(e, certificate=entries[0].certificate) for e in entries[5:])]))
+    auditor = Auditor(load_task(swarm.job), DATA, log.spool.get)
+    for reason in ("missing", "pending"):
+        held = find(auditor, log, promises(swarm, (eve,))).held
+        assert {held[step, eve][0] for step in range(5)} == {reason}
+        add(log, swarm.segment(eve))
+
+
+@pytest.mark.parametrize("takeover", [True, False], ids=["takeover", "fresh start"])
+def test_voided_claims_do_not_block_the_pay_period(takeover: bool) -> None:
+    members = identities(3)
+    swarm, gone = Swarm(spec(), DATA, members), Swarm(spec(), DATA, members if takeover else members[:2])
+    gone.train(6)
+    swarm.train(4)
+    if takeover:
+        swarm.take_over(members[0])
+    swarm.train(4)
+    peer, log = swarm.peers[0], empty(swarm)
+    for each in (gone, swarm):
+        add(log, each.segment(peer))
+    posts = promises(gone, (peer,)) + promises(swarm, (peer,))
+    held = find(Auditor(load_task(swarm.job), DATA, log.spool.get), log, posts).held
+    assert {held[step, peer][0] for step in range(8)} == {"pending"}
