@@ -46,7 +46,7 @@ def estimate(spec: TrainingSpec, samples_per_s: float, input_bytes: int, validat
     # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Validators fetch every step's result.
     reduced = spec.steps * _WIRE_BYTES[spec.codec] * size * 2 * (trainers - 1) / trainers
     upload = reduced + validators * (spec.steps / trainers + drawn) * 4 * size
-    disk = input_bytes + (spec.steps + drawn + 3 * min(spec.round_steps, spec.steps) + _STATE_VECTORS) * 4 * size
+    disk = input_bytes + (spec.steps + drawn + 5 * min(spec.round_steps, spec.steps) + _STATE_VECTORS) * 4 * size
     compute = spec.steps * (spec.global_batch / (samples_per_s * trainers) + size / PARAMETERS_PER_SECOND)
     durations = (compute + (upload + input_bytes) / speed for speed in (LAN_SPEED, spec.min_link_speed))
     return Estimate(*map(math.ceil, (*durations, input_bytes, upload, disk)))

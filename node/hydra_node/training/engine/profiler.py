@@ -17,8 +17,9 @@ from hydra_node.training.tasks.base import Task
 
 MEASURE_SECONDS = 0.5
 CPU_ACTIVATION_BYTES = 1 << 29  # larger micro-batches are no faster on a CPU
-# Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2
-VECTORS = 10
+# Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2,
+# and 2 for temporaries that the allocator retains (measured by benchmarks.large_models)
+VECTORS = 12
 
 
 class InsufficientMemoryError(HydraError):
