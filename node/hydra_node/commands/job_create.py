@@ -345,7 +345,7 @@ def _show_plan(output: Output, client: ChainClient, plan: Plan, terms: TrainingT
         f"{spec.min_link_speed * 8 / 1e6:g} Mbit/s, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
         f"core here ({plan.samples_per_s:,.1f} samples/s)",
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
-        "disk": f"up to {decimal(needs.disk_bytes)} per trainer",
+        "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",
         "memory": f"{decimal(state_bytes(spec))} per trainer, plus PyTorch and activations",
         "cost": f"{format_hydra(pay)} for trainers ({format_hydra(terms.rate_per_sample)} per sample) and up to "
         f"{format_hydra(fees)} for audits; the rest is refunded",

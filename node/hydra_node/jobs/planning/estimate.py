@@ -14,6 +14,7 @@ PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and up
 AUDIT_BUDGET_PERCENT = 10
 EXTRA_ROUNDS = 2  # validators are also paid for the rounds that late posts need
 _WIRE_BYTES = {"fp32": 4, "bf16": 2, "int8": 1}
+_BACKLOG_STEPS = 20  # by which posting and deletion typically lag behind training
 _STATE_VECTORS = 8  # the resumable state and the pinned checkpoints
 
 
@@ -46,7 +47,8 @@ def estimate(spec: TrainingSpec, samples_per_s: float, input_bytes: int, validat
     # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Validators fetch every step's result.
     reduced = spec.steps * _WIRE_BYTES[spec.codec] * size * 2 * (trainers - 1) / trainers
     upload = reduced + validators * (spec.steps / trainers + drawn) * 4 * size
-    disk = input_bytes + (spec.steps + drawn + 5 * min(spec.round_steps, spec.steps) + _STATE_VECTORS) * 4 * size
+    backlog = min(max(spec.round_steps, _BACKLOG_STEPS), spec.steps)
+    disk = input_bytes + (spec.steps + drawn + 5 * backlog + _STATE_VECTORS) * 4 * size
     compute = spec.steps * (spec.global_batch / (samples_per_s * trainers) + size / PARAMETERS_PER_SECOND)
     durations = (compute + (upload + input_bytes) / speed for speed in (LAN_SPEED, spec.min_link_speed))
     return Estimate(*map(math.ceil, (*durations, input_bytes, upload, disk)))

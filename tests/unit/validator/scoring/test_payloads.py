@@ -36,7 +36,7 @@ class Store:
     def __init__(self, payload: bytes | None) -> None:
         self.payload = payload
 
-    def cat(self, cid: object, limit: int, timeout: float = 0) -> bytes:
+    def cat(self, cid: object, limit: int, timeout: float = 0, expired: object = None) -> bytes:
         if self.payload is None:
             raise BlockNotFoundError("nobody has it")
         if len(self.payload) > limit:
