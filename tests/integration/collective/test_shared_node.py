@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Mapping
 
 import numpy as np
+import pytest
 
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.options import Options
@@ -55,3 +56,31 @@ async def test_swarm_ids_with_a_common_prefix_are_distinct() -> None:
     async with PeerNode.start(identity, "127.0.0.1") as node, asyncio.TaskGroup() as tasks:
         for name in (b"1", b"2"):
             tasks.create_task(Collective(node, identity, 64 * b"x" + name, Counting(), ALONE).run(3))
+
+
+@pytest.mark.parametrize("leaver", [0, 1])
+async def test_member_continues_alone_when_the_other_leaves(leaver: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The view change needs the leaver's vote, which is still queued when the leaver itself commits it."""
+
+    class Leaving(Counting):
+        async def apply(self, committed: CommittedStep) -> bytes:
+            if committed.step == 2:
+                members[leaver].leave()
+            if len(committed.record.members) == 1:
+                members[1 - leaver].leave()
+            return await super().apply(committed)
+
+    async def slow_send(node: PeerNode, *arguments: object) -> None:
+        await asyncio.sleep(0.02 if node is (first, second)[leaver] else 0)
+        await send(node, *arguments)
+
+    send = PeerNode.send
+    monkeypatch.setattr(PeerNode, "send", slow_send)
+    keys = sorted((Identity.generate() for _ in range(2)), key=lambda identity: identity.peer_id)
+    async with (
+        PeerNode.start(keys[0], "127.0.0.1") as first,
+        PeerNode.start(keys[1], "127.0.0.1", 0, [first.address]) as second,
+    ):
+        pairs = zip((first, second), keys, strict=True)
+        members = [Collective(node, key, b"job", Leaving(), Options(min_members=2)) for node, key in pairs]
+        await asyncio.wait_for(asyncio.gather(*(member.run(10**6) for member in members)), 30)

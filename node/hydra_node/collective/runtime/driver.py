@@ -273,15 +273,18 @@ class Collective:
         loop = asyncio.get_running_loop()
         deadline: float | None = None
         member = self._member
-        assert member is not None
+        assert member is not None and self._send_queue is not None
         while True:
             self._changed.clear()
             if self._role is Role.LEFT:
+                # The others may need this member's last vote to commit the view without it.
+                await self._send_queue.flush(self._options.failure_timeout)
                 return
             if self._role is Role.EJECTED:
                 # Keep voting for the view change that removes this member: the quorum may depend on it.
                 deadline = deadline if deadline is not None else loop.time() + EJECTION_GRACE_SECONDS
                 if loop.time() >= deadline or not member.in_view:
+                    await self._send_queue.flush(self._options.failure_timeout)
                     raise EjectedError(
                         f"this peer was ejected from the swarm after step {member.log.step if member.log else 0}",
                         remedy="see the job's events for the reason",

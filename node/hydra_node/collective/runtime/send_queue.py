@@ -70,6 +70,7 @@ class _Lane:
     def done(self, message: msg.Message) -> None:
         """Stop tracking a message that was sent or dropped."""
         self.keys.pop(_key(message), None)
+        self.queue.task_done()
 
     def sent(self, message: msg.Message, now: float) -> None:
         """Record when a vector slice was sent."""
@@ -117,6 +118,15 @@ class SendQueue:
             lane = self._lanes[peer, large] = _Lane()
             self._running.append(self._tasks.create_task(self._deliver(peer, lane, large)))
         lane.add(message, asyncio.get_running_loop().time())
+
+    async def flush(self, timeout: float) -> None:
+        """Wait up to `timeout` seconds until all control messages are sent or dropped."""
+        try:
+            async with asyncio.timeout(timeout):
+                for lane in [lane for (_, large), lane in self._lanes.items() if not large]:
+                    await lane.queue.join()
+        except TimeoutError:
+            log.debug("some control messages were not sent within %g s", timeout)
 
     def close(self) -> None:
         for task in self._running:
