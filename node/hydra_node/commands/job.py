@@ -165,7 +165,7 @@ def show(
                 fields["spec"] = UNAVAILABLE
             else:
                 fields.update(
-                    dataset=spec.dataset,
+                    dataset=spec.provenance.dataset or spec.dataset,
                     model=describe_model(spec),
                     optimizer=spec.optimizer.name,
                     global_batch=spec.global_batch,
@@ -223,15 +223,16 @@ def export(
     node = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap), ephemeral=True)
 
     async def main() -> None:
-        from hydra_node.jobs.export import find_model, write_file, write_folder
+        from hydra_node.jobs.export import accuracy_name, find_model, write_file, write_folder
 
         write = write_file if out.suffix == ".safetensors" else write_folder
         with atomic_create(out) as temporary, waiting_for("the model's download and evaluation"):
             async with local_ipfs(node, client) as ipfs:
                 trained = await find_model(client, ipfs, number)
                 metrics = await asyncio.to_thread(write, ipfs, trained, temporary)
+        accuracy = accuracy_name(trained.spec)
         lines = [f"{out}: the model of job {number}, {trained.checkpoint}"] + [
-            f"{stage} training: validation loss {each['loss']:.4f}, accuracy {each['accuracy']:.2%}"
+            f"{stage} training: validation loss {each['loss']:.4f}, {accuracy} {each['accuracy']:.2%}"
             for stage, each in metrics.items()
         ]
         fields = {"job": number, "cid": str(trained.checkpoint), "file": str(out), "metrics": metrics}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from types import TracebackType
 from typing import Any, Self
 
@@ -12,6 +13,8 @@ from rich.table import Table
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.console.output import Output
 
+LOG_SECONDS = 10.0  # between progress lines when there is no terminal
+
 
 class TrainingScreen:
     """A status table updated on every step. In JSON mode or without a terminal, events go straight to `output`."""
@@ -19,6 +22,7 @@ class TrainingScreen:
     def __init__(self, output: Output, console: Console | None = None) -> None:
         self._output = output
         self._status: dict[str, Any] = {}
+        self._next_line_at = 0.0
         console = console or Console()
         self._live = Live(console=console, refresh_per_second=4) if console.is_terminal and not output.as_json else None
 
@@ -37,29 +41,35 @@ class TrainingScreen:
         """Display a trainer event."""
         if self._live is None:
             self._output.event(kind, text, **fields)
-            return
-        if text:
+        elif text:
             self._live.console.print(text, markup=False, soft_wrap=True)
         if kind == "joined":
             self._status |= {"steps": fields["steps"], "rate_wei": fields["rate_wei"]}
         if kind in {"step", "checkpoint"}:
             # A checkpoint carries the index of the next step, which is out of range after the last one.
             self._status |= fields if kind == "step" else {**fields, "step": fields["step"] - 1}
-            self._live.update(render_status(self._status))
+            self._show_status()
+
+    def _show_status(self) -> None:
+        cells = status_cells(self._status)
+        if self._live is not None:
+            table = Table(*cells, box=None, pad_edge=False)
+            table.add_row(*cells.values())
+            self._live.update(table)
+        elif not self._output.as_json and time.monotonic() >= self._next_line_at:
+            self._next_line_at = time.monotonic() + LOG_SECONDS
+            self._output.event("status", ", ".join(f"{name} {value}" for name, value in cells.items()))
 
 
-def render_status(status: dict[str, Any]) -> Table:
-    """Render the one-row status table. Earnings are provisional until the audits pass."""
+def status_cells(status: dict[str, Any]) -> dict[str, str]:
+    """Format the status. Earnings are provisional until the audits pass."""
     loss = status.get("loss")
-    cells = {
+    return {
         "step": f"{status.get('step', 0) + 1} of {status.get('steps', '?')}",
         "loss": "-" if loss is None else f"{loss:.4f}",
         "validation": f"{status['validation_accuracy']:.1%}" if "validation_accuracy" in status else "-",
         "local batch": f"{status.get('share', 0)} of {status.get('samples', 0)}",
         "peers": str(status.get("peers", 0)),
-        "samples/s": f"{status.get('samples_per_s', 0):.0f}",
+        "samples/s": f"{status.get('samples_per_s', 0):.1f}",
         "earned (unaudited)": format_hydra(status.get("credited", 0) * status.get("rate_wei", 0)),
     }
-    table = Table(*cells, box=None, pad_edge=False)
-    table.add_row(*cells.values())
-    return table

@@ -94,6 +94,12 @@ def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> Metri
     return metrics
 
 
+def accuracy_name(spec: TrainingSpec) -> str:
+    """Return what a job's `accuracy` metric measures."""
+    generative = spec.model.family == "gpt" or getattr(spec.model, "task", "") == "causal-lm"
+    return "next-token accuracy" if generative else "accuracy"
+
+
 def _load_checkpoint(ipfs: IpfsClient, trained: TrainedModel, model: FlatModel) -> None:
     data = ipfs.cat(trained.checkpoint, 4 * parameter_count(trained.spec) + MODEL_EXTRA_BYTES)
     model.load(read_checkpoint(model.task, data))
@@ -109,8 +115,7 @@ def _save(model: FlatModel, folder: Path) -> None:
 def _model_card(trained: TrainedModel, data_license: str, metrics: Metrics) -> str:
     spec, origin = trained.spec, trained.spec.provenance
     header = {"license": origin.model_license, "base_model": origin.model if origin.revision else ""}
-    usage = "from hydra_node.training.engine.evaluate import load_exported\n\n"
-    usage += 'model = load_exported(".")  # columns.json has the class names and the normalization of the inputs'
+    usage = 'from hydra_node.jobs.inference import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
     if isinstance(spec.model, PretrainedSpec):
         pipeline = spec.model.task.replace("causal-lm", "text-generation")
         header |= {"library_name": "transformers", "pipeline_tag": pipeline}
@@ -130,7 +135,7 @@ def _model_card(trained: TrainedModel, data_license: str, metrics: Metrics) -> s
         "Trained parameters CID": trained.checkpoint,
         "Spec SHA-256": spec.digest().hex(),
     }
-    table = ["| Validation split | Samples | Loss | Accuracy |", "|---|---|---|---|"] + [
+    table = [f"| Validation split | Samples | Loss | {accuracy_name(spec).capitalize()} |", "|---|---|---|---|"] + [
         f"| {stage} training | {each['samples']:,} | {each['loss']:.4f} | {each['accuracy']:.2%} |"
         for stage, each in metrics.items()
     ]

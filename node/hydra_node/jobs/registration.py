@@ -91,15 +91,20 @@ def join(client: ChainClient, identity: Identity, job_id: int) -> bool:
             )
         return False
     require_open(client, job_id)
-    stake, min_stake = client.stakes.stake_of(Role.TRAINER, client.address), client.training.terms(job_id).min_stake
-    if stake < min_stake:
-        raise RegistrationError(
-            f"the wallet {client.address} has staked {format_hydra(stake)} as a trainer",
-            expected=f"at least {format_hydra(min_stake)} for job {job_id}",
-            remedy="run: " + client.command(f"stake '{format_hydra(min_stake - stake)}' --role trainer"),
-        )
+    require_stake(client, job_id)
     client.training.join(job_id)
     return True
+
+
+def require_stake(client: ChainClient, job_id: int, planned: int = 0) -> None:
+    """Raise RegistrationError if the job needs more than the wallet's stake and the `planned` total, in wei."""
+    stake = max(planned, client.stakes.stake_of(Role.TRAINER, client.address))
+    if stake < (minimum := client.training.terms(job_id).min_stake):
+        raise RegistrationError(
+            f"a trainer stake of {format_hydra(stake)} is too small",
+            expected=f"at least {format_hydra(minimum)} for job {job_id}",
+            remedy=f"pass --stake '{format_hydra(minimum)}'",
+        )
 
 
 def open_jobs(client: ChainClient, identity: Identity) -> list[int]:

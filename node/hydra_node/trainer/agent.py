@@ -206,6 +206,7 @@ class Trainer:
         profiler.check_memory(spec, self._options.worker.memory_limit)
         if not self._folder(job_id).exists():
             await asyncio.to_thread(registration.require_payable, self._client, job_id, spec.steps * spec.global_batch)
+            await asyncio.to_thread(registration.require_stake, self._client, job_id, self._options.stake)
             size = await asyncio.to_thread(input_bytes, self._host.ipfs, spec)
             check_disk(spec, size, self._host.directory)
             text = f"job {job_id}: fetching {size / 1e6:,.1f} MB for {describe_model(spec)}"

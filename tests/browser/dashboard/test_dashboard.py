@@ -86,13 +86,11 @@ def connected(scene: Scene, wallet: BrowserWallet) -> Page:
 def test_unsupported_file_type_is_rejected(scene: Scene) -> None:
     wallet = browser_wallet(scene.world, "visitor")
     page = connected(scene, wallet)
-    name = "<img src=x onerror=alert(1)>.txt"
+    name = "<img src=x onerror=alert(1)>.doc"
     page.get_by_label("File").set_input_files({"name": name, "mimeType": "text/plain", "buffer": b"notes"})
     page.get_by_label("I made these digits myself").check()
     page.get_by_role("button", name="Check the file").click()
-    refusal = (
-        "_img src_x onerror_alert_1_.txt is of an unknown kind; expected .npz, .csv, .jsonl, or a folder of images"
-    )
+    refusal = "_img src_x onerror_alert_1_.doc has no data in a supported format; expected .csv"
     expect(page.locator("#give-status")).to_contain_text(refusal, timeout=TIMEOUT_MS)
     assert wallet.signed == []
 

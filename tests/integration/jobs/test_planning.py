@@ -16,6 +16,7 @@ from hydra_node.datasets import images, sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.jobs import export
+from hydra_node.jobs.inference import classify
 from hydra_node.jobs.job import open_samples, open_task
 from hydra_node.jobs.planning import estimate, planner
 from hydra_node.jobs.planning.options import TrainingOptions
@@ -284,6 +285,13 @@ def test_oversized_columns_are_refused_before_they_are_encoded(ipfs, draft, monk
     monkeypatch.delattr("hydra_node.datasets.features._encode")
     with pytest.raises(HydraError, match="features per sample"):
         task.collate(columns, [{column.name: "" for column in columns}])
+
+
+def test_exported_table_model_classifies_raw_rows(ipfs, draft, tmp_path):
+    export.write_folder(ipfs, train(ipfs, draft("mlp", TABLE, lr=0.05))[0], tmp_path / "out")
+    assert classify(tmp_path / "out", [{"x": "0.05"}, {"x": 1.1}]) == ["negative", "positive"]
+    with pytest.raises(HydraError, match="row 1, column 'x': absent"):
+        classify(tmp_path / "out", [{"y": 1}])
 
 
 def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path):

@@ -250,6 +250,13 @@ def test_unused_columns_are_left_out_or_reported_as_published(tmp_path):
     assert list(data) == [{"text": "hi", "label": 0}] and "'email': not used for training, left out" in report
 
 
+def test_unusable_table_columns_and_near_duplicate_classes_are_explained(tmp_path):
+    path = tmp_path / "churn.csv"
+    path.write_text("age,income,label\n" + "".join(f"{n},${n}00,{('yes', 'Yes', 'no')[n % 3]}\n" for n in range(400)))
+    report = create(path)[1]
+    assert "'income': neither plain numbers" in report and "differ only in case" in report
+
+
 def test_links_that_leave_the_folder_are_reported(tmp_path):
     write_files(tmp_path, {"private": "secret", "data/a.txt": "a"})
     (tmp_path / "data/b.txt").symlink_to(tmp_path / "private")

@@ -154,6 +154,15 @@ def test_screen_shows_progress() -> None:
         assert part in shown
 
 
+def test_progress_is_logged_without_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+    with TrainingScreen(Output(False), Console(force_terminal=False)) as screen:
+        screen.report("joined", "", {"steps": 100, "rate_wei": 1})
+        for step in range(5):
+            screen.report("step", "", {"step": step, "loss": 0.5})
+    [line] = capsys.readouterr().out.splitlines()
+    assert line.startswith("step 1 of 100, loss 0.5000")
+
+
 def test_screen_step_count_is_capped() -> None:
     console = Console(force_terminal=True, width=120, record=True, file=io.StringIO())
     with TrainingScreen(Output(False), console) as screen:

@@ -69,7 +69,10 @@ class Table:
             assigned = roles.assign(self.profiles, self.options)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
+        tabular = any(kind in ("number", "category") and role == "input" for kind, role in assigned.values())
         for name, profile in self.profiles.items():
+            if tabular and name not in assigned and profile.kind == "text":
+                self.report(f"  {name!r}: neither plain numbers nor a few categories; convert it to use it as an input")
             if keep_unused:
                 assigned.setdefault(name, ("image" if profile.sizes else "text", "unused"))
             elif name not in assigned:
@@ -187,6 +190,8 @@ class Table:
             facts.append(f"{self.count - counts['number'] - counts['word']:,} missing ({spellings})")
         if column.kind == "category" and counts["number"] >= counts["word"] > 0:
             facts.append(f"mixes numbers and words ({profile.first['word']})")
+        if len({name.casefold() for name in column.names}) < len(column.names):
+            facts.append("WARNING: names that differ only in case are separate categories")
         if column.kind == "text":
             empty = self.count - counts["number"] - counts["word"] - counts["placeholder"]
             facts.append(f"up to {profile.longest:,} bytes" + (f", {empty:,} empty" if empty else ""))

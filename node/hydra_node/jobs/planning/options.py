@@ -12,6 +12,7 @@ from hydra_node.training.config.model_config import TaskName
 TRAFFIC_TARGET = 8e9
 """Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
 MIN_STEPS = 50
+MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
 
 Note = Callable[[str], None]
@@ -77,7 +78,7 @@ def class_names(columns: Sequence[Column]) -> tuple[str, ...]:
 def finetuning_defaults(task: TaskName, options: TrainingOptions, width: int) -> Defaults:
     """Return the defaults for a pretrained model with hidden size `width`."""
     if task == "causal-lm":
-        return Defaults(1, 16, 5e-4 if options.lora else min(1e-4, 0.03 / width), 100)
+        return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
     if options.head_only or options.lora:
         return Defaults(3, 32, 2e-3 if options.head_only else 5e-4, 1000)
     # Narrow text encoders need much higher rates than BERT-base's 5e-5.
@@ -112,8 +113,8 @@ def schedule(
     """
     train = samples - validation
     batch = options.batch or min(defaults.batch, train)
-    # Small datasets get more epochs, since a new head needs some dozens of steps.
-    total = train * (options.epochs or max(defaults.epochs, min(5 * defaults.epochs, MIN_STEPS * batch / train)))
+    # Small datasets get more epochs, since a new head or adapter needs some dozens of steps.
+    total = train * (options.epochs or max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train)))
     if not options.batch and not options.steps:
         while batch < MAX_DEFAULT_BATCH and total / (2 * batch) >= max(MIN_STEPS, TRAFFIC_TARGET / (4 * parameters)):
             batch *= 2

@@ -293,12 +293,12 @@ def total_parameter_count(spec: TrainingSpec) -> int:
 
 def describe_model(spec: TrainingSpec) -> str:
     """Return one line on what a job trains."""
-    model = spec.model
+    model, after = spec.model, f" after job {spec.provenance.job}" if spec.provenance.job else ""
     if not isinstance(model, PretrainedSpec):
-        return f"{model.family}, {parameter_count(spec):,} parameters"
+        return f"{model.family}{after}, {parameter_count(spec):,} parameters"
     method = f"LoRA rank {model.lora}" if model.lora else "head only" if model.head_only else "full fine-tuning"
     trained = f"{model.size:,} of {total_parameter_count(spec):,} parameters trained"
-    return f"{spec.provenance.model} ({model.task}, {method}, {trained})"
+    return f"{spec.provenance.model}{after} ({model.task}, {method}, {trained})"
 
 
 def _to_spec_error(error: ValidationError) -> InvalidSpecError:

@@ -104,13 +104,18 @@ def load_exported(path: str | Path) -> nn.Module:
         InvalidSpecError: The spec is invalid.
         InvalidPluginError: The model's plug-in is missing or incompatible.
     """
+    return exported_task(path).build().eval()
+
+
+def exported_task(path: str | Path) -> Task:
+    """Return the task whose initial weights are an exported model. See `load_exported`."""
     file = Path(path) / WEIGHTS_FILE if Path(path).is_dir() else Path(path)
     _, metadata = serialization.load(file.read_bytes())
     try:
         spec = json.dumps(json.loads(metadata["hydra"])["spec"])
     except (KeyError, TypeError, ValueError):
         raise InvalidStateError(f"{path} has no training spec", expected="output of: hydra-node job export") from None
-    return load_task(parse(spec.encode()), [file]).build().eval()
+    return load_task(parse(spec.encode()), [file])
 
 
 def read_checkpoint(task: Task, data: bytes) -> Vector:

@@ -44,6 +44,8 @@ class PretrainedTask(Task):
 
     def export(self, module: Any, folder: Path) -> None:
         (module.merge_and_unload() if self.settings.lora else module).save_pretrained(folder)
+        for weights in folder.glob("*.safetensors"):  # safetensors ignores the umask
+            weights.chmod((folder / "config.json").stat().st_mode)
         for name, file in self.files.items():
             wanted = name.startswith((*_PROCESSOR_FILES, "generation_config")) or name.endswith(".model")
             if wanted and name == Path(name).name and name.endswith((".json", ".txt", ".jinja", ".model")):
