@@ -64,14 +64,14 @@ async def test_member_continues_alone_when_the_other_leaves(leaver: int, monkeyp
 
     class Leaving(Counting):
         async def apply(self, committed: CommittedStep) -> bytes:
-            if committed.step == 2:
+            if committed.step == 0:
                 members[leaver].leave()
             if len(committed.record.members) == 1:
                 members[1 - leaver].leave()
             return await super().apply(committed)
 
     async def slow_send(node: PeerNode, *arguments: object) -> None:
-        await asyncio.sleep(0.02 if node is (first, second)[leaver] else 0)
+        await asyncio.sleep(0.1 if node is (first, second)[leaver] else 0)
         await send(node, *arguments)
 
     send = PeerNode.send
