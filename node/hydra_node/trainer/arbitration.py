@@ -175,14 +175,17 @@ class Arbitration:
     async def _object(self, pending: PendingTakeover) -> None:
         """Cancel a takeover with a majority's signatures, as a pardon if that majority only recently recovered."""
         recorded = await self._recorded_members()
-        choices: tuple[RequestKind, ...] = ("pardon", "objection") if self._recently_recovered() else ("objection",)
-        for about in choices:
+
+        async def collect(about: RequestKind) -> list[bytes]:
             signatures = await self._collect_signatures(ArbiterRequest(about, pending.members))
-            signed = [signatures.get(wallet, b"") for wallet in recorded]
-            if 2 * sum(map(bool, signed)) > len(recorded):
-                break
-        current = recorded if self._state.members is not None else ()
-        await asyncio.to_thread(self._client.arbiter.cancel_takeover, self._job_id, about == "pardon", current, signed)
+            return [signatures.get(wallet, b"") for wallet in recorded]
+
+        # Peers sign neither until they have seen the takeover, so the request that saves the bond must come last.
+        objections = await collect("objection")
+        pardons = await collect("pardon") if self._recently_recovered() else []
+        pardon = 2 * sum(map(bool, pardons)) > len(recorded)
+        current, signed = recorded if self._state.members is not None else (), pardons if pardon else objections
+        await asyncio.to_thread(self._client.arbiter.cancel_takeover, self._job_id, pardon, current, signed)
         self._report("takeover_cancelled", "canceled a takeover: the swarm has a quorum", {"job": self._job_id})
 
     def _recently_recovered(self) -> bool:

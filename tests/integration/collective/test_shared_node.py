@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping
+from typing import cast
 
 import numpy as np
 import pytest
@@ -11,6 +12,7 @@ from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.record import Ranges
 from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.collective.runtime.driver import Collective
+from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 
@@ -79,7 +81,7 @@ async def test_member_continues_alone_when_the_other_leaves(leaver: int, monkeyp
     keys = sorted((Identity.generate() for _ in range(2)), key=lambda identity: identity.peer_id)
     async with (
         PeerNode.start(keys[0], "127.0.0.1") as first,
-        PeerNode.start(keys[1], "127.0.0.1", 0, [first.address]) as second,
+        PeerNode.start(keys[1], "127.0.0.1", 0, [cast(PeerAddress, first.address)]) as second,
     ):
         pairs = zip((first, second), keys, strict=True)
         members = [Collective(node, key, b"job", Leaving(), Options(min_members=2)) for node, key in pairs]

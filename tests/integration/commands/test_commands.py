@@ -390,7 +390,7 @@ def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_pa
     dataset = stored_digits(home / "nodes" / "me", scale=1)
     created = hydra("job", "create", "--dataset", dataset, "--reward", "800 HYDRA", "--no-wait", "--yes")
     assert created.returncode == 0, created.stderr
-    warning, output = created.stdout.split("\n", 1)
+    warning, output = created.stdout.partition("scaled ")[2].split("\n", 1)
     assert (
         "pixels range from 0 to 16, but the model expects 0 to 1" in warning and "docs/reference/training.md" in warning
     )

@@ -61,7 +61,7 @@ def test_update_does_not_modify_the_gradient() -> None:
 
 PROGRAM = """
 import hashlib, numpy as np
-from hydra_node.training.models import factory
+from hydra_node.training.tasks.registry import load_task
 from hydra_node.training.optim import optimizers
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.config.presets import digits_spec
