@@ -44,8 +44,8 @@ KERNELS = "ATEN_CPU_CAPABILITY"
 KILLED, CHEAT = Node("killed", env={KERNELS: "avx2"}), Node("cheat", ("--adversary", "inflate@0"))
 HONEST = (Node("trainer-a"), Node("trainer-b", env={KERNELS: "default"}), KILLED)
 VALIDATORS = (Node("validator-a"), Node("validator-b", env={KERNELS: "avx2"}))
-WORK_SHARE = 0.75  # of the total time; the rest is startup and settlement
-PASSES = 3  # over each sample: the job, the baseline, and about one for audits and evaluation
+WORK_SHARE = 0.65  # of the total time; the rest is startup and settlement
+PASSES = 5  # over each sample: the job, the baseline, audits, evaluation, and the slowdown from shared cores
 ROUNDS = 3
 RESTART_SECONDS = 120
 UNITS = {"loss": "nats", "slashed": "HYDRA", "paid": "HYDRA", "time": "s"}
