@@ -98,12 +98,12 @@ def join(client: ChainClient, identity: Identity, job_id: int) -> bool:
 
 def require_stake(client: ChainClient, job_id: int, planned: int = 0) -> None:
     """Raise RegistrationError if the job needs more than the wallet's stake and the `planned` total, in wei."""
-    stake = max(planned, client.stakes.stake_of(Role.TRAINER, client.address))
-    if stake < (minimum := client.training.terms(job_id).min_stake):
+    staked, minimum = client.stakes.stake_of(Role.TRAINER, client.address), client.training.terms(job_id).min_stake
+    if (stake := max(planned, staked)) < minimum:
         raise RegistrationError(
             f"a trainer stake of {format_hydra(stake)} is too small",
             expected=f"at least {format_hydra(minimum)} for job {job_id}",
-            remedy=f"pass --stake '{format_hydra(minimum)}'",
+            remedy="run: " + client.command(f"stake '{format_hydra(minimum - staked)}' --role trainer"),
         )
 
 
