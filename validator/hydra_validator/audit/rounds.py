@@ -13,6 +13,7 @@ from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.tensor.vectors import DTYPE
 from hydra_node.jobs.admission import Roster, roster
 from hydra_node.jobs.job import Job, swarm_id
+from hydra_node.jobs.planning.estimate import audit_fees
 from hydra_node.jobs.rulings import EVENTS as VERDICT_EVENTS
 from hydra_node.jobs.rulings import arbiter_state
 from hydra_node.storage.kubo.client import IpfsClient
@@ -29,7 +30,6 @@ from hydra_validator.watch import Report, Watch, position
 
 GRACE_WINDOWS = 10  # minimum wait for absent trainers after the last step, in posting windows
 GRACE_FRACTION = 0.25  # additional wait, as a fraction of the training time
-EXTRA_PAID_ROUNDS = 2  # rounds with an audit fee beyond those that the steps need
 FINAL_SECONDS = 900  # age at which a block is safe from reorgs
 _STAKE_EVENTS = ("Staked", "WithdrawRequested", "Withdrawn", "Slashed")
 _MONEY_EVENTS = ("JobOpened", "ToppedUp", "Refunded")
@@ -122,7 +122,6 @@ class Rounds:
         """Compute the settlement of `rounds[-1]`. If it is already settled, pass that event as `before`."""
         window, trainers = rounds[-1], self._roster(before)
         stakes, money = self._watch.all(*_STAKE_EVENTS), self._watch.all(*_MONEY_EVENTS)
-        paid_rounds = -(-job.spec.steps // job.spec.round_steps) + EXTRA_PAID_ROUNDS
         work = work_of(findings, trainers)
         last = not window.posts or window.cutoff > self.deadline(job, findings, before)
         reserved = job.spec.steps * job.spec.global_batch * job.terms.rate_per_sample
@@ -135,7 +134,7 @@ class Rounds:
             Terms(self._deployment.chain_id, self._job_id, job.terms.rate_per_sample, job.terms.audit_fee, reserved),
             window.number,
             work,
-            auditors[:paid_rounds],
+            auditors[: audit_fees(job.spec, validators=1)],
             previous=await self._previous(window.number),
             cap=funded(money, self._job_id, window.cutoff),
             banned=_without(fallen.victims, map(str.lower, trainers.banned.values())),

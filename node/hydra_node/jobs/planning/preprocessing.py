@@ -196,8 +196,8 @@ class LanguageModelingPreprocessor(_TextPreprocessor):
             return
         whole, spans = render(turns[-1] + 1), []
         for turn in turns:
-            text = render(turn + 1)
-            span = len(os.path.commonprefix([render(turn, add_generation_prompt=True), text])), len(text)  # noqa: RUF071
+            prompt, text = render(turn, add_generation_prompt=True), render(turn + 1)
+            span = len(os.path.commonprefix([prompt, text])), len(text)  # noqa: RUF071  texts, not paths
             if whole.startswith(text):
                 spans.append(span)
             else:
