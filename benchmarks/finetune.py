@@ -3,12 +3,13 @@
     python -m benchmarks.finetune --model MODEL --data PATH [--json OUT] [--minutes 15] [options of job create]
 
 The job runs through the command line on a private devnet: three honest trainers, of which one is killed and restarted,
-a cheating trainer and two validators, with mixed CPU kernels. The cheat inflates its gradients by 30% until it is
-banned. That hardly changes the result, so this measures detection and not the damage that other attacks could do.
+a cheating trainer and two validators, with mixed CPU kernels. The cheat inflates its gradients by five times the job's
+reject threshold, typically 0.5%. This measures detection, and not the damage that other attacks could do.
 
 `plain` starts from the same weights and trains on the same rows in each step. `start`, `plain` and `hydra` (the
 exported folder) are evaluated by the same code on the same held-out rows. `paid_fraction` is the payment on chain over
-the price of the samples in committed steps; for `hydra`, it and `slashed` cover the honest participants.
+the price of the samples in committed steps; for `hydra`, it and `slashed` cover the honest participants. `distance`
+is the L2 distance between the weights of `hydra` and `plain`, relative to how far `plain` moved.
 
 Results are written as they arrive; logs and the model stay in a `.files` folder beside them. Exits with status 1 if a
 check fails. The size of the job follows from a speed measurement, so the machine should be otherwise idle.
@@ -123,13 +124,16 @@ def initial_adapters(folder: Path, data: JobData) -> dict[str, torch.Tensor]:
 def compare(folder: Path, data: JobData, report: Report) -> None:
     report.details |= {"spec": data.spec.model_dump(mode="json"), "held_out": len(data.held_out)}
     report.note("evaluating the exported and the initial model")
-    report.add("hydra", **(hydra := PlainModel(folder / "model", data).evaluate()))
+    exported = PlainModel(folder / "model", data)
+    report.add("hydra", **(hydra := exported.evaluate()))
     model, adapters = PlainModel(folder / "initial", data), initial_adapters(folder / "initial", data)
     report.add("start", **(start := model.evaluate()))
-    started = time.monotonic()
+    initial, started = model.weights(), time.monotonic()
     model.train(adapters, report.note)
     report.add("plain", time=time.monotonic() - started, samples=sum(map(len, data.batches)))
     report.add("plain", **(plain := model.evaluate()))
+    final = model.weights()
+    report.add("hydra", distance=float(final.dist(exported.weights()) / final.dist(initial)))
     if model.generative:
         report.checks["within 1% of plain"] = abs(hydra["loss"] / plain["loss"] - 1) <= 0.01
         report.checks["5% better than the start"] = hydra["loss"] <= 0.95 * start["loss"]

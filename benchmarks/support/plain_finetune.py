@@ -76,6 +76,12 @@ class PlainModel:
             total += targets
         return {"loss": loss / total} | ({} if self.generative else {"accuracy": correct / total})
 
+    def weights(self) -> torch.Tensor:
+        """Merge any adapters into the model and return a copy of all parameters as one vector."""
+        if isinstance(self.model, peft.PeftModel):
+            self.model = self.model.merge_and_unload()
+        return torch.cat([each.detach().flatten() for _, each in sorted(self.model.named_parameters())])
+
     def _select_trainable(self, adapters: dict[str, torch.Tensor]) -> None:
         model, rank = self.model, self.settings.lora
         backbone = {each for name, each in model.base_model.named_parameters() if not name.startswith("pooler.")}

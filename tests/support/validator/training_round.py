@@ -220,7 +220,11 @@ class Swarm:
         parameters, batch = self.state.parameters, self.data.take(where)
         honest = partial(compute.gradient, self.model)
         if peer in self.cheats:
-            return self.cheats[peer].gradient(self.state.step, parameters, batch, honest).vector
+            return (
+                self.cheats[peer]
+                .gradient(self.state.step, parameters, batch, honest, self.spec.tolerance.reject)
+                .vector
+            )
         return honest(parameters, batch).vector
 
     def _signature(self, who: Identity, step: int, ranges: record.Ranges, count: int, digest: bytes) -> bytes:

@@ -13,6 +13,7 @@ from hydra_node.training.engine.compute import Gradient
 from hydra_node.training.optim.optimizers import Vector
 
 DRIFT = 2e-3  # relative norm of the bias that `drift` adds: twice the default reject threshold
+INFLATION = 5  # relative error of `inflate`, in reject thresholds
 SLOW_SECONDS = 20.0
 
 Compute = Callable[[Vector, Samples], Gradient]
@@ -32,6 +33,7 @@ class StepInputs:
     compute: Compute
     average: Vector
     stale_parameters: Vector
+    reject: float
 
     def honest(self) -> Gradient:
         return self.compute(self.parameters, self.samples)
@@ -83,7 +85,7 @@ def _drift(inputs: StepInputs) -> Gradient:
 ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
     "sign-flip": _scaled(-1.0),
     "scale": _scaled(100.0),
-    "inflate": _scaled(1.3),  # too little to be clipped
+    "inflate": lambda inputs: _scaled(1 + INFLATION * inputs.reject)(inputs),  # too little to be clipped
     "random": _random,
     "stale": lambda inputs: inputs.compute(inputs.stale_parameters, inputs.samples),
     "label-flip": _label_flip,
@@ -122,12 +124,12 @@ class Adversary:
         """Return the delay before contributing, in seconds."""
         return SLOW_SECONDS if self.kind == "slow" and step >= self.first else 0.0
 
-    def gradient(self, step: int, parameters: Vector, samples: Samples, compute: Compute) -> Gradient:
-        """Return the gradient to submit for `samples`."""
+    def gradient(self, step: int, parameters: Vector, samples: Samples, compute: Compute, reject: float) -> Gradient:
+        """Return the gradient to submit for `samples` in a job with the audit threshold `reject`."""
         average = np.zeros_like(parameters) if self._average is None else self._average
         stale_parameters = parameters if self._stale_parameters is None else self._stale_parameters
         self._stale_parameters = parameters.copy()
-        inputs = StepInputs(step, parameters, samples, compute, average, stale_parameters)
+        inputs = StepInputs(step, parameters, samples, compute, average, stale_parameters, reject)
         return ATTACKS[self.kind](inputs) if step >= self.first and len(samples) else inputs.honest()
 
     def learn(self, average: Vector) -> None:

@@ -73,7 +73,12 @@ class FaultInjector(Protocol):
     def pause(self, step: int) -> float: ...
     def learn(self, average: Vector) -> None: ...
     def gradient(
-        self, step: int, parameters: Vector, samples: Samples, compute: Callable[[Vector, Samples], Gradient]
+        self,
+        step: int,
+        parameters: Vector,
+        samples: Samples,
+        compute: Callable[[Vector, Samples], Gradient],
+        reject: float,
     ) -> Gradient: ...
 
 
@@ -255,8 +260,8 @@ class TrainingWorkload:
                 self.spec, self.spec.local, self._model, training.parameters, samples, step=training.step
             )
         if self._options.adversary is not None:
-            compute = partial(gradient, self._model)
-            return self._options.adversary.gradient(training.step, training.parameters, samples, compute)
+            compute, reject = partial(gradient, self._model), self.spec.tolerance.reject
+            return self._options.adversary.gradient(training.step, training.parameters, samples, compute, reject)
         return gradient(self._model, training.parameters, samples)
 
     def _save_contribution(self, step: int, vector: Vector) -> None:

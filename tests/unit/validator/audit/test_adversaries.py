@@ -169,7 +169,7 @@ class Elsewhere(Adversary):
         super().__init__("slow")
         self._threads, self._parts = threads, parts
 
-    def gradient(self, step: int, parameters: Vector, samples: Samples, compute: Compute) -> Gradient:
+    def gradient(self, step: int, parameters: Vector, samples: Samples, compute: Compute, reject: float) -> Gradient:
         torch.set_num_threads(self._threads)
         try:
             cuts = [cut for cut in np.array_split(np.arange(len(samples)), self._parts) if len(cut)]
