@@ -221,9 +221,7 @@ class Swarm:
         honest = partial(compute.gradient, self.model)
         if peer in self.cheats:
             return (
-                self.cheats[peer]
-                .gradient(self.state.step, parameters, batch, honest, self.spec.tolerance.reject)
-                .vector
+                self.cheats[peer].gradient(self.state.step, parameters, batch, honest, self.job.tolerance.reject).vector
             )
         return honest(parameters, batch).vector
 
