@@ -1,203 +1,264 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
+import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC20Burnable.sol";
 import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
-import {ReentrancyGuard} from "@openzeppelin/contracts/utils/ReentrancyGuard.sol";
-import {SafeCast} from "@openzeppelin/contracts/utils/math/SafeCast.sol";
-import {Cid} from "./base/Cid.sol";
-import {ExactTransfer} from "./base/ExactTransfer.sol";
-import {Guarded} from "./base/Guarded.sol";
+import {MerkleProof} from "@openzeppelin/contracts/utils/cryptography/MerkleProof.sol";
+import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
+import {Bounds} from "./base/Bounds.sol";
 import {PausableEntry} from "./base/PausableEntry.sol";
-import {Permitting} from "./base/Permitting.sol";
-import {IJobEscrow, Kind, State} from "./interfaces/IJobEscrow.sol";
-import {Permit} from "./interfaces/Permit.sol";
 
-// slither-disable-start timestamp
-// Windows are minutes to days long: the seconds that a block producer may choose change nothing.
+enum Kind {
+    Campaign,
+    Training
+}
 
-/// @title Money of campaigns and training jobs
-/// @notice Invariant: the token balance is at least the sum of available and reserved money of all jobs.
-contract JobEscrow is IJobEscrow, PausableEntry, ReentrancyGuard {
-    using SafeCast for uint256;
-    using SafeERC20 for IERC20;
+/// @notice Settled and Refunded are final. A refunded job has no last result, but its interim results stand.
+enum State {
+    None,
+    Forming,
+    Active,
+    Settled,
+    Refunded
+}
 
-    /// @notice May reserve, release and advance: the contracts that the work is done under.
-    bytes32 public constant CONTROLLER_ROLE = keccak256("CONTROLLER_ROLE");
-    /// @notice May pay out of what is reserved.
-    bytes32 public constant PAYER_ROLE = keccak256("PAYER_ROLE");
+/// @notice The terms that all kinds of job share.
+/// @param reward The deposit, including `validatorFee`. The opening fee is charged in addition.
+/// @param duration Time from the committee's acceptance to the end of work.
+/// @param window Time for the acceptance, and for each phase of a vote.
+struct JobTerms {
+    bytes32 specHash;
+    string specCid;
+    uint96 reward;
+    uint96 validatorFee;
+    uint32 duration;
+    uint32 window;
+}
 
-    /// @notice Longest life of a job, seconds. Answers an exit time that would hold the money for ever by mistake.
-    uint256 public constant MAX_LIFETIME = 730 days;
+/// @notice The deployment's bounds on terms.
+/// @param appealSeconds A job's appeal period is this plus `appealWindows` of its windows.
+/// @param noticeSeconds A job's notice period is this plus its window.
+struct Limits {
+    uint96 minOpeningFee;
+    uint96 minValidatorFee;
+    uint32 minWindow;
+    uint32 maxWindow;
+    uint32 maxDuration;
+    uint32 appealSeconds;
+    uint8 appealWindows;
+    uint32 noticeSeconds;
+}
 
-    /// @notice HYDRA.
-    IERC20 public immutable token;
+/// @notice A job's terms and schedule. Times that have not occurred are zero.
+/// @param hasWork Whether a submission was committed or a view anchored.
+/// @param formBy Deadline for forming the committee.
+/// @param workEnd End of work; while Forming, its upper bound. Like `expiry`, it only moves earlier.
+struct Job {
+    address sponsor;
+    Kind kind;
+    State state;
+    bool hasWork;
+    uint32 duration;
+    uint32 window;
+    uint96 reward;
+    uint96 validatorFee;
+    uint32 appealSeconds;
+    uint32 noticeSeconds;
+    uint40 formBy;
+    uint40 startedAt;
+    uint40 workEnd;
+    uint40 cancelledAt;
+    uint40 endedAt;
+    uint40 expiry;
+}
 
-    /// @dev What changes together shares a slot: `reserved` and `paid` on every claim.
-    struct Account {
-        address sponsor;
-        Kind kind;
-        State state;
-        uint40 exitTime;
-        bytes32 specHash;
-        uint128 reserved;
-        uint128 paid;
-        uint128 deposited;
-        uint128 refunded;
-    }
+/// @notice A job's payments.
+/// @param total Cumulative rewards under `root`, of which `compensation` is paid from `slashed` trainer stake.
+/// @param feeSpent The part of the validator fee that has left the escrow.
+struct Ledger {
+    bytes32 root;
+    uint96 total;
+    uint96 claimed;
+    uint96 slashed;
+    uint96 compensation;
+    uint96 feeSpent;
+    uint96 refunded;
+}
 
-    /// @notice Number of the newest job; numbers start at one.
+/// @title The terms, schedule and funds of jobs
+/// @notice Amounts are in wei and times in seconds. Only final results are published here, so every root is claimable.
+contract JobEscrow is PausableEntry {
+    using SafeERC20 for ERC20Burnable;
+
+    uint256 public constant MIN_FEE_PERCENT = 1;
+    uint256 public constant MAX_FEE_PERCENT = 20;
+    uint256 private constant OPENING_FEE_DIVISOR = 200;
+    uint40 private constant FORMATION_WINDOWS = 8;
+    /// @dev A committee vote, a jury vote, its repetition with double windows, and a window of slack per transition.
+    uint40 private constant ROUND_WINDOWS = 16;
+
+    ERC20Burnable public immutable token;
+    /// @notice The ID of the latest job; IDs start at one.
     uint256 public jobCount;
-    mapping(uint256 => Account) private _jobs;
+    /// @notice What each account has received, by job.
+    mapping(uint256 jobId => mapping(address account => uint256)) public claimed;
+    Limits private _limits;
+    mapping(uint256 => Job) private _jobs;
+    mapping(uint256 => Ledger) private _ledgers;
 
-    /// @param admin wires the contracts together and renounces.
-    /// @param guardian may close and open the entry.
-    constructor(IERC20 token_, address admin, address guardian) Guarded(admin, guardian) {
-        token = token_;
-    }
+    event JobOpened(uint256 indexed jobId, address indexed sponsor, Kind kind, JobTerms terms, uint256 openingFee);
+    /// @notice Emitted when a job opens and whenever its `Job` changes.
+    event JobUpdated(uint256 indexed jobId, Job job);
+    event Claimed(uint256 indexed jobId, address indexed account, uint256 amount, uint256 cumulative);
+    /// @param burned Slashed stake that was not needed for compensation.
+    event JobEnded(uint256 indexed jobId, address indexed sponsor, State state, uint256 refund, uint256 burned);
 
-    /// @inheritdoc IJobEscrow
-    function open(Kind kind, bytes32 specHash, string calldata specCid, uint256 amount, uint40 exitTime)
-        external
-        nonReentrant
-        returns (uint256 jobId)
+    error UnknownJob(uint256 jobId);
+    error InvalidProof(uint256 jobId, bytes32 leaf);
+    error NothingToClaim(uint256 jobId, address account, uint256 claimed, uint256 cumulative);
+    error ExceedsTotal(uint256 jobId, uint256 sum, uint256 total);
+
+    constructor(ERC20Burnable token_, Limits memory limits_, address admin, address guardian)
+        PausableEntry(admin, guardian)
     {
-        return _open(kind, specHash, specCid, amount, exitTime);
+        Bounds.check("minWindow", limits_.minWindow, 1, limits_.maxWindow);
+        Bounds.check("minValidatorFee", limits_.minValidatorFee, 1, type(uint96).max);
+        token = token_;
+        _limits = limits_;
     }
 
-    /// @inheritdoc IJobEscrow
-    // A permit calls the token alone, which calls nobody back.
-    // slither-disable-next-line reentrancy-benign
-    function openWithPermit(
-        Kind kind,
-        bytes32 specHash,
-        string calldata specCid,
-        uint256 amount,
-        uint40 exitTime,
-        Permit calldata permit
-    ) external nonReentrant returns (uint256 jobId) {
-        Permitting.use(address(token), permit);
-        return _open(kind, specHash, specCid, amount, exitTime);
-    }
-
-    /// @inheritdoc IJobEscrow
-    /// @dev A controller may add to an ended job: a bond forfeited late still needs a place to go.
-    function topUp(uint256 jobId, uint256 amount) external nonReentrant {
-        if (amount == 0) revert ZeroAmount();
-        Account storage account = _known(jobId);
-        if (_ended(account.state) && !hasRole(CONTROLLER_ROLE, msg.sender)) revert JobEnded(jobId, account.state);
-        account.deposited += amount.toUint128();
-        emit ToppedUp(jobId, msg.sender, amount);
-        ExactTransfer.pull(token, msg.sender, amount);
-    }
-
-    /// @inheritdoc IJobEscrow
-    function reserve(uint256 jobId, uint256 amount) external onlyRole(CONTROLLER_ROLE) {
-        Account storage account = _known(jobId);
-        uint256 free = _available(account);
-        if (amount > free) revert InsufficientAvailable(jobId, free, amount);
-        account.reserved += uint128(amount);
-        emit Reserved(jobId, amount);
-    }
-
-    /// @inheritdoc IJobEscrow
-    function release(uint256 jobId, uint256 amount) external onlyRole(CONTROLLER_ROLE) {
-        Account storage account = _known(jobId);
-        if (amount > account.reserved) revert InsufficientReserved(jobId, account.reserved, amount);
-        account.reserved -= uint128(amount);
-        emit Released(jobId, amount);
-    }
-
-    /// @inheritdoc IJobEscrow
-    function advance(uint256 jobId, State next) external onlyRole(CONTROLLER_ROLE) {
-        Account storage account = _known(jobId);
-        if (next <= account.state || _ended(account.state)) revert IllegalTransition(jobId, account.state, next);
-        account.state = next;
-        emit StateChanged(jobId, next);
-    }
-
-    /// @inheritdoc IJobEscrow
-    /// @dev Books before it pays, and only contracts of this system may call: needs no guard of its own.
-    function pay(uint256 jobId, address to, uint256 amount) external onlyRole(PAYER_ROLE) {
-        Account storage account = _jobs[jobId];
-        (uint256 reserved, uint256 paid) = (account.reserved, account.paid);
-        if (amount > reserved) revert InsufficientReserved(jobId, reserved, amount);
-        (account.reserved, account.paid) = (uint128(reserved - amount), uint128(paid + amount));
-        emit Paid(jobId, to, amount);
-        token.safeTransfer(to, amount);
-    }
-
-    /// @inheritdoc IJobEscrow
-    /// @dev A job whose work never came to scoring ends here, so that its sponsor's exit depends on nobody else.
-    function refund(uint256 jobId) external nonReentrant returns (uint256 amount) {
-        Account storage account = _known(jobId);
-        State state = account.state;
-        bool ended = _ended(state);
-        if (!ended && block.timestamp < account.exitTime) revert NotRefundable(jobId, state, account.exitTime);
-        amount = _available(account);
-        if (amount == 0) revert NothingToRefund(jobId);
-        account.refunded += uint128(amount);
-        if (state == State.Open || state == State.Collecting) {
-            account.state = State.Refunded;
-            emit StateChanged(jobId, State.Refunded);
-        }
-        emit Refunded(jobId, account.sponsor, amount);
-        token.safeTransfer(account.sponsor, amount);
-    }
-
-    /// @inheritdoc IJobEscrow
-    function job(uint256 jobId) external view returns (Job memory) {
-        Account storage account = _known(jobId);
-        return Job({
-            sponsor: account.sponsor,
-            kind: account.kind,
-            state: account.state,
-            exitTime: account.exitTime,
-            specHash: account.specHash,
-            deposited: account.deposited,
-            reserved: account.reserved,
-            paid: account.paid,
-            refunded: account.refunded
-        });
-    }
-
-    /// @inheritdoc IJobEscrow
-    function available(uint256 jobId) external view returns (uint256) {
-        return _available(_known(jobId));
-    }
-
-    function _open(Kind kind, bytes32 specHash, string calldata specCid, uint256 amount, uint40 exitTime)
-        private
+    /// @notice Open a job for a registry's caller, who must have approved the reward and the opening fee to this contract.
+    function open(address sponsor, Kind kind, JobTerms calldata terms)
+        external
+        onlyRole(CONTROLLER_ROLE)
         whenNotPaused
         returns (uint256 jobId)
     {
-        if (amount == 0) revert ZeroAmount();
-        Cid.check(specCid);
-        uint256 latest = block.timestamp + MAX_LIFETIME;
-        if (exitTime <= block.timestamp || exitTime > latest) revert BadExitTime(exitTime, latest);
+        checkTerms(terms);
         jobId = ++jobCount;
-        Account storage account = _jobs[jobId];
-        account.sponsor = msg.sender;
-        account.kind = kind;
-        account.state = State.Open;
-        account.exitTime = exitTime;
-        account.specHash = specHash;
-        account.deposited = amount.toUint128();
-        emit JobOpened(jobId, kind, msg.sender, specHash, specCid, amount, exitTime);
-        ExactTransfer.pull(token, msg.sender, amount);
+        Job storage job_ = _jobs[jobId];
+        (job_.sponsor, job_.kind, job_.state) = (sponsor, kind, State.Forming);
+        (job_.reward, job_.validatorFee) = (terms.reward, terms.validatorFee);
+        (job_.duration, job_.window) = (terms.duration, terms.window);
+        job_.appealSeconds = _limits.appealSeconds + _limits.appealWindows * terms.window;
+        job_.noticeSeconds = _limits.noticeSeconds + terms.window;
+        job_.formBy = uint40(block.timestamp) + FORMATION_WINDOWS * terms.window;
+        emit JobOpened(jobId, sponsor, kind, terms, openingFee(terms.reward));
+        _schedule(jobId, job_.formBy + terms.duration);
+        token.safeTransferFrom(sponsor, address(this), terms.reward);
+        token.burnFrom(sponsor, openingFee(terms.reward));
     }
 
-    function _known(uint256 jobId) private view returns (Account storage account) {
-        account = _jobs[jobId];
-        if (account.state == State.None) revert UnknownJob(jobId);
+    /// @notice Start the work, because the committee has formed.
+    function start(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+        Job storage job_ = _jobs[jobId];
+        (job_.state, job_.startedAt) = (State.Active, uint40(block.timestamp));
+        _schedule(jobId, job_.startedAt + job_.duration);
     }
 
-    function _available(Account storage account) private view returns (uint256) {
-        return account.deposited - account.reserved - account.paid - account.refunded;
+    /// @notice Record that there is work to judge.
+    function recordWork(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+        _jobs[jobId].hasWork = true;
+        emit JobUpdated(jobId, _jobs[jobId]);
     }
 
-    function _ended(State state) private pure returns (bool) {
-        return state == State.Settled || state == State.Refunded;
+    /// @notice Close a job to new participants. A campaign keeps its schedule, so that contributors can reveal as planned.
+    function giveNotice(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+        Job storage job_ = _jobs[jobId];
+        job_.cancelledAt = uint40(block.timestamp);
+        uint40 noticeEnd = job_.cancelledAt + job_.noticeSeconds;
+        _schedule(jobId, job_.kind == Kind.Training && noticeEnd < job_.workEnd ? noticeEnd : job_.workEnd);
+    }
+
+    /// @notice Record slashed stake that was transferred to this contract.
+    function addSlashed(uint256 jobId, uint96 amount) external onlyRole(CONTROLLER_ROLE) {
+        _ledgers[jobId].slashed += amount;
+    }
+
+    /// @notice Transfer part of the validator fee to the caller.
+    function spendFee(uint256 jobId, uint96 amount) external onlyRole(CONTROLLER_ROLE) {
+        _ledgers[jobId].feeSpent += amount;
+        token.safeTransfer(msg.sender, amount);
+    }
+
+    /// @notice Publish a final root, for which the caller has checked `covers`.
+    function publish(uint256 jobId, bytes32 root, uint96 total, uint96 compensation) external onlyRole(CONTROLLER_ROLE) {
+        Ledger storage ledger_ = _ledgers[jobId];
+        (ledger_.root, ledger_.total, ledger_.compensation) = (root, total, compensation);
+    }
+
+    /// @notice End a job and refund its sponsor. Slashed stake is burned, so that a sponsor never profits from slashing.
+    function end(uint256 jobId, State state) external onlyRole(CONTROLLER_ROLE) {
+        (Job storage job_, Ledger storage ledger_) = (_jobs[jobId], _ledgers[jobId]);
+        (job_.state, job_.endedAt) = (state, uint40(block.timestamp));
+        ledger_.refunded = job_.reward - ledger_.feeSpent - (ledger_.total - ledger_.compensation);
+        uint256 burned = ledger_.slashed - ledger_.compensation;
+        emit JobUpdated(jobId, job_);
+        emit JobEnded(jobId, job_.sponsor, state, ledger_.refunded, burned);
+        token.safeTransfer(job_.sponsor, ledger_.refunded);
+        if (burned != 0) token.burn(burned);
+    }
+
+    /// @notice Pay an account its cumulative reward minus earlier claims. Anyone may call this.
+    function claim(uint256 jobId, address account, uint256 cumulative, bytes32 evidence, bytes32[] calldata proof)
+        external
+        returns (uint256 amount)
+    {
+        Ledger storage ledger_ = _ledgers[jobId];
+        bytes32 leaf = keccak256(bytes.concat(keccak256(abi.encode(jobId, account, cumulative, evidence))));
+        if (!MerkleProof.verifyCalldata(proof, ledger_.root, leaf)) revert InvalidProof(jobId, leaf);
+        uint256 received = claimed[jobId][account];
+        if (cumulative <= received) revert NothingToClaim(jobId, account, received, cumulative);
+        amount = cumulative - received;
+        uint256 sum = ledger_.claimed + amount;
+        if (sum > ledger_.total) revert ExceedsTotal(jobId, sum, ledger_.total);
+        ledger_.claimed = uint96(sum);
+        claimed[jobId][account] = cumulative;
+        emit Claimed(jobId, account, amount, cumulative);
+        token.safeTransfer(account, amount);
+    }
+
+    /// @notice What opening a job burns. It grows with the reward, so that grinding for a committee is never cheap.
+    function openingFee(uint256 reward) public view returns (uint256) {
+        return Math.max(_limits.minOpeningFee, reward / OPENING_FEE_DIVISOR);
+    }
+
+    /// @notice Revert with OutOfRange unless the deployment admits these terms.
+    function checkTerms(JobTerms calldata terms) public view {
+        uint256 minFee = _limits.minValidatorFee;
+        Bounds.checkCid(terms.specCid);
+        Bounds.check("window", terms.window, _limits.minWindow, _limits.maxWindow);
+        Bounds.check("duration", terms.duration, _limits.minWindow, _limits.maxDuration);
+        Bounds.check("reward", terms.reward, minFee * 100 / MAX_FEE_PERCENT, type(uint96).max);
+        minFee = Math.max(minFee, terms.reward * MIN_FEE_PERCENT / 100);
+        Bounds.check("validatorFee", terms.validatorFee, minFee, terms.reward * MAX_FEE_PERCENT / 100);
+    }
+
+    /// @notice Whether a job can pay these cumulative amounts, and they take no reward back.
+    function covers(uint256 jobId, uint96 total, uint96 compensation) external view returns (bool) {
+        (Job storage job_, Ledger storage ledger_) = (_jobs[jobId], _ledgers[jobId]);
+        if (total < ledger_.total || compensation > Math.min(total, ledger_.slashed)) return false;
+        return total - compensation <= job_.reward - job_.validatorFee;
+    }
+
+    function job(uint256 jobId) external view returns (Job memory) {
+        if (_jobs[jobId].state == State.None) revert UnknownJob(jobId);
+        return _jobs[jobId];
+    }
+
+    function ledger(uint256 jobId) external view returns (Ledger memory) {
+        return _ledgers[jobId];
+    }
+
+    function limits() external view returns (Limits memory) {
+        return _limits;
+    }
+
+    /// @dev An interim round may have opened just before the end of work, so expiry allows for two.
+    function _schedule(uint256 jobId, uint40 workEnd) private {
+        Job storage job_ = _jobs[jobId];
+        job_.workEnd = workEnd;
+        job_.expiry = workEnd + 2 * (ROUND_WINDOWS * job_.window + job_.appealSeconds);
+        emit JobUpdated(jobId, job_);
     }
 }
-// slither-disable-end timestamp

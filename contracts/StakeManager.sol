@@ -2,194 +2,232 @@
 pragma solidity 0.8.28;
 
 import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
-import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC20Burnable.sol";
 import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
 import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
-import {SafeCast} from "@openzeppelin/contracts/utils/math/SafeCast.sol";
-import {ExactTransfer} from "./base/ExactTransfer.sol";
-import {Guarded} from "./base/Guarded.sol";
+import {Checkpoints} from "@openzeppelin/contracts/utils/structs/Checkpoints.sol";
+import {Bounds} from "./base/Bounds.sol";
 import {PausableEntry} from "./base/PausableEntry.sol";
-import {Permitting} from "./base/Permitting.sol";
-import {IStakeManager, Role} from "./interfaces/IStakeManager.sol";
-import {Permit} from "./interfaces/Permit.sol";
 
-// slither-disable-start timestamp
-// Windows are minutes to days long: the seconds that a block producer may choose change nothing.
+enum Role {
+    Validator,
+    Trainer
+}
 
-/// @title Stakes of validators and trainers
-/// @notice Invariant: the token balance is at least the sum of all active and thawing stake.
-contract StakeManager is IStakeManager, PausableEntry {
-    using SafeCast for uint256;
+/// @title Stake, its allocation to jobs, and the validator set
+/// @notice Amounts are in wei and times in seconds. The balance covers all active and thawing stake.
+contract StakeManager is PausableEntry {
+    using Checkpoints for Checkpoints.Trace160;
     using SafeERC20 for IERC20;
 
-    /// @notice May burn stake: the contracts whose rules say when.
-    bytes32 public constant SLASHER_ROLE = keccak256("SLASHER_ROLE");
-    /// @notice May delay withdrawals: the contracts that stake answers to.
-    bytes32 public constant LOCKER_ROLE = keccak256("LOCKER_ROLE");
-
-    /// @notice Operators of one role. Bounds every list and loop over operators.
-    uint256 public constant MAX_OPERATORS = 64;
-
-    /// @notice Least active stake, wei. Answers dust operators that would take all seats for nothing.
-    uint256 public constant MIN_STAKE = 1 ether;
-
-    /// @dev Active stake by role, in one slot with the guardian's pause, which every stake reads anyway.
-    uint96 private _validatorStake;
-    uint96 private _trainerStake;
-
-    /// @notice HYDRA.
-    ERC20Burnable public immutable token;
-    /// @notice Seconds between a request to withdraw and the withdrawal.
-    uint40 public immutable thawSeconds;
-
-    /// @dev One slot. `seat` is the 1-based place in the role's list of operators, zero without active stake.
+    /// @dev `allocated` is part of `active`. `seat` counts from one; zero is outside the validator set.
     struct Account {
         uint96 active;
-        uint96 thawing;
+        uint96 allocated;
+        uint8 seat;
         uint40 readyAt;
-        uint16 seat;
+        uint96 thawing;
     }
+
+    uint256 public constant MAX_VALIDATORS = 64;
+    uint160 private constant SEATED = 1 << 96;
+
+    IERC20 public immutable token;
+    uint96 public immutable minValidatorStake;
+    uint40 public immutable maturitySeconds;
+    uint40 public immutable thawSeconds;
 
     mapping(Role => mapping(address => Account)) private _accounts;
-    /// @inheritdoc IStakeManager
-    mapping(Role => mapping(address => uint40)) public lockedUntil;
-    // Filled through a storage pointer.
-    // slither-disable-next-line uninitialized-state
-    mapping(Role => address[]) private _operators;
+    /// @dev Each validator's active stake over time, with the flag SEATED.
+    mapping(address => Checkpoints.Trace160) private _history;
+    /// @dev Each seat's occupant over time. Seats are never reordered, because that would change a pending draw.
+    Checkpoints.Trace160[] private _seats;
 
-    /// @param admin wires the contracts together and renounces.
-    /// @param guardian may close and open the entry.
-    constructor(ERC20Burnable token_, uint40 thawSeconds_, address admin, address guardian) Guarded(admin, guardian) {
-        token = token_;
-        thawSeconds = thawSeconds_;
+    event Staked(Role indexed role, address indexed operator, uint256 amount);
+    event WithdrawRequested(Role indexed role, address indexed operator, uint256 amount, uint40 readyAt);
+    event Withdrawn(Role indexed role, address indexed operator, uint256 amount);
+    event Allocated(Role indexed role, address indexed operator, uint256 indexed jobId, uint256 amount);
+    event Released(Role indexed role, address indexed operator, uint256 indexed jobId, uint256 amount);
+    event Slashed(Role indexed role, address indexed operator, uint256 indexed jobId, uint256 amount);
+    event SeatChanged(address indexed operator, bool seated);
+
+    error ZeroAmount();
+    error BelowMinimumStake(uint256 active, uint256 minimum);
+    /// @notice Only stake that is not allocated can be withdrawn or allocated.
+    error InsufficientStake(Role role, address operator, uint256 unallocated, uint256 requested);
+    error NothingThawing(Role role, address operator);
+    error StillThawing(Role role, address operator, uint40 readyAt);
+    error AlreadySeated(address operator);
+    /// @notice Eviction needs more matured stake than the smallest member has.
+    error ValidatorSetFull(uint256 matured, uint256 smallest);
+
+    constructor(
+        IERC20 token_,
+        uint96 minValidatorStake_,
+        uint40 maturitySeconds_,
+        uint40 thawSeconds_,
+        address admin,
+        address guardian
+    ) PausableEntry(admin, guardian) {
+        Bounds.check("minValidatorStake", minValidatorStake_, 1, type(uint96).max);
+        // Otherwise tokens could be borrowed for the two instants at which maturity is measured.
+        Bounds.check("maturitySeconds", maturitySeconds_, 0, thawSeconds_);
+        (token, minValidatorStake) = (token_, minValidatorStake_);
+        (maturitySeconds, thawSeconds) = (maturitySeconds_, thawSeconds_);
     }
 
-    /// @inheritdoc IStakeManager
-    function stake(Role role, uint256 amount) external {
-        _stake(role, amount);
-    }
-
-    /// @inheritdoc IStakeManager
-    // A permit calls the token alone, which calls nobody back.
-    // slither-disable-next-line reentrancy-benign,reentrancy-events
-    function stakeWithPermit(Role role, uint256 amount, Permit calldata permit) external {
-        Permitting.use(address(token), permit);
-        _stake(role, amount);
-    }
-
-    /// @inheritdoc IStakeManager
-    /// @dev A new request thaws older ones anew: splitting a withdrawal never brings stake out from under a slash sooner.
-    function requestWithdraw(Role role, uint256 amount) external {
+    /// @notice Add stake; needs an allowance. A validator takes a seat if one is free.
+    function stake(Role role, uint96 amount) external whenNotPaused {
         if (amount == 0) revert ZeroAmount();
+        token.safeTransferFrom(msg.sender, address(this), amount);
         Account storage account = _accounts[role][msg.sender];
-        uint256 active = account.active;
-        if (amount > active) revert InsufficientStake(role, msg.sender, active, amount);
-        uint256 remaining = active - amount;
-        if (remaining != 0 && remaining < MIN_STAKE) revert BelowMinimumStake(remaining, MIN_STAKE);
-        uint40 readyAt = uint40(block.timestamp) + thawSeconds;
-        account.active = uint96(remaining);
-        account.thawing += uint96(amount);
-        account.readyAt = readyAt;
-        _setTotal(role, totalStaked(role) - amount);
-        if (remaining == 0) _leaveSeat(role, account);
-        emit WithdrawRequested(role, msg.sender, amount, readyAt);
+        account.active += amount;
+        emit Staked(role, msg.sender, amount);
+        if (role == Role.Trainer) return;
+        _requireMinimum(account.active);
+        if (account.seat == 0) {
+            uint256 index = _freeSeat();
+            if (index < MAX_VALIDATORS) _seat(index, msg.sender);
+        }
+        _checkpoint(msg.sender);
     }
 
-    /// @inheritdoc IStakeManager
+    /// @notice Enter the validator set, evicting its smallest member if it is full.
+    /// @dev Compares matured stake, so that stake added just in time evicts nobody.
+    function takeSeat() external {
+        Account storage account = _accounts[Role.Validator][msg.sender];
+        if (account.seat != 0) revert AlreadySeated(msg.sender);
+        _requireMinimum(account.active);
+        uint256 index = _freeSeat();
+        if (index == MAX_VALIDATORS) {
+            (address[] memory members, uint256[] memory weights,) = validatorsAt(uint40(block.timestamp));
+            index = 0;
+            for (uint256 i = 1; i < members.length; ++i) {
+                if (weights[i] < weights[index]) index = i;
+            }
+            uint256 matured = _matured(msg.sender, account.active, uint40(block.timestamp));
+            if (matured <= weights[index]) revert ValidatorSetFull(matured, weights[index]);
+            _unseat(members[index]);
+            _checkpoint(members[index]);
+        }
+        _seat(index, msg.sender);
+        _checkpoint(msg.sender);
+    }
+
+    /// @notice Start thawing unallocated stake. This restarts the delay of stake that is already thawing.
+    function requestWithdraw(Role role, uint96 amount) external {
+        if (amount == 0) revert ZeroAmount();
+        Account storage account = _withUnallocated(role, msg.sender, amount);
+        account.active -= amount;
+        account.thawing += amount;
+        account.readyAt = uint40(block.timestamp) + thawSeconds;
+        emit WithdrawRequested(role, msg.sender, amount, account.readyAt);
+        if (role == Role.Trainer) return;
+        if (account.active != 0) _requireMinimum(account.active);
+        _checkpoint(msg.sender);
+    }
+
+    /// @notice Withdraw all thawed stake.
     function withdraw(Role role) external returns (uint256 amount) {
         Account storage account = _accounts[role][msg.sender];
         amount = account.thawing;
         if (amount == 0) revert NothingThawing(role, msg.sender);
         if (block.timestamp < account.readyAt) revert StillThawing(role, msg.sender, account.readyAt);
-        uint40 until = lockedUntil[role][msg.sender];
-        if (block.timestamp < until) revert StakeLocked(role, msg.sender, until);
         account.thawing = 0;
         emit Withdrawn(role, msg.sender, amount);
-        IERC20(token).safeTransfer(msg.sender, amount);
+        token.safeTransfer(msg.sender, amount);
     }
 
-    /// @inheritdoc IStakeManager
-    /// @dev Thawing stake is cut too: answers unbonding just before the slash.
-    function slash(Role role, address operator, uint256 amount)
+    /// @notice Allocate stake to a job. The caller records the amount, and releases or slashes no more than that.
+    function allocate(Role role, address operator, uint256 jobId, uint96 amount) external onlyRole(CONTROLLER_ROLE) {
+        _withUnallocated(role, operator, amount).allocated += amount;
+        emit Allocated(role, operator, jobId, amount);
+    }
+
+    function release(Role role, address operator, uint256 jobId, uint96 amount) external onlyRole(CONTROLLER_ROLE) {
+        _accounts[role][operator].allocated -= amount;
+        emit Released(role, operator, jobId, amount);
+    }
+
+    /// @notice Take allocated stake and transfer it to `recipient`.
+    function slash(Role role, address operator, uint256 jobId, uint96 amount, address recipient)
         external
-        onlyRole(SLASHER_ROLE)
-        returns (uint256 burned)
+        onlyRole(CONTROLLER_ROLE)
     {
         Account storage account = _accounts[role][operator];
-        uint256 fromActive = Math.min(amount, account.active);
-        uint256 fromThawing = Math.min(amount - fromActive, account.thawing);
-        burned = fromActive + fromThawing;
-        if (burned == 0) return 0;
-        account.active -= uint96(fromActive);
-        account.thawing -= uint96(fromThawing);
-        _setTotal(role, totalStaked(role) - fromActive);
-        if (account.active == 0 && account.seat != 0) _leaveSeat(role, account);
-        emit Slashed(role, operator, burned);
-        token.burn(burned);
+        account.allocated -= amount;
+        account.active -= amount;
+        emit Slashed(role, operator, jobId, amount);
+        if (role == Role.Validator) _checkpoint(operator);
+        token.safeTransfer(recipient, amount);
     }
 
-    /// @inheritdoc IStakeManager
-    function lock(Role role, address operator, uint40 until) external onlyRole(LOCKER_ROLE) {
-        if (until <= lockedUntil[role][operator]) return;
-        lockedUntil[role][operator] = until;
-        emit Locked(role, operator, until);
-    }
-
-    /// @inheritdoc IStakeManager
+    /// @notice Active stake, including the allocated part.
     function stakeOf(Role role, address operator) external view returns (uint256) {
         return _accounts[role][operator].active;
     }
 
-    /// @inheritdoc IStakeManager
-    function thawingOf(Role role, address operator) external view returns (uint256 amount, uint40 readyAt) {
-        Account storage account = _accounts[role][operator];
-        return (account.thawing, account.readyAt);
+    function accountOf(Role role, address operator) external view returns (Account memory) {
+        return _accounts[role][operator];
     }
 
-    /// @inheritdoc IStakeManager
-    function operators(Role role) external view returns (address[] memory) {
-        return _operators[role];
+    /// @notice A validator's matured stake at `time`, or zero if it had no seat.
+    function weightAt(address operator, uint40 time) public view returns (uint96) {
+        uint160 entry = _history[operator].upperLookupRecent(time);
+        return entry < SEATED ? 0 : _matured(operator, uint96(entry), time);
     }
 
-    /// @inheritdoc IStakeManager
-    function totalStaked(Role role) public view returns (uint256) {
-        return role == Role.Validator ? _validatorStake : _trainerStake;
+    /// @notice The occupant and weight of each seat at `time`; both are zero for an empty seat.
+    function validatorsAt(uint40 time)
+        public
+        view
+        returns (address[] memory members, uint256[] memory weights, uint256 total)
+    {
+        members = new address[](_seats.length);
+        weights = new uint256[](members.length);
+        for (uint256 i = 0; i < members.length; ++i) {
+            members[i] = address(_seats[i].upperLookupRecent(time));
+            weights[i] = weightAt(members[i], time);
+            total += weights[i];
+        }
     }
 
-    /// @dev All effects precede the transfer, and the transfer must be exact: re-entering gains nothing.
-    function _stake(Role role, uint256 amount) private whenNotPaused {
-        if (amount == 0) revert ZeroAmount();
-        Account storage account = _accounts[role][msg.sender];
-        uint256 active = account.active + amount;
-        if (active < MIN_STAKE) revert BelowMinimumStake(active, MIN_STAKE);
-        account.active = active.toUint96();
-        if (account.seat == 0) account.seat = _takeSeat(role);
-        _setTotal(role, totalStaked(role) + amount);
-        emit Staked(role, msg.sender, amount);
-        ExactTransfer.pull(token, msg.sender, amount);
+    function _matured(address operator, uint96 active, uint40 time) private view returns (uint96) {
+        if (time < maturitySeconds) return 0;
+        return uint96(Math.min(active, uint96(_history[operator].upperLookupRecent(time - maturitySeconds))));
     }
 
-    function _setTotal(Role role, uint256 total) private {
-        if (role == Role.Validator) _validatorStake = total.toUint96();
-        else _trainerStake = total.toUint96();
+    function _checkpoint(address operator) private {
+        Account storage account = _accounts[Role.Validator][operator];
+        if (account.active == 0 && account.seat != 0) _unseat(operator);
+        _history[operator].push(uint96(block.timestamp), account.active + (account.seat == 0 ? 0 : SEATED));
     }
 
-    function _takeSeat(Role role) private returns (uint16) {
-        address[] storage seats = _operators[role];
-        if (seats.length >= MAX_OPERATORS) revert SeatsTaken(role, MAX_OPERATORS);
-        seats.push(msg.sender);
-        return uint16(seats.length);
+    /// @return index MAX_VALIDATORS if the set is full.
+    function _freeSeat() private view returns (uint256 index) {
+        while (index < _seats.length && _seats[index].latest() != 0) ++index;
     }
 
-    /// @dev The last operator moves into the freed seat.
-    function _leaveSeat(Role role, Account storage account) private {
-        address[] storage seats = _operators[role];
-        uint16 seat = account.seat;
-        address moved = seats[seats.length - 1];
-        seats[seat - 1] = moved;
-        _accounts[role][moved].seat = seat;
-        seats.pop();
+    function _seat(uint256 index, address operator) private {
+        if (index == _seats.length) _seats.push();
+        _seats[index].push(uint96(block.timestamp), uint160(operator));
+        _accounts[Role.Validator][operator].seat = uint8(index + 1);
+        emit SeatChanged(operator, true);
+    }
+
+    function _unseat(address operator) private {
+        Account storage account = _accounts[Role.Validator][operator];
+        _seats[account.seat - 1].push(uint96(block.timestamp), 0);
         account.seat = 0;
+        emit SeatChanged(operator, false);
+    }
+
+    function _requireMinimum(uint96 active) private view {
+        if (active < minValidatorStake) revert BelowMinimumStake(active, minValidatorStake);
+    }
+
+    function _withUnallocated(Role role, address operator, uint96 amount) private view returns (Account storage account) {
+        account = _accounts[role][operator];
+        uint96 unallocated = account.active - account.allocated;
+        if (amount > unallocated) revert InsufficientStake(role, operator, unallocated, amount);
     }
 }
-// slither-disable-end timestamp

@@ -1,141 +1,144 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
+import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC20Burnable.sol";
 import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
 import {EIP712} from "@openzeppelin/contracts/utils/cryptography/EIP712.sol";
 import {SignatureChecker} from "@openzeppelin/contracts/utils/cryptography/SignatureChecker.sol";
 import {Nonces} from "@openzeppelin/contracts/utils/Nonces.sol";
-import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
-import {SafeCast} from "@openzeppelin/contracts/utils/math/SafeCast.sol";
-import {Cid} from "./base/Cid.sol";
-import {ExactTransfer} from "./base/ExactTransfer.sol";
-import {Guarded} from "./base/Guarded.sol";
-import {IJobEscrow, Kind, State} from "./interfaces/IJobEscrow.sol";
-import {CampaignTerms, ISubmissionRegistry, SubmissionState} from "./interfaces/ISubmissionRegistry.sol";
+import {Bounds} from "./base/Bounds.sol";
+import {Controlled} from "./base/Controlled.sol";
+import {IRegistry} from "./interfaces/IRegistry.sol";
+import {Job, JobEscrow, JobTerms, Kind, State} from "./JobEscrow.sol";
+import {Result} from "./Voting.sol";
 
-// slither-disable-start timestamp
-// Windows are minutes to days long: the seconds that a block producer may choose change nothing.
+/// @param revealSeconds The last part of the job's duration. Commitments are accepted before it.
+/// @param maxItems Items per submission.
+/// @param maxSubmissions With `maxItems`, bounds the work that validators accept.
+/// @param bond Wei deposited with each submission until its data has proved available.
+struct CampaignTerms {
+    uint32 revealSeconds;
+    uint32 maxItems;
+    uint16 maxSubmissions;
+    uint96 bond;
+}
 
-/// @title Submissions of data: committed blind, then revealed
-/// @notice A commitment is salted and bound to its sender, the chain and this contract. So nobody learns a CID before the
-/// commit window has closed, and a copied commitment cannot be revealed by its copier.
-contract SubmissionRegistry is ISubmissionRegistry, Guarded, EIP712, Nonces {
-    using SafeCast for uint256;
-    using SafeERC20 for IERC20;
+enum SubmissionState {
+    None,
+    Committed,
+    Revealed,
+    Revoked
+}
 
-    /// @notice Submissions of one campaign. Bounds `submissionsOf`; the bond answers filling it with spam.
-    uint256 public constant MAX_SUBMISSIONS = 4096;
+/// @param shown Whether it was revealed, and not revoked before the end of the reveal window.
+/// @param payer The account that paid the bond; zero once the bond is settled.
+struct Submission {
+    address contributor;
+    SubmissionState state;
+    bool shown;
+    address payer;
+    bytes32 commitment;
+}
 
-    bytes32 private constant COMMIT_TYPEHASH = keccak256(
-        "Commit(uint256 jobId,address contributor,bytes32 commitment,uint256 fee,uint256 nonce,uint256 deadline)"
+/// @title Data submissions by commit and reveal
+/// @notice A submission's ID is `jobId << 32 | number`, where numbers count from one in commit order.
+contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
+    using SafeERC20 for ERC20Burnable;
+
+    uint256 public constant MIN_CAPACITY = 64;
+    uint256 public constant MAX_CAPACITY = 4096;
+    bytes32 private constant COMMIT_TYPEHASH =
+        keccak256("Commit(uint256 jobId,address contributor,bytes32 commitment,uint256 nonce,uint256 deadline)");
+
+    ERC20Burnable public immutable token;
+    JobEscrow public immutable escrow;
+    uint96 public immutable minSubmissionFee;
+    uint96 public immutable maxBond;
+
+    mapping(uint256 jobId => uint256) public submissionCount;
+    mapping(uint256 => CampaignTerms) private _terms;
+    mapping(uint256 => Submission) private _submissions;
+    /// @dev The final result's penalties: bit `(number - 1) % 256` of word `(number - 1) / 256`.
+    mapping(uint256 => uint256[]) private _unavailable;
+
+    event CampaignOpened(uint256 indexed jobId, CampaignTerms terms);
+    event Committed(
+        uint256 indexed submissionId,
+        uint256 indexed jobId,
+        address indexed contributor,
+        bytes32 commitment,
+        address payer,
+        uint256 fee
+    );
+    event Revealed(
+        uint256 indexed submissionId,
+        uint256 indexed jobId,
+        address indexed contributor,
+        bytes32 itemsRoot,
+        uint32 itemCount,
+        string cid,
+        bytes32 licenceHash,
+        bytes32 consentHash
+    );
+    /// @param deferred Whether the submission is still scored. Its keys are then kept until the notice after the job's end.
+    event Revoked(uint256 indexed submissionId, uint256 indexed jobId, address indexed contributor, bool deferred);
+    /// @param returned Whether the bond went back to its payer; otherwise it was burned.
+    event BondSettled(
+        uint256 indexed submissionId, uint256 indexed jobId, address indexed payer, uint256 bond, bool returned
     );
 
-    /// @notice HYDRA, in which bonds are put down.
-    IERC20 public immutable token;
-    /// @notice Holds the campaigns' money.
-    IJobEscrow public immutable escrow;
+    error CommitClosed(uint256 jobId);
+    error CampaignFull(uint256 jobId, uint256 limit);
+    error SignatureExpired(uint256 deadline);
+    error InvalidSignature(address signer);
+    error OutsideRevealWindow(uint256 jobId, uint40 commitEnd, uint40 revealEnd);
+    error WrongSubmissionState(uint256 submissionId, SubmissionState state);
+    error NotContributor(uint256 submissionId, address caller);
+    error CommitmentMismatch(uint256 submissionId);
+    /// @notice The job has not ended, or the bond is already settled.
+    error BondNotDue(uint256 submissionId);
 
-    /// @dev Everything that `commit` reads, in one slot.
-    struct Window {
-        uint40 commitEnd;
-        uint40 revealEnd;
-        uint16 count;
-        uint16 revealed;
-        uint32 maxItems;
-        uint96 bond;
-        bool paused;
-    }
-
-    /// @dev `content` is the commitment, and from the reveal on the items' root.
-    struct Entry {
-        address contributor;
-        SubmissionState state;
-        uint40 commitBlock;
-        uint32 itemCount;
-        bytes32 content;
-    }
-
-    mapping(uint256 => CampaignTerms) private _terms;
-    mapping(uint256 => Window) private _windows;
-    mapping(uint256 => Entry) private _entries;
-    mapping(uint256 => uint256) private _feeOf;
-    /// @inheritdoc ISubmissionRegistry
-    mapping(uint256 => uint256) public relayed;
-
-    /// @param admin wires the contracts together and renounces.
-    /// @param guardian may pause campaigns.
-    constructor(IERC20 token_, IJobEscrow escrow_, address admin, address guardian)
-        Guarded(admin, guardian)
+    constructor(ERC20Burnable token_, JobEscrow escrow_, uint96 minSubmissionFee_, uint96 maxBond_, address admin)
+        Controlled(admin)
         EIP712("Hydra submissions", "1")
     {
-        token = token_;
-        escrow = escrow_;
+        (token, escrow, minSubmissionFee, maxBond) = (token_, escrow_, minSubmissionFee_, maxBond_);
     }
 
-    /// @inheritdoc ISubmissionRegistry
-    /// @dev Every window ends by the job's exit time: no sponsor takes the money back from under its contributors.
-    function openCampaign(uint256 jobId, CampaignTerms calldata terms) external {
-        IJobEscrow.Job memory job = escrow.job(jobId);
-        if (job.sponsor != msg.sender) revert NotSponsor(jobId, msg.sender);
-        if (job.kind != Kind.Campaign || job.state != State.Open) revert NotOpenCampaign(jobId);
-        if (terms.commitSeconds == 0 || terms.revealSeconds == 0 || terms.maxItems == 0) revert BadTerms();
-        if (terms.scoreCommitSeconds == 0 || terms.scoreRevealSeconds == 0) revert BadTerms();
-        // A submission that is relayed and then given up must cost more than it brought.
-        if (terms.relayFee > terms.bond) revert BadTerms();
-        uint40 commitEnd = uint40(block.timestamp) + terms.commitSeconds;
-        uint40 revealEnd = commitEnd + terms.revealSeconds;
-        uint40 windowsEnd = revealEnd + terms.scoreCommitSeconds + terms.scoreRevealSeconds;
-        if (windowsEnd > job.exitTime) revert ExitTooEarly(jobId, windowsEnd, job.exitTime);
-        _terms[jobId] = terms;
-        _windows[jobId] = Window({
-            commitEnd: commitEnd,
-            revealEnd: revealEnd,
-            count: 0,
-            revealed: 0,
-            maxItems: terms.maxItems,
-            bond: terms.bond.toUint96(),
-            paused: false
-        });
-        emit CampaignOpened(jobId, terms, commitEnd, revealEnd);
-        escrow.advance(jobId, State.Collecting);
+    /// @notice Open a campaign. The escrow needs an allowance of the reward and the opening fee.
+    function openCampaign(JobTerms calldata job, CampaignTerms calldata terms_) external returns (uint256 jobId) {
+        checkTerms(job, terms_);
+        jobId = escrow.open(msg.sender, Kind.Campaign, job);
+        _terms[jobId] = terms_;
+        emit CampaignOpened(jobId, terms_);
     }
 
-    /// @inheritdoc ISubmissionRegistry
-    function setPaused(uint256 jobId, bool paused) external onlyRole(GUARDIAN_ROLE) {
-        _windows[jobId].paused = paused;
-        emit PauseSet(jobId, paused);
+    /// @notice Commit to a submission. Needs an allowance of the bond and `submissionFee`.
+    /// @param maxFee The highest submission fee that the caller accepts.
+    function commit(uint256 jobId, bytes32 commitment, uint256 maxFee) external returns (uint256 submissionId) {
+        return _commit(jobId, msg.sender, commitment, maxFee);
     }
 
-    /// @inheritdoc ISubmissionRegistry
-    function commit(uint256 jobId, bytes32 commitment) external returns (uint256 submissionId) {
-        return _commit(jobId, msg.sender, commitment);
-    }
-
-    /// @inheritdoc ISubmissionRegistry
-    /// @dev The nonce is used before anything else is called, so that a contract's signature check gains nothing by calling
-    /// back in.
+    /// @notice Commit for a contributor that needs neither ether nor tokens. The caller pays the fee and the bond.
+    /// @param signature The contributor's EIP-712 or ERC-1271 signature of `Commit`.
     function commitFor(
         uint256 jobId,
         address contributor,
         bytes32 commitment,
-        uint256 fee,
+        uint256 maxFee,
         uint256 deadline,
         bytes calldata signature
     ) external returns (uint256 submissionId) {
         if (block.timestamp > deadline) revert SignatureExpired(deadline);
-        uint256 nonce = _useNonce(contributor);
-        bytes32 content = keccak256(abi.encode(COMMIT_TYPEHASH, jobId, contributor, commitment, fee, nonce, deadline));
-        if (!SignatureChecker.isValidSignatureNow(contributor, _hashTypedDataV4(content), signature)) {
-            revert BadSignature(contributor, nonce);
+        bytes32 hash =
+            keccak256(abi.encode(COMMIT_TYPEHASH, jobId, contributor, commitment, _useNonce(contributor), deadline));
+        if (!SignatureChecker.isValidSignatureNow(contributor, _hashTypedDataV4(hash), signature)) {
+            revert InvalidSignature(contributor);
         }
-        submissionId = _commit(jobId, contributor, commitment);
-        emit Relayed(submissionId, jobId, msg.sender, nonce, fee);
-        _payRelay(submissionId, jobId, fee);
+        return _commit(jobId, contributor, commitment, maxFee);
     }
 
-    /// @inheritdoc ISubmissionRegistry
-    /// @dev Only from the end of the commit window on: what is revealed can no longer be copied into the campaign.
+    /// @notice Reveal a submission after the commit window, when it can no longer be copied. Anyone with the salt may.
     function reveal(
         uint256 submissionId,
         bytes32 itemsRoot,
@@ -145,57 +148,60 @@ contract SubmissionRegistry is ISubmissionRegistry, Guarded, EIP712, Nonces {
         bytes32 consentHash,
         bytes32 salt
     ) external {
-        Entry storage entry = _entries[submissionId];
+        Submission storage entry = _submissions[submissionId];
         if (entry.state != SubmissionState.Committed) revert WrongSubmissionState(submissionId, entry.state);
-        uint256 jobId = _jobOf(submissionId);
-        address contributor = entry.contributor;
-        uint256 bond = _admitReveal(jobId, itemCount);
-        Cid.check(cid);
-        bytes32 shown = commitmentOf(jobId, contributor, itemsRoot, itemCount, cid, licenceHash, consentHash, salt);
-        if (shown != entry.content) revert CommitmentMismatch(submissionId, entry.content, shown);
-        entry.state = SubmissionState.Revealed;
-        entry.itemCount = itemCount;
-        entry.content = itemsRoot;
+        (uint256 jobId, address contributor) = (submissionId >> 32, entry.contributor);
+        _checkReveal(jobId, itemCount, cid);
+        bytes32 revealed = commitmentOf(jobId, contributor, itemsRoot, itemCount, cid, licenceHash, consentHash, salt);
+        if (revealed != entry.commitment) revert CommitmentMismatch(submissionId);
+        (entry.state, entry.shown) = (SubmissionState.Revealed, true);
         emit Revealed(submissionId, jobId, contributor, itemsRoot, itemCount, cid, licenceHash, consentHash);
-        if (bond != 0) token.safeTransfer(contributor, bond);
     }
 
-    /// @inheritdoc ISubmissionRegistry
-    /// @dev Answers commit without reveal, which would otherwise be a free option on what the others show.
-    function forfeit(uint256 submissionId) external {
-        Entry storage entry = _entries[submissionId];
-        if (entry.state != SubmissionState.Committed) revert WrongSubmissionState(submissionId, entry.state);
-        uint256 jobId = _jobOf(submissionId);
-        Window storage window = _windows[jobId];
-        if (block.timestamp < window.revealEnd) revert RevealsOpen(jobId, window.revealEnd);
-        entry.state = SubmissionState.Expired;
-        _forfeitBond(submissionId, jobId, entry.contributor, window.bond);
-    }
-
-    /// @inheritdoc ISubmissionRegistry
-    /// @dev After the commit window a revocation costs the bond like silence does, or it would be the same free option.
+    /// @notice Revoke a submission. This returns the bond in the commit window, and forfeits it in the reveal window.
     function revoke(uint256 submissionId) external {
-        Entry storage entry = _own(submissionId);
-        SubmissionState state = entry.state;
-        if (state != SubmissionState.Committed && state != SubmissionState.Revealed) {
-            revert WrongSubmissionState(submissionId, state);
-        }
-        uint256 jobId = _jobOf(submissionId);
-        Window storage window = _windows[jobId];
+        Submission storage entry = _submissions[submissionId];
+        if (entry.contributor != msg.sender) revert NotContributor(submissionId, msg.sender);
+        if (entry.state == SubmissionState.Revoked) revert WrongSubmissionState(submissionId, entry.state);
+        (uint40 commitEnd, uint40 revealEnd) = deadlines(submissionId >> 32);
         entry.state = SubmissionState.Revoked;
-        emit Revoked(submissionId, jobId, msg.sender);
-        if (state == SubmissionState.Revealed) return;
-        if (block.timestamp >= window.commitEnd) {
-            _forfeitBond(submissionId, jobId, msg.sender, window.bond);
-        } else if (window.bond != 0) {
-            // What a relay of it took from the gas pool comes back: committing and revoking would drain the pool.
-            uint256 fee = _feeOf[submissionId];
-            if (fee != 0) _toEscrow(jobId, fee);
-            token.safeTransfer(msg.sender, window.bond - fee);
-        }
+        if (block.timestamp < revealEnd) entry.shown = false;
+        emit Revoked(submissionId, submissionId >> 32, msg.sender, entry.shown);
+        if (block.timestamp < commitEnd) _settleBond(submissionId, true);
     }
 
-    /// @inheritdoc ISubmissionRegistry
+    /// @notice Return or burn a bond after the job has ended. Anyone may call this.
+    function settleBond(uint256 submissionId) external {
+        (Submission storage entry, uint256 jobId) = (_submissions[submissionId], submissionId >> 32);
+        if (entry.payer == address(0) || escrow.job(jobId).endedAt == 0) revert BondNotDue(submissionId);
+        (uint256[] storage bitmap, uint256 index) = (_unavailable[jobId], uint32(submissionId) - 1);
+        bool unavailable = index / 256 < bitmap.length && (bitmap[index / 256] >> (index % 256)) & 1 == 1;
+        _settleBond(submissionId, entry.shown && !unavailable);
+    }
+
+    /// @inheritdoc IRegistry
+    function applyResult(uint256 jobId, Result calldata result, uint40) external onlyRole(CONTROLLER_ROLE) {
+        _unavailable[jobId] = result.penalties;
+    }
+
+    /// @notice Revert with OutOfRange unless the deployment admits these terms.
+    function checkTerms(JobTerms calldata job, CampaignTerms calldata terms_) public view {
+        escrow.checkTerms(job);
+        uint32 minWindow = escrow.limits().minWindow;
+        Bounds.check("revealSeconds", terms_.revealSeconds, minWindow, job.duration - minWindow);
+        Bounds.check("maxItems", terms_.maxItems, 1, type(uint32).max);
+        Bounds.check("maxSubmissions", terms_.maxSubmissions, MIN_CAPACITY, MAX_CAPACITY);
+        Bounds.check("bond", terms_.bond, 0, maxBond);
+    }
+
+    /// @notice The fee that submission `number` burns. The fees of a full campaign exceed its reward.
+    function submissionFee(uint256 jobId, uint256 number) public view returns (uint256) {
+        uint256 capacity = _terms[jobId].maxSubmissions;
+        if (number > capacity) revert CampaignFull(jobId, capacity);
+        return minSubmissionFee + escrow.job(jobId).reward * (number ** 4 - (number - 1) ** 4) / capacity ** 4;
+    }
+
+    /// @notice The commitment to a submission. It names the contributor, so that a copy cannot be revealed.
     function commitmentOf(
         uint256 jobId,
         address contributor,
@@ -210,105 +216,51 @@ contract SubmissionRegistry is ISubmissionRegistry, Guarded, EIP712, Nonces {
         return keccak256(abi.encode(block.chainid, address(this), jobId, contributor, content, salt));
     }
 
-    /// @inheritdoc ISubmissionRegistry
-    function campaign(uint256 jobId) external view returns (Campaign memory) {
-        Window storage window = _windows[jobId];
-        return Campaign({terms: _terms[jobId], commitEnd: window.commitEnd, revealEnd: window.revealEnd});
+    /// @notice The ends of the commit and reveal windows; upper bounds until the committee has formed.
+    function deadlines(uint256 jobId) public view returns (uint40 commitEnd, uint40 revealEnd) {
+        revealEnd = escrow.job(jobId).workEnd;
+        commitEnd = revealEnd - _terms[jobId].revealSeconds;
     }
 
-    /// @inheritdoc ISubmissionRegistry
+    function terms(uint256 jobId) external view returns (CampaignTerms memory) {
+        return _terms[jobId];
+    }
+
     function submission(uint256 submissionId) external view returns (Submission memory) {
-        Entry storage entry = _entries[submissionId];
-        return Submission({
-            jobId: _jobOf(submissionId),
-            contributor: entry.contributor,
-            state: entry.state,
-            itemsRoot: entry.itemCount == 0 ? bytes32(0) : entry.content,
-            itemCount: entry.itemCount,
-            commitBlock: entry.commitBlock
-        });
+        return _submissions[submissionId];
     }
 
-    /// @inheritdoc ISubmissionRegistry
-    function submissionsOf(uint256 jobId) external view returns (uint256[] memory submissionIds) {
-        submissionIds = new uint256[](_windows[jobId].count);
-        for (uint256 i = 0; i < submissionIds.length; ++i) {
-            submissionIds[i] = _numberOf(jobId, i);
-        }
-    }
-
-    /// @inheritdoc ISubmissionRegistry
-    function revealedCount(uint256 jobId) external view returns (uint256) {
-        return _windows[jobId].revealed;
-    }
-
-    function _commit(uint256 jobId, address contributor, bytes32 commitment)
+    function _commit(uint256 jobId, address contributor, bytes32 commitment, uint256 maxFee)
         private
         returns (uint256 submissionId)
     {
-        Window storage window = _windows[jobId];
-        (uint40 commitEnd, uint16 count, uint96 bond) = (window.commitEnd, window.count, window.bond);
-        if (window.paused) revert CampaignPaused(jobId);
-        if (commitEnd == 0) revert UnknownCampaign(jobId);
-        if (block.timestamp >= commitEnd) revert CommitClosed(jobId, commitEnd);
-        if (commitment == 0) revert EmptyCommitment();
-        if (count >= MAX_SUBMISSIONS) revert CampaignFull(jobId, MAX_SUBMISSIONS);
-        submissionId = _numberOf(jobId, count);
-        window.count = count + 1;
-        Entry storage entry = _entries[submissionId];
-        entry.contributor = contributor;
-        entry.state = SubmissionState.Committed;
-        entry.commitBlock = uint40(block.number);
-        entry.content = commitment;
-        emit Committed(submissionId, jobId, contributor, commitment);
-        if (bond != 0) ExactTransfer.pull(token, contributor, bond);
+        Job memory job = escrow.job(jobId);
+        bool open = job.kind == Kind.Campaign && job.state == State.Active && job.cancelledAt == 0;
+        if (!open || block.timestamp >= job.workEnd - _terms[jobId].revealSeconds) revert CommitClosed(jobId);
+        uint256 fee = submissionFee(jobId, ++submissionCount[jobId]);
+        Bounds.check("submission fee", fee, 0, maxFee);
+        submissionId = jobId << 32 | submissionCount[jobId];
+        _submissions[submissionId] = Submission(contributor, SubmissionState.Committed, false, msg.sender, commitment);
+        emit Committed(submissionId, jobId, contributor, commitment, msg.sender, fee);
+        if (!job.hasWork) escrow.recordWork(jobId);
+        token.burnFrom(msg.sender, fee);
+        token.safeTransferFrom(msg.sender, address(this), _terms[jobId].bond);
     }
 
-    /// @dev The pool bounds what spam can take from the sponsor; the bond and the scoring bound the rest.
-    function _payRelay(uint256 submissionId, uint256 jobId, uint256 fee) private {
-        if (fee == 0) return;
-        CampaignTerms storage terms = _terms[jobId];
-        uint256 limit = Math.min(terms.relayFee, terms.gasPool - relayed[jobId]);
-        if (fee > limit) revert FeeTooHigh(jobId, fee, limit);
-        relayed[jobId] += fee;
-        _feeOf[submissionId] = fee;
-        escrow.reserve(jobId, fee);
-        escrow.pay(jobId, msg.sender, fee);
-    }
-
-    function _own(uint256 submissionId) private view returns (Entry storage entry) {
-        entry = _entries[submissionId];
-        if (entry.contributor != msg.sender) revert NotContributor(submissionId, msg.sender);
-    }
-
-    function _admitReveal(uint256 jobId, uint32 itemCount) private returns (uint256 bond) {
-        Window storage window = _windows[jobId];
-        Window memory w = window;
-        if (block.timestamp < w.commitEnd || block.timestamp >= w.revealEnd) {
-            revert OutsideRevealWindow(jobId, w.commitEnd, w.revealEnd);
+    function _checkReveal(uint256 jobId, uint32 itemCount, string calldata cid) private view {
+        (uint40 commitEnd, uint40 revealEnd) = deadlines(jobId);
+        if (block.timestamp < commitEnd || block.timestamp >= revealEnd) {
+            revert OutsideRevealWindow(jobId, commitEnd, revealEnd);
         }
-        if (itemCount == 0 || itemCount > w.maxItems) revert BadItemCount(itemCount, w.maxItems);
-        window.revealed = w.revealed + 1;
-        return w.bond;
+        Bounds.check("itemCount", itemCount, 1, _terms[jobId].maxItems);
+        Bounds.checkCid(cid);
     }
 
-    function _forfeitBond(uint256 submissionId, uint256 jobId, address contributor, uint256 bond) private {
-        emit Forfeited(submissionId, jobId, contributor, bond);
-        if (bond != 0) _toEscrow(jobId, bond);
-    }
-
-    function _toEscrow(uint256 jobId, uint256 amount) private {
-        token.forceApprove(address(escrow), amount);
-        escrow.topUp(jobId, amount);
-    }
-
-    /// @dev A submission's number holds its job and its place (from one), which saves a stored list.
-    function _numberOf(uint256 jobId, uint256 index) private pure returns (uint256) {
-        return (jobId << 32) | (index + 1);
-    }
-
-    function _jobOf(uint256 submissionId) private pure returns (uint256) {
-        return submissionId >> 32;
+    function _settleBond(uint256 submissionId, bool returned) private {
+        (address payer, uint256 bond) = (_submissions[submissionId].payer, _terms[submissionId >> 32].bond);
+        _submissions[submissionId].payer = address(0);
+        emit BondSettled(submissionId, submissionId >> 32, payer, bond, returned);
+        if (returned) token.safeTransfer(payer, bond);
+        else token.burn(bond);
     }
 }
-// slither-disable-end timestamp

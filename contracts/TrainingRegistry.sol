@@ -1,251 +1,202 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {ReentrancyGuard} from "@openzeppelin/contracts/utils/ReentrancyGuard.sol";
-import {Cid} from "./base/Cid.sol";
-import {Guarded} from "./base/Guarded.sol";
-import {PausableEntry} from "./base/PausableEntry.sol";
-import {IDisputable} from "./interfaces/IDisputable.sol";
-import {IJobEscrow, Kind, State} from "./interfaces/IJobEscrow.sol";
-import {IRewardsDistributor} from "./interfaces/IRewardsDistributor.sol";
-import {IStakeManager, Role} from "./interfaces/IStakeManager.sol";
-import {ITrainingRegistry, TrainingTerms} from "./interfaces/ITrainingRegistry.sol";
+import {Bounds} from "./base/Bounds.sol";
+import {Controlled} from "./base/Controlled.sol";
+import {IRegistry} from "./interfaces/IRegistry.sol";
+import {Job, JobEscrow, JobTerms, Kind, State} from "./JobEscrow.sol";
+import {Role, StakeManager} from "./StakeManager.sol";
+import {Result} from "./Voting.sol";
 
-// slither-disable-start timestamp,calls-loop
-// Windows are minutes to days long: the seconds that a block producer may choose change nothing.
-// Every loop has a bound, and calls only contracts of this system.
+/// @param ratePerSample Wei for a verified sample.
+/// @param stake Wei that each trainer allocates, and loses if it cheats.
+/// @param roundSteps Steps between two posts of a trainer.
+/// @param postSeconds How long validators wait for further posts before they open a round.
+/// @param minTrainers The minimum size of the first view.
+struct TrainingTerms {
+    uint96 ratePerSample;
+    uint96 stake;
+    uint32 steps;
+    uint32 roundSteps;
+    uint32 postSeconds;
+    uint16 minTrainers;
+}
 
-/// @title Who trains, what was contributed, and what the validators attest
-contract TrainingRegistry is ITrainingRegistry, IDisputable, PausableEntry, ReentrancyGuard {
-    /// @notice Trainers of one job. Bounds `trainers`; the stake answers filling it.
-    uint256 public constant MAX_TRAINERS = 256;
+/// @param peerKey The key that the trainer had bound when it joined; zero if it has not joined.
+struct Trainer {
+    bytes32 peerKey;
+    uint96 allocation;
+    uint40 leftAt;
+    bool banned;
+}
 
-    /// @notice Cheats that one attestation may name. Bounds the loop that slashes them.
-    uint256 public constant MAX_CHEATS = 32;
+/// @title Trainers, their stake and their posts
+contract TrainingRegistry is IRegistry, Controlled {
+    uint256 public constant MAX_MEMBERS = 256;
 
-    /// @notice May reopen a round: the contract that decides disputes.
-    bytes32 public constant DISPUTES_ROLE = keccak256("DISPUTES_ROLE");
+    StakeManager public immutable stakes;
+    JobEscrow public immutable escrow;
+    uint96 public immutable minTrainerStake;
+    uint96 public immutable maxTrainerStake;
 
-    /// @notice Whose trainers join and are slashed, and whose validators attest.
-    IStakeManager public immutable stakes;
-    /// @notice Holds the jobs' money.
-    IJobEscrow public immutable escrow;
-    /// @notice Takes the roots that are attested.
-    IRewardsDistributor public immutable distributor;
-
-    /// @inheritdoc ITrainingRegistry
-    mapping(address => bytes32) public peerOf;
-    /// @inheritdoc ITrainingRegistry
-    mapping(bytes32 => address) public walletOf;
+    /// @notice The peer key that a wallet bound last.
+    mapping(address wallet => bytes32) public peerOf;
+    /// @notice How many final results have ordered a rollback.
+    mapping(uint256 jobId => uint256) public rollbacks;
+    /// @notice When the latest final round opened.
+    mapping(uint256 jobId => uint40) public settledUntil;
     mapping(uint256 => TrainingTerms) private _terms;
-    mapping(uint256 => address[]) private _trainers;
-    /// @inheritdoc ITrainingRegistry
-    mapping(uint256 => mapping(address => bytes32)) public trainerPeer;
-    /// @inheritdoc ITrainingRegistry
-    mapping(uint256 => mapping(address => bool)) public isBanned;
+    mapping(uint256 => mapping(address => Trainer)) private _trainers;
     mapping(uint256 => mapping(address => mapping(bytes32 => bool))) private _posted;
-    /// @dev How far the settlement has come. `reopened` counts overturned rounds and is part of every outcome: attestations
-    /// of an overturned one never count again.
-    struct Progress {
-        uint64 settled;
-        uint64 reopened;
-        bool closed;
+
+    /// @dev Ed25519 is too expensive on chain. Readers verify `signature` over "hydra-peer:" chainId ":" registry ":"
+    /// wallet, with lowercase hex addresses, and ignore an invalid binding.
+    event PeerBound(address indexed wallet, bytes32 indexed peerKey, bytes signature);
+    /// @param host An IPv6 or IPv4-mapped address.
+    /// @param port Zero withdraws the announcement.
+    event PeerAnnounced(address indexed wallet, bytes16 host, uint16 port);
+    event TrainingOpened(uint256 indexed jobId, TrainingTerms terms);
+    event TrainerJoined(uint256 indexed jobId, address indexed trainer, bytes32 indexed peerKey);
+    event TrainerLeft(uint256 indexed jobId, address indexed trainer);
+    event TrainerBanned(uint256 indexed jobId, address indexed trainer, uint256 slashed);
+    /// @notice A journal segment of the steps from `firstStep` to `lastStep`, inclusive.
+    event RecordPosted(
+        uint256 indexed jobId, address indexed trainer, uint32 firstStep, uint32 lastStep, bytes32 digest, string cid
+    );
+
+    error InvalidPeerBinding(bytes32 peerKey, uint256 signatureLength);
+    error NotRunning(uint256 jobId);
+    error NoPeerBound(address wallet);
+    error AlreadyJoined(uint256 jobId, address trainer);
+    /// @notice The account has not joined, has left or is banned.
+    error NotTrainer(uint256 jobId, address account);
+    error DuplicateRecord(uint256 jobId, address trainer, bytes32 digest);
+    error NothingToRelease(uint256 jobId, address trainer);
+
+    constructor(StakeManager stakes_, JobEscrow escrow_, uint96 minTrainerStake_, uint96 maxTrainerStake_, address admin)
+        Controlled(admin)
+    {
+        Bounds.check("minTrainerStake", minTrainerStake_, 1, maxTrainerStake_);
+        (stakes, escrow, minTrainerStake, maxTrainerStake) = (stakes_, escrow_, minTrainerStake_, maxTrainerStake_);
     }
 
-    mapping(uint256 => Progress) private _progress;
-    /// @inheritdoc ITrainingRegistry
-    mapping(uint256 => mapping(uint256 => mapping(address => bytes32))) public attestationOf;
-
-    /// @param admin wires the contracts together and renounces.
-    /// @param guardian may close and open the entry.
-    constructor(
-        IStakeManager stakes_,
-        IJobEscrow escrow_,
-        IRewardsDistributor distributor_,
-        address admin,
-        address guardian
-    ) Guarded(admin, guardian) {
-        stakes = stakes_;
-        escrow = escrow_;
-        distributor = distributor_;
-    }
-
-    /// @inheritdoc ITrainingRegistry
-    /// @dev Never refused because somebody else claims the same key: a squatter, whose signature is false and ignored,
-    /// cannot keep the key's owner out.
+    /// @notice Bind an Ed25519 peer key to the caller. Keys are not exclusive, so that nobody can squat on one.
     function bindPeer(bytes32 peerKey, bytes calldata signature) external {
-        if (peerKey == 0 || signature.length != 64) revert BadPeerBinding(peerKey, signature.length);
+        if (peerKey == 0 || signature.length != 64) revert InvalidPeerBinding(peerKey, signature.length);
         peerOf[msg.sender] = peerKey;
-        walletOf[peerKey] = msg.sender;
         emit PeerBound(msg.sender, peerKey, signature);
     }
 
-    /// @inheritdoc ITrainingRegistry
-    /// @dev Keeps nothing: readers take the newest of each wallet, and only of those with a stake and a bound peer.
+    /// @notice Publish the address of the caller's peer, for nodes that know only the chain.
     function announcePeer(bytes16 host, uint16 port) external {
         emit PeerAnnounced(msg.sender, host, port);
     }
 
-    /// @inheritdoc ITrainingRegistry
-    /// @dev The rates are fixed here and nowhere else: answers a sponsor that changes them after the work was done.
-    function openTraining(uint256 jobId, TrainingTerms calldata terms_) external {
-        IJobEscrow.Job memory job = escrow.job(jobId);
-        if (job.sponsor != msg.sender) revert NotSponsor(jobId, msg.sender);
-        if (job.kind != Kind.Training || job.state != State.Open) revert NotOpenTraining(jobId);
-        if (terms_.steps == 0 || terms_.roundSteps == 0 || terms_.penalty > terms_.minStake) revert BadTerms();
+    /// @notice Open a training job. The escrow needs an allowance of the reward and the opening fee.
+    function openTraining(JobTerms calldata job, TrainingTerms calldata terms_) external returns (uint256 jobId) {
+        checkTerms(job, terms_);
+        jobId = escrow.open(msg.sender, Kind.Training, job);
         _terms[jobId] = terms_;
         emit TrainingOpened(jobId, terms_);
-        escrow.advance(jobId, State.Collecting);
     }
 
-    /// @inheritdoc ITrainingRegistry
-    /// @dev The lock lasts until the exit time: answers leaving with the stake before the cheat is found.
-    function join(uint256 jobId) external whenNotPaused {
-        uint40 exitTime = _running(jobId);
+    /// @notice Join a job whose committee has formed, allocating its stake.
+    function join(uint256 jobId) external {
+        if (requireRunning(jobId).cancelledAt != 0) revert NotRunning(jobId);
         bytes32 peerKey = peerOf[msg.sender];
         if (peerKey == 0) revert NoPeerBound(msg.sender);
-        if (trainerPeer[jobId][msg.sender] != 0) revert AlreadyJoined(jobId, msg.sender);
-        uint256 active = stakes.stakeOf(Role.Trainer, msg.sender);
-        uint256 minStake = _terms[jobId].minStake;
-        if (active < minStake || active == 0) revert StakeTooSmall(msg.sender, active, minStake);
-        if (_trainers[jobId].length >= MAX_TRAINERS) revert JobFull(jobId, MAX_TRAINERS);
-        _trainers[jobId].push(msg.sender);
-        trainerPeer[jobId][msg.sender] = peerKey;
+        if (_trainers[jobId][msg.sender].peerKey != 0) revert AlreadyJoined(jobId, msg.sender);
+        _trainers[jobId][msg.sender] = Trainer(peerKey, _terms[jobId].stake, 0, false);
         emit TrainerJoined(jobId, msg.sender, peerKey);
-        stakes.lock(Role.Trainer, msg.sender, exitTime);
+        stakes.allocate(Role.Trainer, msg.sender, jobId, _terms[jobId].stake);
     }
 
-    /// @inheritdoc ITrainingRegistry
-    /// @dev A digest counts once for its trainer. Not once for all: whoever copied a pending one would shut its author
-    /// out, while a copy earns nothing, since the segment names its author.
-    function postRecord(uint256 jobId, uint32 firstStep, uint32 lastStep, bytes32 digest, string calldata cid)
-        external
-    {
-        _running(jobId);
-        if (trainerPeer[jobId][msg.sender] == 0 || isBanned[jobId][msg.sender]) revert NotTrainer(jobId, msg.sender);
-        uint32 steps = _terms[jobId].steps;
-        if (firstStep > lastStep || lastStep >= steps) revert BadSteps(firstStep, lastStep, steps);
+    /// @notice Leave a job. Before work has begun, this releases the stake and allows joining again.
+    function leave(uint256 jobId) external {
+        requireTrainer(jobId, msg.sender);
+        _trainers[jobId][msg.sender].leftAt = uint40(block.timestamp);
+        emit TrainerLeft(jobId, msg.sender);
+        if (escrow.job(jobId).hasWork) return;
+        _release(jobId, msg.sender);
+        delete _trainers[jobId][msg.sender];
+    }
+
+    /// @notice Release a trainer's stake once it `isReleasable`. Anyone may call this.
+    function release(uint256 jobId, address account) external {
+        if (!isReleasable(jobId, account)) revert NothingToRelease(jobId, account);
+        _release(jobId, account);
+    }
+
+    /// @notice Post the digest of a journal segment.
+    /// @dev Digests are unique per trainer only; otherwise copying a pending one would block its author.
+    function postRecord(uint256 jobId, uint32 firstStep, uint32 lastStep, bytes32 digest, string calldata cid) external {
+        if (!requireRunning(jobId).hasWork) revert NotRunning(jobId);
+        requireTrainer(jobId, msg.sender);
+        Bounds.check("lastStep", lastStep, firstStep, _terms[jobId].steps - 1);
+        Bounds.checkCid(cid);
         if (_posted[jobId][msg.sender][digest]) revert DuplicateRecord(jobId, msg.sender, digest);
-        Cid.check(cid);
         _posted[jobId][msg.sender][digest] = true;
         emit RecordPosted(jobId, msg.sender, firstStep, lastStep, digest, cid);
     }
 
-    /// @inheritdoc ITrainingRegistry
-    function attest(
-        uint256 jobId,
-        uint256 round,
-        bytes32 root,
-        uint256 total,
-        address[] calldata cheats,
-        bool last,
-        string calldata evidenceCid
-    ) external nonReentrant {
-        if (stakes.stakeOf(Role.Validator, msg.sender) == 0) revert NotValidator(msg.sender);
-        Progress storage progress = _attestable(jobId);
-        if (round != progress.settled) revert WrongRound(jobId, round, progress.settled);
-        if (cheats.length > MAX_CHEATS) revert TooManyCheats(cheats.length, MAX_CHEATS);
-        Cid.check(evidenceCid);
-        bytes32 outcome = keccak256(abi.encode(jobId, round, progress.reopened, root, total, cheats, last));
-        attestationOf[jobId][round][msg.sender] = outcome;
-        emit Attested(jobId, round, msg.sender, outcome, evidenceCid);
-        if (!_backed(jobId, round, outcome)) return;
-        (progress.settled, progress.closed) = (uint64(round + 1), last);
-        emit RoundSettled(jobId, round, root, total, last, evidenceCid);
-        _settle(jobId, root, total, last);
-        _ban(jobId, cheats);
+    /// @inheritdoc IRegistry
+    function applyResult(uint256 jobId, Result calldata result, uint40 cutoff) external onlyRole(CONTROLLER_ROLE) {
+        settledUntil[jobId] = cutoff;
+        if (result.rollback) rollbacks[jobId] += 1;
+        for (uint256 i = 0; i < result.penalties.length; ++i) {
+            address account = address(uint160(result.penalties[i]));
+            Trainer storage cheat = _trainers[jobId][account];
+            if (cheat.peerKey == 0 || cheat.banned) continue;
+            uint96 amount = cheat.allocation;
+            (cheat.banned, cheat.allocation) = (true, 0);
+            emit TrainerBanned(jobId, account, amount);
+            stakes.slash(Role.Trainer, account, jobId, amount, address(escrow));
+            escrow.addSlashed(jobId, amount);
+        }
     }
 
-    /// @inheritdoc ITrainingRegistry
-    // Of the root only the time matters here.
-    // slither-disable-next-line unused-return
-    function finish(uint256 jobId) external {
-        if (!_progress[jobId].closed) revert NotClosed(jobId);
-        (,, uint40 activeAt) = distributor.current(jobId);
-        if (block.timestamp < activeAt) revert Disputable(jobId, activeAt);
-        escrow.advance(jobId, State.Settled);
+    /// @notice Revert with OutOfRange unless the deployment admits these terms.
+    function checkTerms(JobTerms calldata job, TrainingTerms calldata terms_) public view {
+        escrow.checkTerms(job);
+        Bounds.check("stake", terms_.stake, minTrainerStake, maxTrainerStake);
+        Bounds.check("steps", terms_.steps, 1, type(uint32).max);
+        Bounds.check("roundSteps", terms_.roundSteps, 1, type(uint32).max);
+        Bounds.check("postSeconds", terms_.postSeconds, 1, job.window);
+        Bounds.check("minTrainers", terms_.minTrainers, 1, MAX_MEMBERS);
     }
 
-    /// @inheritdoc IDisputable
-    function judges(uint256) external pure returns (address[] memory) {
-        return new address[](0);
+    /// @notice Whether the job has ended, or a final round opened at least a window after the trainer left.
+    function isReleasable(uint256 jobId, address account) public view returns (bool) {
+        (Job memory job, Trainer storage entry) = (escrow.job(jobId), _trainers[jobId][account]);
+        bool audited = entry.leftAt != 0 && settledUntil[jobId] >= entry.leftAt + job.window;
+        return entry.allocation != 0 && (job.endedAt != 0 || audited);
     }
 
-    /// @inheritdoc IDisputable
-    /// @dev The round is attested anew, also when it was the last. Bans stay: two thirds of all stake named the cheats.
-    function overturn(uint256 jobId, bool wrong) external onlyRole(DISPUTES_ROLE) {
-        Progress storage progress = _progress[jobId];
-        progress.settled -= 1;
-        progress.reopened += 1;
-        progress.closed = false;
-        emit RoundReopened(jobId, progress.settled, wrong);
-        escrow.release(jobId, distributor.revoke(jobId));
+    /// @notice Return a training job between its start and the end of work, and revert otherwise.
+    function requireRunning(uint256 jobId) public view returns (Job memory job) {
+        job = escrow.job(jobId);
+        if (job.kind != Kind.Training || job.state != State.Active || block.timestamp >= job.workEnd) {
+            revert NotRunning(jobId);
+        }
     }
 
-    /// @inheritdoc ITrainingRegistry
-    function trainers(uint256 jobId) external view returns (address[] memory) {
-        return _trainers[jobId];
+    /// @notice Revert unless the account's stake backs further work in the job.
+    function requireTrainer(uint256 jobId, address account) public view {
+        Trainer storage entry = _trainers[jobId][account];
+        if (entry.allocation == 0 || entry.leftAt != 0) revert NotTrainer(jobId, account);
     }
 
-    /// @inheritdoc ITrainingRegistry
+    function trainer(uint256 jobId, address account) external view returns (Trainer memory) {
+        return _trainers[jobId][account];
+    }
+
     function terms(uint256 jobId) external view returns (TrainingTerms memory) {
         return _terms[jobId];
     }
 
-    /// @inheritdoc ITrainingRegistry
-    function settledRounds(uint256 jobId) external view returns (uint256) {
-        return _progress[jobId].settled;
-    }
-
-    /// @dev Counts the stake that attesters have now, not what they had: stake that attested, left and came back under
-    /// another name does not count twice. The list of operators is bounded.
-    function _backed(uint256 jobId, uint256 round, bytes32 outcome) private view returns (bool) {
-        address[] memory validators = stakes.operators(Role.Validator);
-        uint256 backing = 0;
-        for (uint256 i = 0; i < validators.length; ++i) {
-            if (attestationOf[jobId][round][validators[i]] == outcome) {
-                backing += stakes.stakeOf(Role.Validator, validators[i]);
-            }
-        }
-        return backing * 3 >= stakes.totalStaked(Role.Validator) * 2;
-    }
-
-    /// @dev Reserves what the new root adds. So at the end reserved = total - paid, and the rest is the sponsor's.
-    // Of the root only the total matters here.
-    // slither-disable-next-line unused-return
-    function _settle(uint256 jobId, bytes32 root, uint256 total, bool last) private {
-        (, uint256 before,) = distributor.current(jobId);
-        if (total > before) escrow.reserve(jobId, total - before);
-        distributor.publish(jobId, root, total);
-        if (last && escrow.job(jobId).state == State.Collecting) escrow.advance(jobId, State.Challenge);
-    }
-
-    /// @dev Passes over strangers and over those banned before, so that one wrong name never blocks a settlement.
-    // Only contracts of this system are called, and none of them calls back.
-    // slither-disable-next-line reentrancy-no-eth
-    function _ban(uint256 jobId, address[] calldata cheats) private {
-        uint256 penalty = _terms[jobId].penalty;
-        for (uint256 i = 0; i < cheats.length; ++i) {
-            address cheat = cheats[i];
-            if (trainerPeer[jobId][cheat] == 0 || isBanned[jobId][cheat]) continue;
-            isBanned[jobId][cheat] = true;
-            emit TrainerBanned(jobId, cheat, stakes.slash(Role.Trainer, cheat, penalty));
-        }
-    }
-
-    function _running(uint256 jobId) private view returns (uint40 exitTime) {
-        if (_terms[jobId].steps == 0) revert NotRunning(jobId);
-        IJobEscrow.Job memory job = escrow.job(jobId);
-        if (job.state != State.Collecting) revert NotRunning(jobId);
-        return job.exitTime;
-    }
-
-    /// @dev A last round that was overturned is attested anew in the state Challenge.
-    function _attestable(uint256 jobId) private view returns (Progress storage progress) {
-        progress = _progress[jobId];
-        if (_terms[jobId].steps == 0 || progress.closed) revert NotRunning(jobId);
-        State state = escrow.job(jobId).state;
-        if (state != State.Collecting && state != State.Challenge) revert NotRunning(jobId);
+    function _release(uint256 jobId, address account) private {
+        uint96 amount = _trainers[jobId][account].allocation;
+        _trainers[jobId][account].allocation = 0;
+        stakes.release(Role.Trainer, account, jobId, amount);
     }
 }
-// slither-disable-end timestamp,calls-loop

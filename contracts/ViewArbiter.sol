@@ -6,9 +6,9 @@ import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC2
 import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
 import {EIP712} from "@openzeppelin/contracts/utils/cryptography/EIP712.sol";
 import {SignatureChecker} from "@openzeppelin/contracts/utils/cryptography/SignatureChecker.sol";
-import {ExactTransfer} from "./base/ExactTransfer.sol";
-import {IJobEscrow, Kind, State} from "./interfaces/IJobEscrow.sol";
-import {ITrainingRegistry} from "./interfaces/ITrainingRegistry.sol";
+import {Bounds} from "./base/Bounds.sol";
+import {JobEscrow} from "./JobEscrow.sol";
+import {TrainingRegistry} from "./TrainingRegistry.sol";
 import {IViewArbiter} from "./interfaces/IViewArbiter.sol";
 
 // slither-disable-start timestamp,calls-loop,incorrect-equality
@@ -37,9 +37,9 @@ contract ViewArbiter is IViewArbiter, EIP712 {
     /// @notice HYDRA, in which bonds are put down.
     ERC20Burnable public immutable token;
     /// @notice Says which jobs run.
-    IJobEscrow public immutable escrow;
+    JobEscrow public immutable escrow;
     /// @notice Says who joined, and who is banned.
-    ITrainingRegistry public immutable training;
+    TrainingRegistry public immutable training;
     /// @notice What a takeover puts down, wei.
     uint256 public immutable bond;
     /// @notice How long a takeover waits, seconds. Half of it must exceed the chain's finality and the members' clock skew:
@@ -55,13 +55,31 @@ contract ViewArbiter is IViewArbiter, EIP712 {
     /// @param takeoverSeconds_ seconds.
     constructor(
         ERC20Burnable token_,
-        IJobEscrow escrow_,
-        ITrainingRegistry training_,
+        JobEscrow escrow_,
+        TrainingRegistry training_,
         uint256 bond_,
         uint40 takeoverSeconds_
     ) EIP712("Hydra views", "1") {
         (token, escrow, training) = (token_, escrow_, training_);
         (bond, takeoverSeconds) = (bond_, takeoverSeconds_);
+    }
+
+    error AlreadyAnchored(uint256 jobId);
+    error UnsortedMembers(address member);
+
+    /// @notice Anchor the first view, which begins the work. Members are in ascending order and all sign `View`.
+    function anchorView(uint256 jobId, address[] calldata members, bytes[] calldata signatures) external {
+        if (_enter(jobId).membersHash != 0) revert AlreadyAnchored(jobId);
+        Bounds.check("members", members.length, training.terms(jobId).minTrainers, MAX_MEMBERS);
+        for (uint256 i = 0; i < members.length; ++i) {
+            if (i != 0 && members[i] <= members[i - 1]) revert UnsortedMembers(members[i]);
+            training.requireTrainer(jobId, members[i]);
+        }
+        _views[jobId].membersHash = keccak256(abi.encodePacked(members));
+        uint256 signed = _count(members, signatures, _viewStatement(jobId));
+        if (signed != members.length) revert NotUnanimous(signed, members.length);
+        emit ViewRecorded(jobId, 0, 0, members);
+        escrow.recordWork(jobId);
     }
 
     /// @inheritdoc IViewArbiter
@@ -131,8 +149,7 @@ contract ViewArbiter is IViewArbiter, EIP712 {
 
     /// @dev What is due is written down first: nobody cancels or replaces what has taken effect.
     function _enter(uint256 jobId) private returns (View memory) {
-        IJobEscrow.Job memory job = escrow.job(jobId);
-        if (job.kind != Kind.Training || job.state != State.Collecting) revert NotRunning(jobId);
+        training.requireRunning(jobId);
         _completeIfDue(jobId);
         return _views[jobId];
     }
@@ -141,7 +158,7 @@ contract ViewArbiter is IViewArbiter, EIP712 {
         Takeover memory earlier = _takeovers[jobId];
         if (next.size <= earlier.size) revert TakeoverPending(jobId, earlier.size, earlier.effectiveAt);
         _takeovers[jobId] = next;
-        ExactTransfer.pull(token, next.proposer, bond);
+        IERC20(token).safeTransferFrom(next.proposer, address(this), bond);
         if (earlier.size == 0) return;
         emit TakeoverReplaced(jobId, earlier.proposer);
         IERC20(token).safeTransfer(earlier.proposer, bond);
@@ -180,10 +197,9 @@ contract ViewArbiter is IViewArbiter, EIP712 {
 
     function _membersOf(uint256 jobId, View memory recorded, address[] calldata current)
         private
-        view
+        pure
         returns (address[] memory)
     {
-        if (recorded.membersHash == 0) return training.trainers(jobId);
         bytes32 given = keccak256(abi.encodePacked(current));
         if (given != recorded.membersHash) revert WrongMembers(jobId, given, recorded.membersHash);
         return current;
@@ -210,7 +226,7 @@ contract ViewArbiter is IViewArbiter, EIP712 {
             uint16 place = places[i];
             if (place >= from.length || (i != 0 && place <= places[i - 1])) revert BadPlaces(place);
             picked[i] = from[place];
-            if (training.isBanned(jobId, picked[i])) revert Banned(jobId, picked[i]);
+            training.requireTrainer(jobId, picked[i]);
         }
     }
 

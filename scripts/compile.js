@@ -18,13 +18,14 @@ const { keccak256 } = createRequire(require.resolve("solc"))("js-sha3"); // the 
 const ROOT = path.resolve(__dirname, "..");
 const SHIPPED = [
   "HydraToken",
+  "BlockhashBeacon",
   "StakeManager",
   "JobEscrow",
+  "Committees",
+  "Voting",
   "SubmissionRegistry",
-  "RewardsDistributor",
-  "QualityRounds",
   "TrainingRegistry",
-  "DisputeManager",
+  "Settlements",
   "ViewArbiter",
 ];
 const MAX_RUNTIME_BYTES = 24576; // EIP-170

@@ -2,16 +2,21 @@
 pragma solidity 0.8.28;
 
 import {Pausable} from "@openzeppelin/contracts/utils/Pausable.sol";
-import {Guarded} from "./Guarded.sol";
+import {Controlled} from "./Controlled.sol";
 
-/// @title An entry that the guardian closes with one call
-abstract contract PausableEntry is Guarded, Pausable {
-    /// @notice Close the entry; the guardian only.
+/// @title A contract whose guardian can pause new deposits
+/// @notice Votes, appeals, claims and withdrawals are never paused, so the guardian cannot hold funds back.
+abstract contract PausableEntry is Controlled, Pausable {
+    bytes32 public constant GUARDIAN_ROLE = keccak256("GUARDIAN_ROLE");
+
+    constructor(address admin, address guardian) Controlled(admin) {
+        _grantRole(GUARDIAN_ROLE, guardian);
+    }
+
     function pause() external onlyRole(GUARDIAN_ROLE) {
         _pause();
     }
 
-    /// @notice Open the entry again; the guardian only.
     function unpause() external onlyRole(GUARDIAN_ROLE) {
         _unpause();
     }

@@ -24,12 +24,10 @@ class State(IntEnum):
     """The lifecycle state of a job."""
 
     NONE = 0
-    OPEN = 1
-    COLLECTING = 2
-    SCORING = 3
-    CHALLENGE = 4
-    SETTLED = 5
-    REFUNDED = 6
+    FORMING = 1
+    ACTIVE = 2
+    SETTLED = 3
+    REFUNDED = 4
 
 
 class SubmissionState(IntEnum):
@@ -38,31 +36,27 @@ class SubmissionState(IntEnum):
     NONE = 0
     COMMITTED = 1
     REVEALED = 2
-    EXPIRED = 3
-    REVOKED = 4
+    REVOKED = 3
 
 
-class RoundState(IntEnum):
-    """The lifecycle state of a scoring round."""
+class Stage(IntEnum):
+    """The progress of a job's latest round."""
 
-    NONE = 0
-    COMMIT = 1
-    REVEAL = 2
-    TALLIED = 3
-    FAILED = 4
+    IDLE = 0
+    VOTING = 1
+    APPEALABLE = 2
 
 
-class DisputeState(IntEnum):
-    """The lifecycle state of a dispute."""
+class Review(IntEnum):
+    """The jury's answer to an appeal."""
 
     NONE = 0
-    DRAWING = 1
-    VOTING = 2
-    UPHELD = 3
-    OVERTURNED = 4
-    UNDECIDED = 5
+    UNDECIDED = 1
+    UPHELD = 2
+    REPLACED = 3
+    FAULTED = 4
 
 
 ENUMS: Mapping[str, type[IntEnum]] = {
-    each.__name__: each for each in (Role, Kind, State, SubmissionState, RoundState, DisputeState)
+    each.__name__: each for each in (Role, Kind, State, SubmissionState, Stage, Review)
 }

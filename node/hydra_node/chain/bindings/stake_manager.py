@@ -10,13 +10,17 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
 
 
-class StakeManagerThawingOf(NamedTuple):
-    amount: int
-    ready_at: int
+class StakeManagerValidatorsAt(NamedTuple):
+    members: list[str]
+    weights: list[int]
+    total: int
 
 
 class StakeManager(Contract):
     NAME = "StakeManager"
+
+    def controller_role(self, *, at: int | None = None) -> bytes:
+        return cast(bytes, self._view("CONTROLLER_ROLE()", at=at))
 
     def default_admin_role(self, *, at: int | None = None) -> bytes:
         return cast(bytes, self._view("DEFAULT_ADMIN_ROLE()", at=at))
@@ -24,17 +28,31 @@ class StakeManager(Contract):
     def guardian_role(self, *, at: int | None = None) -> bytes:
         return cast(bytes, self._view("GUARDIAN_ROLE()", at=at))
 
-    def locker_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("LOCKER_ROLE()", at=at))
+    def max_validators(self, *, at: int | None = None) -> int:
+        return cast(int, self._view("MAX_VALIDATORS()", at=at))
 
-    def max_operators(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MAX_OPERATORS()", at=at))
+    def account_of(self, role: Role, operator: str, *, at: int | None = None) -> structs.Account:
+        return cast("structs.Account", self._view("accountOf(uint8,address)", role, operator, at=at))
 
-    def min_stake(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MIN_STAKE()", at=at))
-
-    def slasher_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("SLASHER_ROLE()", at=at))
+    def allocate(
+        self,
+        role: Role,
+        operator: str,
+        job_id: int,
+        amount: int,
+        *,
+        key: str | None = None,
+        timeout: float = TIMEOUT,
+    ) -> Receipt:
+        return self._send(
+            "allocate(uint8,address,uint256,uint96)",
+            role,
+            operator,
+            job_id,
+            amount,
+            key=key,
+            timeout=timeout,
+        )
 
     def get_role_admin(self, role: bytes, *, at: int | None = None) -> bytes:
         return cast(bytes, self._view("getRoleAdmin(bytes32)", role, at=at))
@@ -45,28 +63,37 @@ class StakeManager(Contract):
     def has_role(self, role: bytes, account: str, *, at: int | None = None) -> bool:
         return cast(bool, self._view("hasRole(bytes32,address)", role, account, at=at))
 
-    def lock(
-        self,
-        role: Role,
-        operator: str,
-        until: int,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("lock(uint8,address,uint40)", role, operator, until, key=key, timeout=timeout)
+    def maturity_seconds(self, *, at: int | None = None) -> int:
+        return cast(int, self._view("maturitySeconds()", at=at))
 
-    def locked_until(self, value0: Role, value1: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("lockedUntil(uint8,address)", value0, value1, at=at))
-
-    def operators(self, role: Role, *, at: int | None = None) -> list[str]:
-        return cast("list[str]", self._view("operators(uint8)", role, at=at))
+    def min_validator_stake(self, *, at: int | None = None) -> int:
+        return cast(int, self._view("minValidatorStake()", at=at))
 
     def pause(self, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         return self._send("pause()", key=key, timeout=timeout)
 
     def paused(self, *, at: int | None = None) -> bool:
         return cast(bool, self._view("paused()", at=at))
+
+    def release(
+        self,
+        role: Role,
+        operator: str,
+        job_id: int,
+        amount: int,
+        *,
+        key: str | None = None,
+        timeout: float = TIMEOUT,
+    ) -> Receipt:
+        return self._send(
+            "release(uint8,address,uint256,uint96)",
+            role,
+            operator,
+            job_id,
+            amount,
+            key=key,
+            timeout=timeout,
+        )
 
     def renounce_role(
         self,
@@ -79,7 +106,7 @@ class StakeManager(Contract):
         return self._send("renounceRole(bytes32,address)", role, caller_confirmation, key=key, timeout=timeout)
 
     def request_withdraw(self, role: Role, amount: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("requestWithdraw(uint8,uint256)", role, amount, key=key, timeout=timeout)
+        return self._send("requestWithdraw(uint8,uint96)", role, amount, key=key, timeout=timeout)
 
     def revoke_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         return self._send("revokeRole(bytes32,address)", role, account, key=key, timeout=timeout)
@@ -88,54 +115,50 @@ class StakeManager(Contract):
         self,
         role: Role,
         operator: str,
+        job_id: int,
         amount: int,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("slash(uint8,address,uint256)", role, operator, amount, key=key, timeout=timeout)
-
-    def stake(self, role: Role, amount: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("stake(uint8,uint256)", role, amount, key=key, timeout=timeout)
-
-    def stake_of(self, role: Role, operator: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("stakeOf(uint8,address)", role, operator, at=at))
-
-    def stake_with_permit(
-        self,
-        role: Role,
-        amount: int,
-        permit: structs.Permit,
+        recipient: str,
         *,
         key: str | None = None,
         timeout: float = TIMEOUT,
     ) -> Receipt:
         return self._send(
-            "stakeWithPermit(uint8,uint256,(uint256,uint256,uint8,bytes32,bytes32))",
+            "slash(uint8,address,uint256,uint96,address)",
             role,
+            operator,
+            job_id,
             amount,
-            permit,
+            recipient,
             key=key,
             timeout=timeout,
         )
 
+    def stake(self, role: Role, amount: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
+        return self._send("stake(uint8,uint96)", role, amount, key=key, timeout=timeout)
+
+    def stake_of(self, role: Role, operator: str, *, at: int | None = None) -> int:
+        return cast(int, self._view("stakeOf(uint8,address)", role, operator, at=at))
+
     def supports_interface(self, interface_id: bytes, *, at: int | None = None) -> bool:
         return cast(bool, self._view("supportsInterface(bytes4)", interface_id, at=at))
+
+    def take_seat(self, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
+        return self._send("takeSeat()", key=key, timeout=timeout)
 
     def thaw_seconds(self, *, at: int | None = None) -> int:
         return cast(int, self._view("thawSeconds()", at=at))
 
-    def thawing_of(self, role: Role, operator: str, *, at: int | None = None) -> StakeManagerThawingOf:
-        return StakeManagerThawingOf(*self._view("thawingOf(uint8,address)", role, operator, at=at))
-
     def token(self, *, at: int | None = None) -> str:
         return cast(str, self._view("token()", at=at))
 
-    def total_staked(self, role: Role, *, at: int | None = None) -> int:
-        return cast(int, self._view("totalStaked(uint8)", role, at=at))
-
     def unpause(self, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         return self._send("unpause()", key=key, timeout=timeout)
+
+    def validators_at(self, time: int, *, at: int | None = None) -> StakeManagerValidatorsAt:
+        return StakeManagerValidatorsAt(*self._view("validatorsAt(uint40)", time, at=at))
+
+    def weight_at(self, operator: str, time: int, *, at: int | None = None) -> int:
+        return cast(int, self._view("weightAt(address,uint40)", operator, time, at=at))
 
     def withdraw(self, role: Role, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         return self._send("withdraw(uint8)", role, key=key, timeout=timeout)

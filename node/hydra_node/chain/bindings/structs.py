@@ -6,55 +6,42 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from hydra_node.chain.enums import DisputeState, Kind, RoundState, State, SubmissionState
+from hydra_node.chain.enums import Kind, Review, Stage, State, SubmissionState
+
+
+@dataclass(frozen=True, slots=True)
+class Account:
+    active: int
+    allocated: int
+    seat: int
+    ready_at: int
+    thawing: int
 
 
 @dataclass(frozen=True, slots=True)
 class Ballot:
-    commitment: bytes
-    root: bytes
-    total: int
-    revealed: bool
-    weight: int
-
-
-@dataclass(frozen=True, slots=True)
-class Campaign:
-    terms: CampaignTerms
-    commit_end: int
-    reveal_end: int
+    result: Result
+    witness: int
+    fault: bool
 
 
 @dataclass(frozen=True, slots=True)
 class CampaignTerms:
-    commit_seconds: int
     reveal_seconds: int
-    score_commit_seconds: int
-    score_reveal_seconds: int
-    bond: int
     max_items: int
-    validator_fee: int
-    validator_penalty: int
-    relay_fee: int
-    gas_pool: int
+    max_submissions: int
+    bond: int
 
 
 @dataclass(frozen=True, slots=True)
-class Dispute:
-    job_id: int
-    root: bytes
-    challenger: str
-    defender: str
-    state: DisputeState
-    everyone: bool
-    answer_end: int
-    vote_end: int
-    anchor: int
-    jurors: int
-    voted: int
-    weight: int
-    upholding: int
-    overturning: int
+class Committee:
+    draw: int
+    snapshot: int
+    deadline: int
+    total: int
+    quorum: int
+    accepted: int
+    declined: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,42 +49,96 @@ class Job:
     sponsor: str
     kind: Kind
     state: State
-    exit_time: int
+    has_work: bool
+    duration: int
+    window: int
+    reward: int
+    validator_fee: int
+    appeal_seconds: int
+    notice_seconds: int
+    form_by: int
+    started_at: int
+    work_end: int
+    cancelled_at: int
+    ended_at: int
+    expiry: int
+
+
+@dataclass(frozen=True, slots=True)
+class JobTerms:
     spec_hash: bytes
-    deposited: int
-    reserved: int
-    paid: int
+    spec_cid: str
+    reward: int
+    validator_fee: int
+    duration: int
+    window: int
+
+
+@dataclass(frozen=True, slots=True)
+class Ledger:
+    root: bytes
+    total: int
+    claimed: int
+    slashed: int
+    compensation: int
+    fee_spent: int
     refunded: int
 
 
 @dataclass(frozen=True, slots=True)
-class Permit:
-    value: int
-    deadline: int
-    v: int
-    r: bytes
-    s: bytes
+class Limits:
+    min_opening_fee: int
+    min_validator_fee: int
+    min_window: int
+    max_window: int
+    max_duration: int
+    appeal_seconds: int
+    appeal_windows: int
+    notice_seconds: int
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    root: bytes
+    total: int
+    compensation: int
+    last: bool
+    rollback: bool
+    penalties: list[int]
+    evidence_cid: str
 
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    job_id: int
-    state: RoundState
-    commit_end: int
-    reveal_end: int
-    reserved: int
-    root: bytes
-    total: int
+    number: int
+    stage: Stage
+    review: Review
+    closing: bool
+    escalated: bool
+    attempt: int
+    opened_at: int
+    appeal_end: int
+    vote_id: int
+    committee_vote_id: int
+    challenger: str
+    jury_fee: int
+
+
+@dataclass(frozen=True, slots=True)
+class Seat:
+    weight: int
+    allocation: int
+    accepted_at: int
+    declined: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Submission:
-    job_id: int
     contributor: str
     state: SubmissionState
-    items_root: bytes
-    item_count: int
-    commit_block: int
+    shown: bool
+    payer: str
+    commitment: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,14 +150,21 @@ class Takeover:
 
 
 @dataclass(frozen=True, slots=True)
+class Trainer:
+    peer_key: bytes
+    allocation: int
+    left_at: int
+    banned: bool
+
+
+@dataclass(frozen=True, slots=True)
 class TrainingTerms:
     rate_per_sample: int
-    min_stake: int
-    penalty: int
-    audit_fee: int
+    stake: int
     steps: int
     round_steps: int
     post_seconds: int
+    min_trainers: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,16 +174,54 @@ class View:
     members_hash: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class Vote:
+    job_id: int
+    window: int
+    opened_at: int
+    report_end: int
+    commit_end: int
+    reveal_end: int
+    snapshot: int
+    full_windows: bool
+    shortened: bool
+    total: int
+    quorum: int
+    reported: int
+    committed: int
+    revealed: int
+    faulted: int
+    contested: bytes
+    winner: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Voter:
+    weight: int
+    reported: bool
+    committed: bool
+    revealed: bool
+    witness: int
+    content: bytes
+
+
 STRUCTS: Mapping[str, type[Any]] = {
+    "Account": Account,
     "Ballot": Ballot,
-    "Campaign": Campaign,
     "CampaignTerms": CampaignTerms,
-    "Dispute": Dispute,
+    "Committee": Committee,
     "Job": Job,
-    "Permit": Permit,
+    "JobTerms": JobTerms,
+    "Ledger": Ledger,
+    "Limits": Limits,
+    "Result": Result,
     "Round": Round,
+    "Seat": Seat,
     "Submission": Submission,
     "Takeover": Takeover,
+    "Trainer": Trainer,
     "TrainingTerms": TrainingTerms,
     "View": View,
+    "Vote": Vote,
+    "Voter": Voter,
 }

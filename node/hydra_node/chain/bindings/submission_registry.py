@@ -10,6 +10,11 @@ from hydra_node.chain.contracts.base import Contract
 from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
 
 
+class SubmissionRegistryDeadlines(NamedTuple):
+    commit_end: int
+    reveal_end: int
+
+
 class SubmissionRegistryEip712Domain(NamedTuple):
     fields: bytes
     name: str
@@ -23,27 +28,61 @@ class SubmissionRegistryEip712Domain(NamedTuple):
 class SubmissionRegistry(Contract):
     NAME = "SubmissionRegistry"
 
+    def controller_role(self, *, at: int | None = None) -> bytes:
+        return cast(bytes, self._view("CONTROLLER_ROLE()", at=at))
+
     def default_admin_role(self, *, at: int | None = None) -> bytes:
         return cast(bytes, self._view("DEFAULT_ADMIN_ROLE()", at=at))
 
-    def guardian_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("GUARDIAN_ROLE()", at=at))
+    def max_capacity(self, *, at: int | None = None) -> int:
+        return cast(int, self._view("MAX_CAPACITY()", at=at))
 
-    def max_submissions(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MAX_SUBMISSIONS()", at=at))
+    def min_capacity(self, *, at: int | None = None) -> int:
+        return cast(int, self._view("MIN_CAPACITY()", at=at))
 
-    def campaign(self, job_id: int, *, at: int | None = None) -> structs.Campaign:
-        return cast("structs.Campaign", self._view("campaign(uint256)", job_id, at=at))
+    def apply_result(
+        self,
+        job_id: int,
+        result: structs.Result,
+        value2: int,
+        *,
+        key: str | None = None,
+        timeout: float = TIMEOUT,
+    ) -> Receipt:
+        return self._send(
+            "applyResult(uint256,(bytes32,uint96,uint96,bool,bool,uint256[],string),uint40)",
+            job_id,
+            result,
+            value2,
+            key=key,
+            timeout=timeout,
+        )
 
-    def commit(self, job_id: int, commitment: bytes, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("commit(uint256,bytes32)", job_id, commitment, key=key, timeout=timeout)
+    def check_terms(self, job: structs.JobTerms, terms: structs.CampaignTerms, *, at: int | None = None) -> None:
+        self._view(
+            "checkTerms((bytes32,string,uint96,uint96,uint32,uint32),(uint32,uint32,uint16,uint96))",
+            job,
+            terms,
+            at=at,
+        )
+
+    def commit(
+        self,
+        job_id: int,
+        commitment: bytes,
+        max_fee: int,
+        *,
+        key: str | None = None,
+        timeout: float = TIMEOUT,
+    ) -> Receipt:
+        return self._send("commit(uint256,bytes32,uint256)", job_id, commitment, max_fee, key=key, timeout=timeout)
 
     def commit_for(
         self,
         job_id: int,
         contributor: str,
         commitment: bytes,
-        fee: int,
+        max_fee: int,
         deadline: int,
         signature: bytes,
         *,
@@ -55,7 +94,7 @@ class SubmissionRegistry(Contract):
             job_id,
             contributor,
             commitment,
-            fee,
+            max_fee,
             deadline,
             signature,
             key=key,
@@ -91,14 +130,14 @@ class SubmissionRegistry(Contract):
             ),
         )
 
+    def deadlines(self, job_id: int, *, at: int | None = None) -> SubmissionRegistryDeadlines:
+        return SubmissionRegistryDeadlines(*self._view("deadlines(uint256)", job_id, at=at))
+
     def eip712_domain(self, *, at: int | None = None) -> SubmissionRegistryEip712Domain:
         return SubmissionRegistryEip712Domain(*self._view("eip712Domain()", at=at))
 
     def escrow(self, *, at: int | None = None) -> str:
         return cast(str, self._view("escrow()", at=at))
-
-    def forfeit(self, submission_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("forfeit(uint256)", submission_id, key=key, timeout=timeout)
 
     def get_role_admin(self, role: bytes, *, at: int | None = None) -> bytes:
         return cast(bytes, self._view("getRoleAdmin(bytes32)", role, at=at))
@@ -109,27 +148,30 @@ class SubmissionRegistry(Contract):
     def has_role(self, role: bytes, account: str, *, at: int | None = None) -> bool:
         return cast(bool, self._view("hasRole(bytes32,address)", role, account, at=at))
 
+    def max_bond(self, *, at: int | None = None) -> int:
+        return cast(int, self._view("maxBond()", at=at))
+
+    def min_submission_fee(self, *, at: int | None = None) -> int:
+        return cast(int, self._view("minSubmissionFee()", at=at))
+
     def nonces(self, owner: str, *, at: int | None = None) -> int:
         return cast(int, self._view("nonces(address)", owner, at=at))
 
     def open_campaign(
         self,
-        job_id: int,
+        job: structs.JobTerms,
         terms: structs.CampaignTerms,
         *,
         key: str | None = None,
         timeout: float = TIMEOUT,
     ) -> Receipt:
         return self._send(
-            "openCampaign(uint256,(uint32,uint32,uint32,uint32,uint256,uint32,uint256,uint256,uint256,uint256))",
-            job_id,
+            "openCampaign((bytes32,string,uint96,uint96,uint32,uint32),(uint32,uint32,uint16,uint96))",
+            job,
             terms,
             key=key,
             timeout=timeout,
         )
-
-    def relayed(self, value0: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("relayed(uint256)", value0, at=at))
 
     def renounce_role(
         self,
@@ -167,26 +209,29 @@ class SubmissionRegistry(Contract):
             timeout=timeout,
         )
 
-    def revealed_count(self, job_id: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("revealedCount(uint256)", job_id, at=at))
-
     def revoke(self, submission_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         return self._send("revoke(uint256)", submission_id, key=key, timeout=timeout)
 
     def revoke_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         return self._send("revokeRole(bytes32,address)", role, account, key=key, timeout=timeout)
 
-    def set_paused(self, job_id: int, paused: bool, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("setPaused(uint256,bool)", job_id, paused, key=key, timeout=timeout)
+    def settle_bond(self, submission_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
+        return self._send("settleBond(uint256)", submission_id, key=key, timeout=timeout)
 
     def submission(self, submission_id: int, *, at: int | None = None) -> structs.Submission:
         return cast("structs.Submission", self._view("submission(uint256)", submission_id, at=at))
 
-    def submissions_of(self, job_id: int, *, at: int | None = None) -> list[int]:
-        return cast("list[int]", self._view("submissionsOf(uint256)", job_id, at=at))
+    def submission_count(self, job_id: int, *, at: int | None = None) -> int:
+        return cast(int, self._view("submissionCount(uint256)", job_id, at=at))
+
+    def submission_fee(self, job_id: int, number: int, *, at: int | None = None) -> int:
+        return cast(int, self._view("submissionFee(uint256,uint256)", job_id, number, at=at))
 
     def supports_interface(self, interface_id: bytes, *, at: int | None = None) -> bool:
         return cast(bool, self._view("supportsInterface(bytes4)", interface_id, at=at))
+
+    def terms(self, job_id: int, *, at: int | None = None) -> structs.CampaignTerms:
+        return cast("structs.CampaignTerms", self._view("terms(uint256)", job_id, at=at))
 
     def token(self, *, at: int | None = None) -> str:
         return cast(str, self._view("token()", at=at))

@@ -26,6 +26,24 @@ class ViewArbiter(Contract):
     def max_members(self, *, at: int | None = None) -> int:
         return cast(int, self._view("MAX_MEMBERS()", at=at))
 
+    def anchor_view(
+        self,
+        job_id: int,
+        members: Sequence[str],
+        signatures: Sequence[bytes],
+        *,
+        key: str | None = None,
+        timeout: float = TIMEOUT,
+    ) -> Receipt:
+        return self._send(
+            "anchorView(uint256,address[],bytes[])",
+            job_id,
+            members,
+            signatures,
+            key=key,
+            timeout=timeout,
+        )
+
     def bond(self, *, at: int | None = None) -> int:
         return cast(int, self._view("bond()", at=at))
 

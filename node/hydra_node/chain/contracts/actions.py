@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts.base import NoWalletError
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.transactions import Receipt
+
+CONCURRENT_COMMITS = 16
 
 
 @contextmanager
@@ -28,28 +31,32 @@ def stake(client: ChainClient, role: Role, amount: int) -> Receipt:
         return client.stakes.stake(role, amount)
 
 
-def open_job(client: ChainClient, kind: Kind, *, spec_hash: bytes, spec_cid: str, amount: int, exit_time: int) -> int:
-    """Open a job with `amount` wei in escrow and return its ID. `exit_time` is chain time. Raises `RevertedError`."""
-    with ensure_allowance(client, client.escrow.address, amount):
-        receipt = client.escrow.open(kind, spec_hash, spec_cid, amount, exit_time)
+def open_job(client: ChainClient, job: JobTerms, terms: CampaignTerms | TrainingTerms) -> int:
+    """Escrow the reward, pay the opening fee and return the job's ID. Raises `RevertedError`."""
+    with ensure_allowance(client, client.escrow.address, job.reward + client.escrow.opening_fee(job.reward)):
+        if isinstance(terms, CampaignTerms):
+            receipt = client.submissions.open_campaign(job, terms)
+        else:
+            receipt = client.training.open_training(job, terms)
     return int(receipt.event("JobOpened").args["jobId"])
 
 
-def top_up(client: ChainClient, job_id: int, amount: int) -> Receipt:
-    """Add `amount` wei to a job. Raises `RevertedError`."""
-    with ensure_allowance(client, client.escrow.address, amount):
-        return client.escrow.top_up(job_id, amount)
+def max_submission_fee(client: ChainClient, job_id: int) -> int:
+    """Return the fee in wei that a commitment allows for, in case others are mined first."""
+    registry = client.submissions
+    number = min(registry.submission_count(job_id) + CONCURRENT_COMMITS, registry.terms(job_id).max_submissions)
+    return registry.submission_fee(job_id, number)
 
 
 def commit_submission(client: ChainClient, job_id: int, commitment: bytes) -> int:
-    """Post a commitment and bond, and return the submission ID. Idempotent per commitment. Raises `RevertedError`."""
-    with ensure_allowance(client, client.submissions.address, client.submissions.campaign(job_id).terms.bond):
-        receipt = client.submissions.commit(job_id, commitment, key=f"commit-{job_id}-{commitment.hex()}")
+    """Post a commitment with its fee and bond, and return the submission ID. Idempotent. Raises `RevertedError`."""
+    fee = max_submission_fee(client, job_id)
+    with ensure_allowance(client, client.submissions.address, client.submissions.terms(job_id).bond + fee):
+        receipt = client.submissions.commit(job_id, commitment, fee, key=f"commit-{job_id}-{commitment.hex()}")
     return int(receipt.event("Committed").args["submissionId"])
 
 
-def dispute(client: ChainClient, job_id: int, root: bytes, evidence_cid: str) -> int:
-    """Post a bond to challenge a job's latest root, and return the dispute ID. Raises `RevertedError`."""
-    with ensure_allowance(client, client.disputes.address, client.disputes.bond()):
-        receipt = client.disputes.challenge(job_id, root, evidence_cid)
-    return int(receipt.event("Challenged").args["disputeId"])
+def appeal(client: ChainClient, job_id: int, round_number: int) -> Receipt:
+    """Pay the jury to repeat a round. Raises `RevertedError`."""
+    with ensure_allowance(client, client.settlements.address, client.settlements.appeal_fee(job_id)):
+        return client.settlements.appeal(job_id, round_number)

@@ -8,15 +8,15 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from hydra_node.chain.abi.codec import encode_deployment
-from hydra_node.chain.bindings.dispute_manager import DisputeManager
+from hydra_node.chain.bindings.committees import Committees
 from hydra_node.chain.bindings.hydra_token import HydraToken
 from hydra_node.chain.bindings.job_escrow import JobEscrow
-from hydra_node.chain.bindings.quality_rounds import QualityRounds
-from hydra_node.chain.bindings.rewards_distributor import RewardsDistributor
+from hydra_node.chain.bindings.settlements import Settlements
 from hydra_node.chain.bindings.stake_manager import StakeManager
 from hydra_node.chain.bindings.submission_registry import SubmissionRegistry
 from hydra_node.chain.bindings.training_registry import TrainingRegistry
 from hydra_node.chain.bindings.view_arbiter import ViewArbiter
+from hydra_node.chain.bindings.voting import Voting
 from hydra_node.chain.contracts.base import Contract, NoWalletError
 from hydra_node.chain.deployment import Deployment, chain_name
 from hydra_node.chain.events.logs import EventLog, LogDecoder
@@ -107,20 +107,20 @@ class ChainClient:
         return self._at(SubmissionRegistry)
 
     @cached_property
-    def quality(self) -> QualityRounds:
-        return self._at(QualityRounds)
+    def committees(self) -> Committees:
+        return self._at(Committees)
 
     @cached_property
     def training(self) -> TrainingRegistry:
         return self._at(TrainingRegistry)
 
     @cached_property
-    def rewards(self) -> RewardsDistributor:
-        return self._at(RewardsDistributor)
+    def voting(self) -> Voting:
+        return self._at(Voting)
 
     @cached_property
-    def disputes(self) -> DisputeManager:
-        return self._at(DisputeManager)
+    def settlements(self) -> Settlements:
+        return self._at(Settlements)
 
     @cached_property
     def arbiter(self) -> ViewArbiter:

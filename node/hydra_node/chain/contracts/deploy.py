@@ -7,10 +7,11 @@ deployer's nonce, and an account's transactions execute in nonce order.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import rlp  # type: ignore[import-untyped]  # it ships no types
 from eth_hash.auto import keccak
@@ -38,37 +39,31 @@ class InvalidPlanError(HydraError):
     """The deployment plan refers to an unknown contract or parameter."""
 
 
-@dataclass(frozen=True, slots=True)
 class Parameters:
-    """Deployment parameters. Amounts are in wei and durations in seconds of chain time.
+    """Deployment parameters: a profile of `plan.json`, with overrides. Amounts are in wei and durations in seconds.
 
-    `treasury` receives the whole supply and `guardian` may pause entry. Both default to the deployer.
+    Args:
+        profile: "devnet" or "public".
+        **overrides: Values by snake_case name, such as `appeal_seconds`. Addresses default to the deployer.
+
+    Raises:
+        InvalidPlanError: A name is unknown.
     """
 
-    supply: int = 1_000_000_000 * HYDRA
-    thaw_seconds: int = 30
-    activation_seconds: int = 0
-    dispute_bond: int = 50 * HYDRA
-    dispute_seconds: int = 60
-    takeover_bond: int = 50 * HYDRA
-    takeover_seconds: int = 30
-    treasury: str | None = None
-    guardian: str | None = None
+    def __init__(self, profile: Literal["devnet", "public"] = "devnet", /, **overrides: int | str) -> None:
+        declared = json.loads(PLAN.read_text())["parameters"]
+        names = {re.sub("([A-Z])", r"_\1", name).lower(): name for name in declared if name != "admin"}
+        if unknown := overrides.keys() - names.keys():
+            raise InvalidPlanError(f"unknown parameter {min(unknown)!r}", expected=f"one of {', '.join(names)}")
+        self._values = {name: entry.get(profile) for name, entry in declared.items()}
+        self._values |= {names[name]: value for name, value in overrides.items()}
+
+    def __repr__(self) -> str:
+        return f"Parameters({self._values})"
 
     def values(self, deployer: str) -> dict[str, Any]:
         """Return the parameters under their names in `plan.json`."""
-        return {
-            "treasury": self.treasury or deployer,
-            "supply": self.supply,
-            "thawSeconds": self.thaw_seconds,
-            "activationSeconds": self.activation_seconds,
-            "disputeBond": self.dispute_bond,
-            "disputeSeconds": self.dispute_seconds,
-            "takeoverBond": self.takeover_bond,
-            "takeoverSeconds": self.takeover_seconds,
-            "guardian": self.guardian or deployer,
-            "admin": deployer,
-        }
+        return {name: deployer if value is None else value for name, value in self._values.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,8 +138,10 @@ def _call(name: str, addresses: Mapping[str, str], function: str, arguments: Seq
     return Simulated(ContractCall(f"{name}.{function}", addresses[name], payload, gas=_ROLE_GAS), b"", _ROLE_GAS)
 
 
-def _resolve(argument: Mapping[str, str], values: Mapping[str, Any], addresses: Mapping[str, str]) -> Any:
+def _resolve(argument: Mapping[str, Any], values: Mapping[str, Any], addresses: Mapping[str, str]) -> Any:
     try:
+        if "struct" in argument:
+            return [values[name] for name in argument["struct"]]
         return addresses[argument["address"]] if "address" in argument else values[argument["parameter"]]
     except KeyError as error:
         raise InvalidPlanError(

@@ -6,16 +6,12 @@ strings, because DAG-CBOR integers are limited to 64 bits.
 
 from __future__ import annotations
 
-import asyncio
-import logging
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.rewards import merkle
-from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, format_timestamp, wait_until
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
@@ -23,11 +19,6 @@ if TYPE_CHECKING:
 
 NO_ROOT = bytes(32)  # the root of an empty tree, from which nothing can be claimed
 MAX_LEAVES = 100_000
-ACTIVATION_SECONDS = 600.0
-NOTICE_SECONDS = 15.0
-CLAIM_ATTEMPTS = 3
-
-_log = logging.getLogger(__name__)
 
 
 class InvalidRewardsError(HydraError):
@@ -98,42 +89,10 @@ class RewardTree:
 def claim(client: ChainClient, tree: RewardTree, account: str) -> int:
     """Claim an account's outstanding reward and return the wei paid, which may be 0."""
     reward = tree.reward_of(account)
-    if reward is None or client.rewards.claimed(tree.job_id, account) >= reward.cumulative:
+    if reward is None or client.escrow.claimed(tree.job_id, account) >= reward.cumulative:
         return 0
-    receipt = client.rewards.claim(tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
+    receipt = client.escrow.claim(tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
     return int(receipt.event("Claimed").args["amount"])
-
-
-async def wait_for_activation(client: ChainClient, job_id: int, active_at: int) -> int:
-    """Wait for a root to activate and return the chain time. Raises ChainTimeNotReachedError, saying when to return."""
-    what = f"the rewards of job {job_id} can be appealed until {format_timestamp(active_at)}"
-    remedy = "run this command again after that time"
-    # Wait even for a distant time, because a devnet skips ahead.
-    notice = asyncio.get_running_loop().call_later(NOTICE_SECONDS, _log.warning, "%s; wait, or %s", what, remedy)
-    try:
-        return await wait_until(client.rpc, active_at, ACTIVATION_SECONDS)
-    except ChainTimeNotReachedError as error:
-        raise ChainTimeNotReachedError(what, remedy=remedy) from error
-    finally:
-        notice.cancel()
-
-
-async def claim_when_active(client: ChainClient, tree: RewardTree) -> int:
-    """Wait for the job's latest root, `tree`, to activate, claim the sender's reward and return the wei paid.
-
-    A reorg can move chain time back to before the activation, in which case the claim is retried on a later block.
-    """
-    _root, _total, due = await asyncio.to_thread(client.rewards.current, tree.job_id)
-    attempts = CLAIM_ATTEMPTS
-    while True:
-        now = await wait_for_activation(client, tree.job_id, due)
-        try:
-            return await asyncio.to_thread(claim, client, tree, client.address)
-        except RevertedError as error:
-            attempts -= 1
-            if not attempts or error.error_name not in {"InvalidProof", "NoActiveRoot"}:
-                raise
-        due = now + 1
 
 
 def _reward(entry: object) -> Reward:

@@ -1,0 +1,214 @@
+// SPDX-License-Identifier: MIT
+pragma solidity 0.8.28;
+
+import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
+import {SafeCast} from "@openzeppelin/contracts/utils/math/SafeCast.sol";
+import {Bounds} from "./base/Bounds.sol";
+import {Controlled} from "./base/Controlled.sol";
+import {Sortition} from "./base/Sortition.sol";
+import {IBeacon} from "./interfaces/IBeacon.sol";
+import {Job, JobEscrow, State} from "./JobEscrow.sol";
+import {Role, StakeManager} from "./StakeManager.sol";
+
+/// @notice A job's latest draw. Weights are tickets, or matured stake once all validators are invited.
+/// @param draw Counts from one.
+/// @param deadline For the seed while `total` is zero, and then for acceptance.
+struct Committee {
+    uint8 draw;
+    uint40 snapshot;
+    uint40 deadline;
+    uint96 total;
+    uint96 quorum;
+    uint96 accepted;
+    uint96 declined;
+}
+
+/// @notice A validator's part in a draw.
+struct Seat {
+    uint96 weight;
+    uint96 allocation;
+    uint40 acceptedAt;
+    bool declined;
+}
+
+/// @title Sortition and acceptance of a job's committee
+contract Committees is Controlled {
+    uint96 public constant TICKETS = 18;
+    uint96 public constant QUORUM = 12;
+    /// @notice After this many draws, all validators are invited.
+    uint8 public constant DRAWS = 2;
+    uint256 private constant MAX_REASON_BYTES = 256;
+
+    StakeManager public immutable stakes;
+    JobEscrow public immutable escrow;
+    IBeacon public immutable beacon;
+    /// @notice The stake that a quorum allocates, as a percentage of the reward.
+    uint256 public immutable collateralPercent;
+
+    mapping(uint256 => Committee) private _committees;
+    mapping(uint256 => uint256) private _seedRequests;
+    mapping(uint256 jobId => mapping(uint8 draw => mapping(address => Seat))) private _seats;
+    mapping(uint256 => address[]) private _members;
+
+    event DrawRequested(uint256 indexed jobId, uint8 draw, uint40 snapshot);
+    /// @param weights One for each seat of the validator set; zero for a validator that was not drawn.
+    event CommitteeDrawn(uint256 indexed jobId, Committee committee, address[] validators, uint256[] weights);
+    event Accepted(uint256 indexed jobId, address indexed validator, uint8 draw, uint96 weight, uint96 allocation);
+    event Declined(uint256 indexed jobId, address indexed validator, uint8 draw, string reason);
+
+    error AcceptanceClosed(uint256 jobId, uint8 draw);
+    error NotDrawn(uint256 jobId, address validator);
+    error AlreadyResponded(uint256 jobId, address validator);
+
+    constructor(StakeManager stakes_, JobEscrow escrow_, IBeacon beacon_, uint256 collateralPercent_, address admin)
+        Controlled(admin)
+    {
+        Bounds.check("collateralPercent", collateralPercent_, 1, 1000);
+        (stakes, escrow, beacon, collateralPercent) = (stakes_, escrow_, beacon_, collateralPercent_);
+    }
+
+    /// @notice Accept a seat and allocate `requiredStake`. The job starts once a quorum has accepted.
+    function accept(uint256 jobId, uint8 draw) external {
+        Job memory job = escrow.job(jobId);
+        Seat storage seat_ = _unanswered(jobId, draw, job);
+        Committee storage committee_ = _committees[jobId];
+        seat_.allocation = requiredStake(jobId, msg.sender);
+        seat_.acceptedAt = uint40(block.timestamp);
+        committee_.accepted += seat_.weight;
+        _members[jobId].push(msg.sender);
+        emit Accepted(jobId, msg.sender, draw, seat_.weight, seat_.allocation);
+        stakes.allocate(Role.Validator, msg.sender, jobId, seat_.allocation);
+        if (job.state == State.Forming && committee_.accepted >= committee_.quorum) escrow.start(jobId);
+    }
+
+    /// @notice Decline a seat at no cost, with a reason for the sponsor.
+    function decline(uint256 jobId, uint8 draw, string calldata reason) external {
+        Bounds.check("reason length", bytes(reason).length, 0, MAX_REASON_BYTES);
+        Seat storage seat_ = _unanswered(jobId, draw, escrow.job(jobId));
+        seat_.declined = true;
+        _committees[jobId].declined += seat_.weight;
+        emit Declined(jobId, msg.sender, draw, reason);
+    }
+
+    /// @notice Take the next step of forming a committee. The caller has checked `isDue`.
+    /// @return viable False if the last invitation has failed.
+    function advance(uint256 jobId) external onlyRole(CONTROLLER_ROLE) returns (bool viable) {
+        Committee storage committee_ = _committees[jobId];
+        Job memory job = escrow.job(jobId);
+        uint40 deadline = uint40(Math.min(block.timestamp + job.window, job.formBy));
+        bytes32 seed = _pendingSeed(jobId);
+        if (seed != 0) {
+            committee_.deadline = deadline;
+            _seat(jobId, keccak256(abi.encode(seed, jobId)));
+            return true;
+        }
+        if (committee_.draw > DRAWS) return false;
+        _release(jobId);
+        delete _members[jobId];
+        // The current second's checkpoints can still change.
+        _committees[jobId] = Committee(committee_.draw + 1, uint40(block.timestamp - 1), deadline, 0, 0, 0, 0);
+        emit DrawRequested(jobId, committee_.draw, committee_.snapshot);
+        if (committee_.draw > DRAWS) _seat(jobId, 0);
+        else _seedRequests[jobId] = beacon.request();
+        return true;
+    }
+
+    /// @notice Slash a percentage of a member's allocation and transfer it to the caller.
+    function slash(uint256 jobId, address validator, uint256 percent)
+        external
+        onlyRole(CONTROLLER_ROLE)
+        returns (uint96 amount)
+    {
+        Seat storage seat_ = _seatOf(jobId, validator);
+        amount = uint96(seat_.allocation * percent / 100);
+        seat_.allocation -= amount;
+        stakes.slash(Role.Validator, validator, jobId, amount, msg.sender);
+    }
+
+    /// @notice Release all allocations.
+    function release(uint256 jobId) external onlyRole(CONTROLLER_ROLE) {
+        _release(jobId);
+    }
+
+    /// @notice Whether a job that is Forming can take its next step.
+    function isDue(uint256 jobId) external view returns (bool) {
+        if (_pendingSeed(jobId) != 0) return true;
+        Committee storage committee_ = _committees[jobId];
+        bool attainable = committee_.total - committee_.declined >= committee_.quorum;
+        if (attainable && block.timestamp < committee_.deadline) return false;
+        (,, uint256 total) = stakes.validatorsAt(uint40(block.timestamp - 1));
+        return total != 0;
+    }
+
+    /// @notice The stake that a validator allocates by accepting the current draw, in wei.
+    function requiredStake(uint256 jobId, address validator) public view returns (uint96) {
+        uint256 weight = _seatOf(jobId, validator).weight;
+        if (weight == 0) return 0;
+        uint256 collateral = escrow.job(jobId).reward * collateralPercent;
+        return SafeCast.toUint96(Math.ceilDiv(collateral * weight, 100 * uint256(_committees[jobId].quorum)));
+    }
+
+    /// @notice A validator's voting weight; zero unless it accepted.
+    function weightOf(uint256 jobId, address validator) external view returns (uint96) {
+        Seat storage seat_ = _seatOf(jobId, validator);
+        return seat_.acceptedAt == 0 ? 0 : seat_.weight;
+    }
+
+    function committee(uint256 jobId) external view returns (Committee memory) {
+        return _committees[jobId];
+    }
+
+    function seat(uint256 jobId, address validator) external view returns (Seat memory) {
+        return _seatOf(jobId, validator);
+    }
+
+    /// @notice The validators that accepted the current draw.
+    function members(uint256 jobId) external view returns (address[] memory) {
+        return _members[jobId];
+    }
+
+    function _seat(uint256 jobId, bytes32 seed) private {
+        Committee storage committee_ = _committees[jobId];
+        (address[] memory validators, uint256[] memory weights, uint256 total) = stakes.validatorsAt(committee_.snapshot);
+        if (committee_.draw > DRAWS) {
+            (committee_.total, committee_.quorum) = (uint96(total), uint96(total / 2 + 1));
+        } else {
+            weights = Sortition.draw(weights, total, TICKETS, seed);
+            (committee_.total, committee_.quorum) = (TICKETS, QUORUM);
+        }
+        for (uint256 i = 0; i < validators.length; ++i) {
+            if (weights[i] != 0) _seatOf(jobId, validators[i]).weight = uint96(weights[i]);
+        }
+        emit CommitteeDrawn(jobId, committee_, validators, weights);
+    }
+
+    function _release(uint256 jobId) private {
+        address[] memory accepted = _members[jobId];
+        for (uint256 i = 0; i < accepted.length; ++i) {
+            Seat storage seat_ = _seatOf(jobId, accepted[i]);
+            uint96 amount = seat_.allocation;
+            seat_.allocation = 0;
+            if (amount != 0) stakes.release(Role.Validator, accepted[i], jobId, amount);
+        }
+    }
+
+    /// @dev The seed of a draw that has not been seated yet, or zero.
+    function _pendingSeed(uint256 jobId) private view returns (bytes32) {
+        Committee storage committee_ = _committees[jobId];
+        return committee_.draw != 0 && committee_.total == 0 ? beacon.seed(_seedRequests[jobId]) : bytes32(0);
+    }
+
+    function _unanswered(uint256 jobId, uint8 draw, Job memory job) private view returns (Seat storage seat_) {
+        Committee storage committee_ = _committees[jobId];
+        if (draw != committee_.draw || block.timestamp >= committee_.deadline || job.endedAt != 0) {
+            revert AcceptanceClosed(jobId, draw);
+        }
+        seat_ = _seatOf(jobId, msg.sender);
+        if (seat_.weight == 0) revert NotDrawn(jobId, msg.sender);
+        if (seat_.acceptedAt != 0 || seat_.declined) revert AlreadyResponded(jobId, msg.sender);
+    }
+
+    function _seatOf(uint256 jobId, address validator) private view returns (Seat storage) {
+        return _seats[jobId][_committees[jobId].draw][validator];
+    }
+}

@@ -1,0 +1,346 @@
+// SPDX-License-Identifier: MIT
+pragma solidity 0.8.28;
+
+import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC20Burnable.sol";
+import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
+import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
+import {Committees} from "./Committees.sol";
+import {IRegistry} from "./interfaces/IRegistry.sol";
+import {Job, JobEscrow, Kind, State} from "./JobEscrow.sol";
+import {Result, Vote, Voter, Voting} from "./Voting.sol";
+
+enum Stage {
+    Idle,
+    Voting,
+    Appealable
+}
+
+/// @notice The jury's answer to an appeal. Only Faulted slashes the committee.
+enum Review {
+    None,
+    Undecided,
+    Upheld,
+    Replaced,
+    Faulted
+}
+
+/// @notice A job's latest round.
+/// @param number Counts from one, failed rounds included.
+/// @param closing Whether it opened after the end of work.
+/// @param escalated Whether the jury has replaced the committee for the rest of the job.
+/// @param attempt Zero in the committee's vote; counts the jury's votes since its failure or the appeal.
+/// @param appealEnd The deadline for appeals; zero unless a committee's result is pending.
+/// @param juryFee The challenger's payment, while this contract holds it.
+struct Round {
+    uint32 number;
+    Stage stage;
+    Review review;
+    bool closing;
+    bool escalated;
+    uint8 attempt;
+    uint40 openedAt;
+    uint40 appealEnd;
+    uint64 voteId;
+    uint64 committeeVoteId;
+    address challenger;
+    uint96 juryFee;
+}
+
+/// @title The life cycle of jobs: rounds, appeals, fees and slashing
+/// @notice Implements docs/protocol.md. Between transactions it holds only the fees of open appeals.
+contract Settlements {
+    using SafeERC20 for ERC20Burnable;
+
+    /// @notice An appeal costs this multiple of the job's validator fee.
+    uint96 public constant APPEAL_FEE_MULTIPLE = 2;
+    uint256 public constant MISSED_VOTE_PERCENT = 5;
+    uint8 private constant JURY_ATTEMPTS = 2;
+    uint8 private constant CLOSING_ATTEMPTS = 5;
+
+    ERC20Burnable public immutable token;
+    JobEscrow public immutable escrow;
+    Committees public immutable committees;
+    Voting public immutable voting;
+    IRegistry public immutable submissions;
+    IRegistry public immutable training;
+
+    mapping(uint256 => Round) private _rounds;
+
+    /// @notice The round judges the events that precede this one.
+    event RoundOpened(uint256 indexed jobId, uint32 indexed round, bool closing, address opener, uint256 fee);
+    event ResultProposed(uint256 indexed jobId, uint32 indexed round, uint64 voteId, Result result, uint40 appealEnd);
+    event Appealed(uint256 indexed jobId, uint32 indexed round, address indexed challenger, uint256 fee);
+    event AppealDecided(uint256 indexed jobId, uint32 indexed round, uint64 voteId, Review review);
+    /// @notice The result is final. It is shown as applied: without penalties if its review is Undecided.
+    event RoundSettled(uint256 indexed jobId, uint32 indexed round, uint64 voteId, Result result, Review review);
+    event RoundFailed(uint256 indexed jobId, uint32 indexed round);
+    /// @notice A validator's fee or a challenger's reward was paid, or burned if `account` is zero.
+    event FeePaid(uint256 indexed jobId, address indexed account, uint256 amount);
+
+    error NothingDue(uint256 jobId);
+    error CannotOpenRound(uint256 jobId, uint32 round);
+    error NotAppealable(uint256 jobId, uint32 round);
+    error NotSponsor(uint256 jobId, address caller);
+    error NotCancellable(uint256 jobId);
+
+    constructor(
+        ERC20Burnable token_,
+        JobEscrow escrow_,
+        Committees committees_,
+        Voting voting_,
+        IRegistry submissions_,
+        IRegistry training_
+    ) {
+        (token, escrow, committees, voting) = (token_, escrow_, committees_, voting_);
+        (submissions, training) = (submissions_, training_);
+    }
+
+    /// @notice Make every transition that is due. Anyone may call this; after the job's expiry, one call ends it.
+    function advance(uint256 jobId) external {
+        if (!isDue(jobId)) revert NothingDue(jobId);
+        Job memory job = escrow.job(jobId);
+        if (job.state == State.Forming) {
+            if (block.timestamp >= job.formBy || !committees.advance(jobId)) _end(jobId, State.Refunded);
+            return;
+        }
+        Round storage round_ = _rounds[jobId];
+        if (round_.stage == Stage.Voting && voting.isOver(round_.voteId)) _tally(jobId, job);
+        if (round_.stage == Stage.Appealable && block.timestamp >= round_.appealEnd) {
+            _finalize(jobId, job, round_.committeeVoteId);
+        }
+        if (block.timestamp < job.workEnd || escrow.job(jobId).endedAt != 0) return;
+        if (!job.hasWork) _endUnused(jobId, job);
+        else if (block.timestamp >= job.expiry || (round_.stage == Stage.Idle && round_.closing)) _abandon(jobId, job);
+        else if (round_.stage == Stage.Idle) _openRound(jobId, job, 0);
+    }
+
+    /// @notice Open interim round `number` of a training job. Non-members burn the minimum opening fee.
+    function openRound(uint256 jobId, uint32 number) external {
+        (Job memory job, Round storage round_) = (escrow.job(jobId), _rounds[jobId]);
+        bool running = job.kind == Kind.Training && job.state == State.Active && block.timestamp < job.workEnd;
+        bool ready = round_.stage == Stage.Idle && block.timestamp >= round_.openedAt + job.appealSeconds;
+        if (!running || !ready || !job.hasWork || number != round_.number + 1) revert CannotOpenRound(jobId, number);
+        uint256 fee = committees.weightOf(jobId, msg.sender) == 0 ? escrow.limits().minOpeningFee : 0;
+        if (fee != 0) token.burnFrom(msg.sender, fee);
+        _openRound(jobId, job, fee);
+    }
+
+    /// @notice Have the jury repeat round `number`; needs an allowance of `appealFee`.
+    function appeal(uint256 jobId, uint32 number) external {
+        Round storage round_ = _rounds[jobId];
+        if (round_.stage != Stage.Appealable || number != round_.number || block.timestamp >= round_.appealEnd) {
+            revert NotAppealable(jobId, number);
+        }
+        (round_.challenger, round_.juryFee) = (msg.sender, appealFee(jobId));
+        emit Appealed(jobId, number, msg.sender, round_.juryFee);
+        token.safeTransferFrom(msg.sender, address(this), round_.juryFee);
+        _openVote(jobId, escrow.job(jobId), 1);
+    }
+
+    /// @notice Cancel a job as its sponsor: at once if it has no work, and otherwise after that work is settled.
+    function cancel(uint256 jobId) external {
+        Job memory job = escrow.job(jobId);
+        if (msg.sender != job.sponsor) revert NotSponsor(jobId, msg.sender);
+        if (job.endedAt != 0 || job.cancelledAt != 0) revert NotCancellable(jobId);
+        escrow.giveNotice(jobId);
+        if (!job.hasWork) _endUnused(jobId, job);
+    }
+
+    /// @notice Whether `advance` has anything to do.
+    function isDue(uint256 jobId) public view returns (bool) {
+        (Job memory job, Round storage round_) = (escrow.job(jobId), _rounds[jobId]);
+        if (job.state == State.Forming) return block.timestamp >= job.formBy || committees.isDue(jobId);
+        if (job.state != State.Active) return false;
+        if (block.timestamp >= job.expiry) return true;
+        if (round_.stage == Stage.Voting) return voting.isOver(round_.voteId);
+        return block.timestamp >= (round_.stage == Stage.Idle ? job.workEnd : round_.appealEnd);
+    }
+
+    function appealFee(uint256 jobId) public view returns (uint96) {
+        return APPEAL_FEE_MULTIPLE * escrow.job(jobId).validatorFee;
+    }
+
+    function round(uint256 jobId) external view returns (Round memory) {
+        return _rounds[jobId];
+    }
+
+    function _openRound(uint256 jobId, Job memory job, uint256 fee) private {
+        Round storage round_ = _rounds[jobId];
+        round_.number += 1;
+        (round_.openedAt, round_.closing) = (uint40(block.timestamp), block.timestamp >= job.workEnd);
+        round_.review = Review.None;
+        emit RoundOpened(jobId, round_.number, round_.closing, msg.sender, fee);
+        _openVote(jobId, job, round_.escalated ? 1 : 0);
+        round_.committeeVoteId = round_.escalated ? 0 : round_.voteId;
+    }
+
+    function _openVote(uint256 jobId, Job memory job, uint8 attempt) private {
+        Round storage round_ = _rounds[jobId];
+        bytes32 contested = round_.appealEnd == 0 ? bytes32(0) : voting.vote(round_.committeeVoteId).winner;
+        (round_.stage, round_.attempt) = (Stage.Voting, attempt);
+        round_.voteId = voting.open(jobId, round_.number, _window(job, attempt), attempt, contested);
+    }
+
+    function _tally(uint256 jobId, Job memory job) private {
+        Round storage round_ = _rounds[jobId];
+        (Vote memory vote, Result memory result) = (voting.vote(round_.voteId), voting.result(round_.voteId));
+        bool decided = vote.winner != 0 && escrow.covers(jobId, result.total, result.compensation);
+        if (decided && round_.attempt == 0) {
+            (round_.stage, round_.appealEnd) = (Stage.Appealable, uint40(block.timestamp) + job.appealSeconds);
+            emit ResultProposed(jobId, round_.number, round_.voteId, result, round_.appealEnd);
+            return;
+        }
+        if (vote.contested != 0) {
+            if (vote.faulted >= vote.quorum) _review(jobId, Review.Faulted);
+            else if (decided) _review(jobId, vote.winner == vote.contested ? Review.Upheld : Review.Replaced);
+        }
+        bool pending = round_.appealEnd != 0;
+        if (!decided && _canRetry(round_, job)) return _openVote(jobId, job, round_.attempt + 1);
+        uint256 juryFee = round_.juryFee;
+        round_.juryFee = 0;
+        _payBackers(jobId, round_.voteId, juryFee);
+        if (pending) {
+            if (!decided) _review(jobId, Review.Undecided);
+            round_.stage = Stage.Appealable;
+        } else if (decided) {
+            if (round_.review == Review.None) _slashAbsent(jobId);
+            _finalize(jobId, job, round_.voteId);
+        } else {
+            round_.stage = Stage.Idle;
+            emit RoundFailed(jobId, round_.number);
+        }
+    }
+
+    function _canRetry(Round storage round_, Job memory job) private view returns (bool) {
+        uint8 attempts = round_.closing && round_.appealEnd == 0 ? CLOSING_ATTEMPTS : JURY_ATTEMPTS;
+        return round_.attempt < attempts && block.timestamp + 3 * _window(job, round_.attempt + 1) <= job.expiry;
+    }
+
+    /// @dev Jurors never accepted the job's window, so repeated votes allow twice as long.
+    function _window(Job memory job, uint8 attempt) private pure returns (uint32) {
+        return attempt > 1 ? 2 * job.window : job.window;
+    }
+
+    function _review(uint256 jobId, Review review) private {
+        Round storage round_ = _rounds[jobId];
+        emit AppealDecided(jobId, round_.number, round_.voteId, review);
+        // An undecided appeal does not undo an earlier one that upheld the result.
+        if (review > round_.review) round_.review = review;
+        if (review >= Review.Replaced) (round_.appealEnd, round_.escalated) = (0, true);
+        if (review != Review.Faulted) return;
+        (address[] memory backers,) = voting.backers(round_.committeeVoteId);
+        uint256 slashed = 0;
+        for (uint256 i = 0; i < backers.length; ++i) {
+            slashed += committees.slash(jobId, backers[i], 100);
+        }
+        // The backers may be the challenger, so most of their stake is burned.
+        uint256 reward = Math.min(slashed / 2, 2 * uint256(round_.juryFee));
+        _pay(jobId, round_.challenger, reward);
+        _pay(jobId, address(0), slashed - reward);
+    }
+
+    /// @dev The jury's result shows that the committee's duty could be met.
+    function _slashAbsent(uint256 jobId) private {
+        uint64 voteId = _rounds[jobId].committeeVoteId;
+        if (voteId == 0) return;
+        address[] memory members = committees.members(jobId);
+        uint256 slashed = 0;
+        for (uint256 i = 0; i < members.length; ++i) {
+            if (voting.missed(voteId, members[i])) slashed += committees.slash(jobId, members[i], MISSED_VOTE_PERCENT);
+        }
+        if (slashed != 0) _rounds[jobId].escalated = true;
+        _pay(jobId, address(0), slashed);
+    }
+
+    function _finalize(uint256 jobId, Job memory job, uint64 voteId) private {
+        (Round storage round_, Result memory result) = (_rounds[jobId], voting.result(voteId));
+        (round_.stage, round_.appealEnd) = (Stage.Idle, 0);
+        if (round_.closing) result.last = true;
+        if (round_.review == Review.Undecided) delete result.penalties;
+        emit RoundSettled(jobId, round_.number, voteId, result, round_.review);
+        escrow.publish(jobId, result.root, result.total, result.compensation);
+        (job.kind == Kind.Campaign ? submissions : training).applyResult(jobId, result, round_.openedAt);
+        uint96 spent = escrow.ledger(jobId).feeSpent;
+        uint96 fee = result.last ? job.validatorFee - spent : (job.validatorFee / 2 - spent) / 4;
+        escrow.spendFee(jobId, fee);
+        if (round_.review >= Review.Replaced) _pay(jobId, round_.challenger, fee);
+        else if (round_.committeeVoteId == 0 || round_.committeeVoteId == voteId) _payBackers(jobId, voteId, fee);
+        else _payAfterFallback(jobId, fee);
+        if (result.last) _end(jobId, State.Settled);
+    }
+
+    /// @dev Ends a job without work, paying the committee for the time that its stake was allocated.
+    function _endUnused(uint256 jobId, Job memory job) private {
+        uint256 elapsed = job.state == State.Active ? Math.min(block.timestamp - job.startedAt, job.duration) : 0;
+        address[] memory members = committees.members(jobId);
+        uint256[] memory weights = new uint256[](members.length);
+        for (uint256 i = 0; i < members.length; ++i) {
+            weights[i] = committees.weightOf(jobId, members[i]);
+        }
+        uint96 fee = uint96(job.validatorFee * elapsed / job.duration / 2);
+        escrow.spendFee(jobId, fee);
+        _split(jobId, members, weights, committees.committee(jobId).total, fee);
+        _end(jobId, State.Refunded);
+    }
+
+    /// @dev Ends a job without a last result. The fee is burned, so that neither side gains it by blocking.
+    function _abandon(uint256 jobId, Job memory job) private {
+        Round storage round_ = _rounds[jobId];
+        if (round_.stage != Stage.Idle) emit RoundFailed(jobId, round_.number);
+        uint256 juryFee = round_.juryFee;
+        (round_.stage, round_.appealEnd, round_.juryFee) = (Stage.Idle, 0, 0);
+        _pay(jobId, round_.challenger, juryFee);
+        uint96 fee = job.validatorFee - escrow.ledger(jobId).feeSpent;
+        escrow.spendFee(jobId, fee);
+        _pay(jobId, address(0), fee);
+        _end(jobId, State.Refunded);
+    }
+
+    function _end(uint256 jobId, State state) private {
+        committees.release(jobId);
+        escrow.end(jobId, state);
+    }
+
+    /// @dev Members that had voted for the jury's result keep their shares; those of the other members pay the jury.
+    function _payAfterFallback(uint256 jobId, uint256 amount) private {
+        Round storage round_ = _rounds[jobId];
+        (bytes32 winner, uint256 total) = (voting.vote(round_.voteId).winner, committees.committee(jobId).total);
+        address[] memory members = committees.members(jobId);
+        (uint256 rest, uint256 juryFee) = (amount, 0);
+        for (uint256 i = 0; i < members.length; ++i) {
+            uint256 share = amount * committees.weightOf(jobId, members[i]) / total;
+            Voter memory voter = voting.voter(round_.committeeVoteId, members[i]);
+            rest -= share;
+            if (voter.revealed && voter.content == winner) _pay(jobId, members[i], share);
+            else juryFee += share;
+        }
+        _payBackers(jobId, round_.voteId, juryFee);
+        _pay(jobId, address(0), rest);
+    }
+
+    function _payBackers(uint256 jobId, uint64 voteId, uint256 amount) private {
+        if (amount == 0) return;
+        (address[] memory accounts, uint256[] memory weights) = voting.backers(voteId);
+        _split(jobId, accounts, weights, voting.vote(voteId).total, amount);
+    }
+
+    /// @dev Burns the shares of everyone else, so that nobody gains by excluding a voter.
+    function _split(uint256 jobId, address[] memory accounts, uint256[] memory weights, uint256 total, uint256 amount)
+        private
+    {
+        uint256 rest = amount;
+        for (uint256 i = 0; i < accounts.length; ++i) {
+            uint256 share = amount * weights[i] / total;
+            rest -= share;
+            _pay(jobId, accounts[i], share);
+        }
+        _pay(jobId, address(0), rest);
+    }
+
+    function _pay(uint256 jobId, address account, uint256 amount) private {
+        if (amount == 0) return;
+        emit FeePaid(jobId, account, amount);
+        if (account == address(0)) token.burn(amount);
+        else token.safeTransfer(account, amount);
+    }
+}

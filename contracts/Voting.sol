@@ -1,0 +1,264 @@
+// SPDX-License-Identifier: MIT
+pragma solidity 0.8.28;
+
+import {SignedMath} from "@openzeppelin/contracts/utils/math/SignedMath.sol";
+import {Bounds} from "./base/Bounds.sol";
+import {Controlled} from "./base/Controlled.sol";
+import {Committee, Committees} from "./Committees.sol";
+import {StakeManager} from "./StakeManager.sol";
+
+/// @notice The outcome of a round. Voters agree only if all fields are equal.
+/// @param total Cumulative rewards under `root`, in wei, of which `compensation` is paid from slashed stake.
+/// @param last Whether the job ends. Implied for a round that opened after the end of work.
+/// @param rollback Whether training must resume from the verified state.
+/// @param penalties For training, the addresses to slash. For a campaign, a bitmap of the unavailable submissions.
+/// @param evidenceCid The evidence document. A ballot without one is an abstention.
+struct Result {
+    bytes32 root;
+    uint96 total;
+    uint96 compensation;
+    bool last;
+    bool rollback;
+    uint256[] penalties;
+    string evidenceCid;
+}
+
+/// @param witness A value that only recomputation yields. It affects fees only.
+/// @param fault In an appeal, whether the contested result is proven false on its own inputs.
+struct Ballot {
+    Result result;
+    int64 witness;
+    bool fault;
+}
+
+/// @notice A vote. Each phase begins when the previous one ends; the counts are sums of weights.
+/// @param snapshot The time at which a jury's weights are read; zero for a committee.
+/// @param fullWindows Whether phases keep their length after a quorum has acted.
+/// @param shortened Whether the commit phase was cut short for voters that had not acted.
+/// @param contested The hash of the result under appeal, if any.
+/// @param winner The hash of the result with a quorum, if any.
+struct Vote {
+    uint64 jobId;
+    uint32 window;
+    uint40 openedAt;
+    uint40 reportEnd;
+    uint40 commitEnd;
+    uint40 revealEnd;
+    uint40 snapshot;
+    bool fullWindows;
+    bool shortened;
+    uint96 total;
+    uint96 quorum;
+    uint96 reported;
+    uint96 committed;
+    uint96 revealed;
+    uint96 faulted;
+    bytes32 contested;
+    bytes32 winner;
+}
+
+/// @param content The commitment; after the reveal, the result's hash, or zero for an abstention.
+struct Voter {
+    uint96 weight;
+    bool reported;
+    bool committed;
+    bool revealed;
+    int64 witness;
+    bytes32 content;
+}
+
+/// @title Availability reports and commit-reveal ballots, for committees and juries alike
+/// @notice Holds no funds. `Settlements` opens votes and acts on their outcome.
+contract Voting is Controlled {
+    uint256 public constant MAX_REPORT_BYTES = 32_768;
+    uint256 public constant MAX_PENALTIES = 64;
+    /// @notice Two witnesses agree if they differ by at most this.
+    uint256 public constant WITNESS_TOLERANCE = 1000;
+
+    StakeManager public immutable stakes;
+    Committees public immutable committees;
+    /// @notice Once a quorum has acted, a phase lasts for its elapsed time plus this, at most.
+    uint40 public immutable graceSeconds;
+
+    /// @notice The ID of the latest vote; IDs start at one.
+    uint64 public voteCount;
+    mapping(uint256 => Vote) private _votes;
+    mapping(uint256 => mapping(address => Voter)) private _voters;
+    mapping(uint256 voteId => mapping(bytes32 result => address[])) private _backers;
+    mapping(uint256 voteId => mapping(bytes32 result => uint256)) private _support;
+    mapping(bytes32 => Result) private _results;
+
+    event VoteOpened(uint256 indexed jobId, uint256 indexed voteId, uint32 round, Vote vote);
+    event VoteRescheduled(uint256 indexed voteId, uint40 reportEnd, uint40 commitEnd, uint40 revealEnd);
+    /// @param holdings Which inputs the voter holds, in the encoding of the job's kind. Empty if it could not check.
+    event Reported(uint256 indexed voteId, address indexed validator, uint96 weight, bytes holdings);
+    event BallotCommitted(uint256 indexed voteId, address indexed validator, bytes32 commitment);
+    event BallotRevealed(uint256 indexed voteId, address indexed validator, uint96 weight, Ballot ballot);
+
+    error NotVoter(uint256 voteId, address validator);
+    error OutsidePhase(uint256 voteId, uint40 start, uint40 end);
+    error AlreadyVoted(uint256 voteId, address validator);
+    error BallotMismatch(uint256 voteId, address validator);
+
+    constructor(StakeManager stakes_, Committees committees_, uint40 graceSeconds_, address admin) Controlled(admin) {
+        (stakes, committees, graceSeconds) = (stakes_, committees_, graceSeconds_);
+    }
+
+    /// @param attempt Zero for the committee; counts from one for the jury.
+    function open(uint256 jobId, uint32 round, uint32 window, uint8 attempt, bytes32 contested)
+        external
+        onlyRole(CONTROLLER_ROLE)
+        returns (uint64 voteId)
+    {
+        voteId = ++voteCount;
+        Vote storage vote_ = _votes[voteId];
+        (vote_.jobId, vote_.window, vote_.contested) = (uint64(jobId), window, contested);
+        (vote_.openedAt, vote_.fullWindows) = (uint40(block.timestamp), attempt > 1);
+        vote_.reportEnd = vote_.openedAt + window;
+        vote_.commitEnd = vote_.reportEnd + window;
+        vote_.revealEnd = vote_.commitEnd + window;
+        if (attempt == 0) {
+            Committee memory committee = committees.committee(jobId);
+            (vote_.total, vote_.quorum) = (committee.total, committee.quorum);
+        } else {
+            vote_.snapshot = vote_.openedAt - 1;
+            (,, uint256 total) = stakes.validatorsAt(vote_.snapshot);
+            (vote_.total, vote_.quorum) = (uint96(total), uint96(total / 2 + 1));
+        }
+        emit VoteOpened(jobId, voteId, round, vote_);
+    }
+
+    /// @notice Report which inputs the caller holds and will serve. The chain only orders and timestamps reports.
+    function report(uint256 voteId, bytes calldata holdings) external {
+        Vote storage vote_ = _votes[voteId];
+        Voter storage voter_ = _enter(voteId, vote_.openedAt, vote_.reportEnd);
+        if (voter_.reported) revert AlreadyVoted(voteId, msg.sender);
+        Bounds.check("report length", holdings.length, 0, MAX_REPORT_BYTES);
+        voter_.reported = true;
+        vote_.reported += voter_.weight;
+        emit Reported(voteId, msg.sender, voter_.weight, holdings);
+        uint40 end = _phaseEnd(vote_, vote_.openedAt, vote_.reported == _eligible(vote_), vote_.reported);
+        if (end < vote_.reportEnd) _reschedule(voteId, end, end + vote_.window, end + 2 * vote_.window);
+    }
+
+    function commit(uint256 voteId, bytes32 commitment) external {
+        Vote storage vote_ = _votes[voteId];
+        Voter storage voter_ = _enter(voteId, vote_.reportEnd, vote_.commitEnd);
+        if (voter_.committed) revert AlreadyVoted(voteId, msg.sender);
+        (voter_.committed, voter_.content) = (true, commitment);
+        vote_.committed += voter_.weight;
+        emit BallotCommitted(voteId, msg.sender, commitment);
+        uint40 end = _phaseEnd(vote_, vote_.reportEnd, vote_.committed == _eligible(vote_), vote_.committed);
+        if (end >= vote_.commitEnd) return;
+        vote_.shortened = true;
+        _reschedule(voteId, vote_.reportEnd, end, end + vote_.window);
+    }
+
+    function reveal(uint256 voteId, Ballot calldata ballot, bytes32 salt) external {
+        Vote storage vote_ = _votes[voteId];
+        Voter storage voter_ = _enter(voteId, vote_.commitEnd, vote_.revealEnd);
+        if (voter_.revealed) revert AlreadyVoted(voteId, msg.sender);
+        if (commitmentOf(voteId, msg.sender, ballot, salt) != voter_.content) revert BallotMismatch(voteId, msg.sender);
+        bytes32 hash = bytes(ballot.result.evidenceCid).length == 0 ? bytes32(0) : _back(voteId, ballot.result);
+        (voter_.revealed, voter_.witness, voter_.content) = (true, ballot.witness, hash);
+        vote_.revealed += voter_.weight;
+        if (ballot.fault && hash != vote_.contested) vote_.faulted += voter_.weight;
+        emit BallotRevealed(voteId, msg.sender, voter_.weight, ballot);
+        uint40 end = _phaseEnd(vote_, vote_.commitEnd, vote_.revealed == vote_.committed, _support[voteId][hash]);
+        if (end < vote_.revealEnd) _reschedule(voteId, vote_.reportEnd, vote_.commitEnd, end);
+    }
+
+    /// @notice The commitment to a ballot. It names the voter, so that a copy cannot be revealed.
+    /// @dev Compute it locally: calling this before the reveal would disclose the ballot to the RPC provider.
+    function commitmentOf(uint256 voteId, address validator, Ballot calldata ballot, bytes32 salt)
+        public
+        view
+        returns (bytes32)
+    {
+        return keccak256(abi.encode(block.chainid, address(this), voteId, validator, ballot, salt));
+    }
+
+    function weightOf(uint256 voteId, address validator) public view returns (uint96) {
+        Vote storage vote_ = _votes[voteId];
+        if (vote_.snapshot == 0) return committees.weightOf(vote_.jobId, validator);
+        return stakes.weightAt(validator, vote_.snapshot);
+    }
+
+    function isOver(uint256 voteId) external view returns (bool) {
+        return block.timestamp >= _votes[voteId].revealEnd;
+    }
+
+    /// @notice The backers of the winning result, and their weights for fees: zero if a quorum has another witness.
+    function backers(uint256 voteId) external view returns (address[] memory accounts, uint256[] memory weights) {
+        accounts = _backers[voteId][_votes[voteId].winner];
+        weights = new uint256[](accounts.length);
+        Voter[] memory voters = new Voter[](accounts.length);
+        for (uint256 i = 0; i < accounts.length; ++i) {
+            voters[i] = _voters[voteId][accounts[i]];
+        }
+        for (uint256 i = 0; i < accounts.length; ++i) {
+            if (_disagreeing(voters, voters[i].witness) < _votes[voteId].quorum) weights[i] = voters[i].weight;
+        }
+    }
+
+    /// @notice Whether a committee member had the full time to vote and revealed nothing.
+    function missed(uint256 voteId, address validator) external view returns (bool) {
+        (Vote storage vote_, Voter storage voter_) = (_votes[voteId], _voters[voteId][validator]);
+        if (voter_.committed) return !voter_.revealed && vote_.winner == 0;
+        return !vote_.shortened && committees.seat(vote_.jobId, validator).acceptedAt < vote_.openedAt;
+    }
+
+    function vote(uint256 voteId) external view returns (Vote memory) {
+        return _votes[voteId];
+    }
+
+    function voter(uint256 voteId, address validator) external view returns (Voter memory) {
+        return _voters[voteId][validator];
+    }
+
+    /// @notice The winning result of a vote; empty if there is none.
+    function result(uint256 voteId) external view returns (Result memory) {
+        return _results[_votes[voteId].winner];
+    }
+
+    function _enter(uint256 voteId, uint40 start, uint40 end) private returns (Voter storage voter_) {
+        if (block.timestamp < start || block.timestamp >= end) revert OutsidePhase(voteId, start, end);
+        voter_ = _voters[voteId][msg.sender];
+        if (voter_.weight == 0) voter_.weight = weightOf(voteId, msg.sender);
+        if (voter_.weight == 0) revert NotVoter(voteId, msg.sender);
+    }
+
+    /// @dev The first backer stores the result, so that a reveal's gas does not jump when it completes the quorum.
+    function _back(uint256 voteId, Result calldata result_) private returns (bytes32 hash) {
+        Bounds.checkCid(result_.evidenceCid);
+        Bounds.check("penalties", result_.penalties.length, 0, MAX_PENALTIES);
+        hash = keccak256(abi.encode(result_));
+        if (bytes(_results[hash].evidenceCid).length == 0) _results[hash] = result_;
+        _backers[voteId][hash].push(msg.sender);
+        _support[voteId][hash] += _voters[voteId][msg.sender].weight;
+        if (_support[voteId][hash] >= _votes[voteId].quorum) _votes[voteId].winner = hash;
+    }
+
+    function _reschedule(uint256 voteId, uint40 reportEnd, uint40 commitEnd, uint40 revealEnd) private {
+        Vote storage vote_ = _votes[voteId];
+        (vote_.reportEnd, vote_.commitEnd, vote_.revealEnd) = (reportEnd, commitEnd, revealEnd);
+        emit VoteRescheduled(voteId, reportEnd, commitEnd, revealEnd);
+    }
+
+    /// @dev An upper bound on the end of a phase that began at `start`, in which the weight `acted` has acted.
+    function _phaseEnd(Vote storage vote_, uint40 start, bool complete, uint256 acted) private view returns (uint40) {
+        if (complete) return uint40(block.timestamp);
+        if (vote_.fullWindows || acted < vote_.quorum) return type(uint40).max;
+        return 2 * uint40(block.timestamp) - start + graceSeconds;
+    }
+
+    function _eligible(Vote storage vote_) private view returns (uint96) {
+        return vote_.snapshot == 0 ? committees.committee(vote_.jobId).accepted : vote_.total;
+    }
+
+    function _disagreeing(Voter[] memory voters, int256 witness) private pure returns (uint256 weight) {
+        for (uint256 i = 0; i < voters.length; ++i) {
+            if (SignedMath.abs(voters[i].witness - witness) > WITNESS_TOLERANCE) weight += voters[i].weight;
+        }
+    }
+}

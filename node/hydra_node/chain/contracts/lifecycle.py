@@ -1,0 +1,90 @@
+"""A job's state as recorded by events, and the permissionless call that advances it (docs/protocol.md)."""
+
+import asyncio
+from collections.abc import Callable
+from typing import TypeVar
+
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.structs import Job
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.store import EventStore
+from hydra_node.errors import HydraError
+
+POLL_SECONDS = 0.4
+ADVANCE_SECONDS = 10.0  # validators normally advance a job first, and pay the gas
+T = TypeVar("T")
+
+
+class UnknownJobError(HydraError):
+    """No campaign or training job has this ID."""
+
+
+class JobEndedError(HydraError):
+    """A job ended before the awaited event."""
+
+
+def opening(history: EventStore, job_id: int) -> Event:
+    """Return a job's `JobOpened` event. Raises UnknownJobError."""
+    return _latest(history, "JobOpened", job_id)
+
+
+def job_state(history: EventStore, job_id: int) -> Job:
+    """Return what `JobEscrow.job` would, without a request. Raises UnknownJobError."""
+    job: Job = _latest(history, "JobUpdated", job_id).args["job"]
+    return job
+
+
+def advance(client: ChainClient, job_id: int) -> bool:
+    """Make a job's due transitions, and return whether this call made any."""
+    if not client.settlements.is_due(job_id):
+        return False
+    try:
+        client.settlements.advance(job_id)
+    except RevertedError as error:
+        # Another caller was first, which can also invalidate the gas estimate.
+        if error.error_name != "NothingDue" and not error.transaction:
+            raise
+        return False
+    return True
+
+
+async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | None], what: str) -> T:
+    """Return the first truthy result of `probe`, advancing the job if the client has a wallet and nobody else does.
+
+    Raises:
+        JobEndedError: The job ended first. It always ends by its expiry, so there is no timeout.
+    """
+    clock = asyncio.get_running_loop().time
+    checked, was_due = clock(), False
+    while True:
+        await asyncio.to_thread(client.history.refresh)
+        job = job_state(client.history, job_id)
+        if found := probe(job):
+            return found
+        if job.ended_at:
+            raise JobEndedError(f"job {job_id} ended before {what}: {end_reason(client.history, job_id)}")
+        if client.sender is not None and clock() > checked + ADVANCE_SECONDS / 2:
+            if was_due:
+                await asyncio.to_thread(advance, client, job_id)
+            checked, was_due = clock(), await asyncio.to_thread(client.settlements.is_due, job_id)
+        await asyncio.sleep(POLL_SECONDS)
+
+
+def end_reason(history: EventStore, job_id: int) -> str:
+    """Explain why a job ended."""
+    job = job_state(history, job_id)
+    if job.cancelled_at:
+        return "its sponsor canceled it"
+    if not job.started_at:
+        reasons = sorted({repr(event.args["reason"]) for event in history.find("Declined", jobId=job_id)})
+        return "too few validators accepted it" + (f" ({'; '.join(reasons[:3])})" if reasons else "")
+    if any(event.args["result"].last for event in history.find("RoundSettled", jobId=job_id)):
+        return "it was settled"
+    return "the validators reached no result" if job.has_work else "nobody took part"
+
+
+def _latest(history: EventStore, name: str, job_id: int) -> Event:
+    if not (events := history.find(name, jobId=job_id)):
+        raise UnknownJobError(f"there is no campaign or job {job_id}", remedy="see: hydra-node job list")
+    return events[-1]

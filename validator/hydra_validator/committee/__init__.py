@@ -1,0 +1,1 @@
+"""The committee protocol: acceptance, votes and appeals, for every kind of job."""

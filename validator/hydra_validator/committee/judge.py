@@ -1,0 +1,132 @@
+"""The interface between the committee protocol and the code that scores a campaign or audits a training job."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from enum import Enum
+from typing import TypeVar
+
+from hydra_node.campaigns.keys import KeyExchange
+from hydra_node.chain.bindings.structs import Ballot, Result
+from hydra_node.chain.events.logs import Event
+from hydra_node.errors import HydraError
+from hydra_node.host import Host
+from hydra_validator.rewards import split
+from hydra_validator.watch import Report, Watch
+
+MAX_REPORT_BYTES = 32_768
+WITNESS_TOLERANCE = 1000
+H = TypeVar("H")
+
+
+class UnsuitableJobError(HydraError):
+    """This validator cannot judge the job, and retrying would not help. The message is published on chain."""
+
+
+class Check(Enum):
+    """An independent opinion of a proposed result."""
+
+    HOLDS = "holds"
+    FALSE = "is false"
+    WITHHELD = "rests on inputs that its backers do not serve"
+    CENSORED = "omits available work that is worth more than an appeal"
+    UNKNOWN = "could not be checked"
+
+
+@dataclass(frozen=True, slots=True)
+class Inputs:
+    """The availability reports of a vote, which determine the inputs of its result.
+
+    Attributes:
+        opened: The `RoundOpened` event. Only earlier events count.
+        reports: The weight and untrusted holdings of each voter that could check.
+    """
+
+    opened: Event
+    vote_id: int
+    quorum: int
+    reports: tuple[tuple[int, bytes], ...]
+
+    def exclusion(self, decode: Callable[[bytes], H | None]) -> Callable[[Callable[[H], bool]], bool]:
+        """Return `excluded(lacks)`: whether a quorum lacks an input. `decode` returns None for a malformed report."""
+        decoded = [(weight, held) for weight, data in self.reports if (held := decode(data)) is not None]
+        return lambda lacks: sum(weight for weight, held in decoded if lacks(held)) >= self.quorum
+
+
+@dataclass(frozen=True, slots=True)
+class Proposal:
+    """A winning result, its inputs, and the lowercase address of its challenger, if any."""
+
+    inputs: Inputs
+    result: Result
+    challenger: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Services:
+    """What the judges of one validator share. `device` is a torch device and `cluster` a Ray address."""
+
+    watch: Watch
+    host: Host
+    keys: KeyExchange
+    report: Report
+    device: str = "cpu"
+    cluster: str = ""
+
+
+class Judge(ABC):
+    """Computes the results of one job, without sending transactions.
+
+    Any method may be the first one called, may be canceled at a deadline, and is retried after an exception other than
+    UnsuitableJobError. So a judge that cannot check raises. Only `run` and `prefetch` overlap with other calls.
+    Deadlines are in chain time.
+    """
+
+    def __init__(self, services: Services, job_id: int) -> None:
+        self.services = services
+        self.job_id = job_id
+
+    @abstractmethod
+    async def run(self) -> None:
+        """Own background transfers and delete expired evidence. Runs for every job, until it has ended and is pruned."""
+
+    @abstractmethod
+    async def assess(self) -> float:
+        """Fetch, pin and try the job's inputs, and return the total seconds of computation to expect.
+
+        Raises:
+            UnsuitableJobError: The job is invalid, or the most work that it admits exceeds its window or this machine.
+        """
+
+    @abstractmethod
+    async def prefetch(self) -> None:
+        """Fetch inputs as soon as they appear, until canceled. Runs on committee members only."""
+
+    async def wants_round(self) -> bool:
+        """Return whether an interim round would settle anything new. Polled while no round is open."""
+        return False
+
+    @abstractmethod
+    async def holdings(self, opened: Event, deadline: int) -> bytes:
+        """Fetch and pin a round's inputs, and encode which are held, in 1 to MAX_REPORT_BYTES bytes, by `deadline`."""
+
+    @abstractmethod
+    async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+        """Fetch the included inputs, compute the result from them alone, and store its evidence document.
+
+        For equal included inputs, every validator and every vote of the round yields an identical result.
+        """
+
+    @abstractmethod
+    async def check(self, proposal: Proposal, deadline: int) -> Check:
+        """Recompute a result from its own inputs, by `deadline`."""
+
+
+def reimburse(rewards: Mapping[str, int], before: Mapping[str, int], challenger: str, fee: int) -> dict[str, int]:
+    """Move up to `fee` wei to the challenger, from the rewards that its appeal raised above `before`."""
+    accounts = sorted(rewards)
+    gains = [max(0, rewards[account] - before.get(account, 0)) for account in accounts]
+    if not (amount := min(fee, sum(gains))):
+        return dict(rewards)
+    after = {account: rewards[account] - cut for account, cut in zip(accounts, split(amount, gains), strict=True)}
+    return after | {challenger: after.get(challenger, 0) + amount}
