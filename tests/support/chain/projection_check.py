@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import project_events
-from hydra_node.chain.enums import RoundState
-from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.contracts.projection import Projection, Round, Stake, project_events
 
 
 def assert_projection_matches_contracts(client: ChainClient) -> None:
@@ -15,37 +11,32 @@ def assert_projection_matches_contracts(client: ChainClient) -> None:
     client.history.refresh()
     held = project_events(client.history.all())
     assert held.jobs == {number: client.escrow.job(number) for number in range(1, client.escrow.job_count() + 1)}
-    assert held.campaigns == {number: client.submissions.campaign(number) for number in held.campaigns}
     assert held.trainings == {number: client.training.terms(number) for number in held.trainings}
-    listed = [each for number in held.campaigns for each in client.submissions.submissions_of(number)]
-    assert held.submissions == {number: client.submissions.submission(number) for number in listed}
-    assert_rounds(client)
+    for number, campaign in held.campaigns.items():
+        assert campaign.terms == client.submissions.terms(number)
+        assert (campaign.commit_end, campaign.reveal_end) == tuple(client.submissions.deadlines(number))
+    assert len(held.submissions) == sum(client.submissions.submission_count(number) for number in held.campaigns)
+    for number, known in held.submissions.items():
+        actual = client.submissions.submission(number)
+        assert (known.contributor, known.state) == (actual.contributor, actual.state)
+        assert (known.bond_returned is None) == (actual.payer == known.payer)
     for (role, operator), stake in held.stakes.items():
-        assert stake.active == client.stakes.stake_of(role, operator)
-        assert (stake.thawing, stake.ready_at) == client.stakes.thawing_of(role, operator)
-        assert stake.locked_until == client.stakes.locked_until(role, operator)
-    for role in {role for role, _operator in held.stakes}:
-        total = sum(stake.active for (its, _operator), stake in held.stakes.items() if its == role)
-        assert total == client.stakes.total_staked(role)
+        account = client.stakes.account_of(role, operator)
+        assert stake == Stake(account.active, account.allocated, account.thawing, account.ready_at)
+    for (job, owner), amount in held.claimed.items():
+        assert client.escrow.claimed(job, owner) == amount
+    _assert_rounds(client, held)
+
+
+def _assert_rounds(client: ChainClient, held: Projection) -> None:
     for number in held.jobs:
-        root, total, active_at = client.rewards.current(number)
-        if number in held.rewards:
-            known = held.rewards[number]
-            assert (known.root, known.total, known.active_at) == (root, total, active_at)
-        assert client.rewards.claimed_total(number) == sum(
-            amount for (job, _account), amount in held.claimed.items() if job == number
+        actual, ledger, result = (
+            client.settlements.round(number),
+            client.escrow.ledger(number),
+            held.rewards.get(number),
         )
-    for (job, account), amount in held.claimed.items():
-        assert client.rewards.claimed(job, account) == amount
-
-
-def assert_rounds(client: ChainClient) -> None:
-    """Compare rounds, allowing for the view also reflecting the commit deadline."""
-    held = project_events(client.history.all())
-    now = chain_time(client.rpc)
-    assert len(held.rounds) == client.quality.round_count()
-    for number, known in held.rounds.items():
-        closed = known.state is RoundState.COMMIT and now >= known.commit_end
-        expected = replace(known, state=RoundState.REVEAL) if closed else known
-        assert client.quality.round(number) == expected
-        assert tuple(client.quality.committee(number)) == held.committees[number]
+        assert held.rounds.get(number, Round()) == Round(actual.number, actual.stage, actual.vote_id, actual.appeal_end)
+        assert held.committees.get(number, ()) == tuple(client.committees.members(number))
+        assert (ledger.root, ledger.total) == ((result.root, result.total) if result else (bytes(32), 0))
+    for number, vote in held.votes.items():
+        assert vote.reveal_end == client.voting.vote(number).reveal_end

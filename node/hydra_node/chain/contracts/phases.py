@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hydra_node.chain.contracts.projection import NEVER, Projection, project_events
-from hydra_node.chain.enums import Kind, Role, RoundState, State
+from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.contracts.projection import Projection, project_events
+from hydra_node.chain.enums import Kind, Stage, State
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 
@@ -31,52 +32,48 @@ def display_name(kind: Kind, number: int) -> str:
 
 
 def current_phase(client: ChainClient, number: int) -> Phase:
-    """Return a job's phase at the latest block. Blocking."""
+    """Return a job's phase at the latest block. Blocking. Raises UnknownJobError."""
     client.history.refresh()
+    opening(client.history, number)
     return phase_of(client.history, project_events(client.history.all()), chain_time(client.rpc), number)
 
 
 def phase_of(history: EventStore, projection: Projection, now: int, number: int) -> Phase:
     """Return a job's phase at chain time `now`, given `history` and its projection."""
-    job = projection.jobs.get(number)
-    if job is None:
-        return Phase("being prepared")
-    if job.state == State.SETTLED:
-        return Phase("settled")
-    if job.state == State.REFUNDED:
-        return Phase("ended without a result")
-    if job.state == State.CHALLENGE:
-        active = projection.rewards[number].active_at if number in projection.rewards else 0
-        return Phase("disputed") if active == NEVER else Phase("done; can be disputed", active or None)
-    return (
-        _campaign(history, projection, now, number)
-        if job.kind == Kind.CAMPAIGN
-        else _training(history, projection, number)
-    )
+    job = projection.jobs[number]
+    if job.ended_at:
+        unsettled = "canceled" if job.cancelled_at else "ended without a result"
+        return Phase("settled" if job.state == State.SETTLED else unsettled)
+    if job.state == State.FORMING:
+        return Phase("waiting for validators to accept", job.form_by)
+    if now < job.work_end and (working := _work_phase(history, projection, now, number)):
+        return working
+    if not job.has_work:
+        return Phase("ended without submissions" if job.kind == Kind.CAMPAIGN else "ended without trainers")
+    return _round_phase(projection, number)
 
 
-def _training(history: EventStore, projection: Projection, number: int) -> Phase:
-    terms = projection.trainings.get(number)
-    if terms is None:
-        return Phase("being prepared")
-    if not history.find("TrainerJoined", jobId=number):
+def _work_phase(history: EventStore, projection: Projection, now: int, number: int) -> Phase | None:
+    job = projection.jobs[number]
+    if job.kind == Kind.CAMPAIGN:
+        commit_end = projection.campaigns[number].commit_end
+        if now < commit_end:
+            return Phase("canceled; waiting for reveals" if job.cancelled_at else "accepting data", commit_end)
+        return Phase("data is being revealed", job.work_end)
+    if not job.has_work:
         return Phase("waiting for trainers")
-    if not history.find("RecordPosted", jobId=number, lastStep=terms.steps - 1):
-        return Phase("training")
-    staked = any(stake.active for (role, _), stake in projection.stakes.items() if role == Role.VALIDATOR)
-    return Phase("trained; being audited" if staked else "trained; waiting for validators, there are none")
+    posts = history.find("RecordPosted", jobId=number, lastStep=projection.trainings[number].steps - 1)
+    rollbacks = [event for event in history.find("RoundSettled", jobId=number) if event.args["result"].rollback]
+    if posts and (not rollbacks or posts[-1].block > rollbacks[-1].block):
+        return None
+    return Phase("canceled; training", job.work_end) if job.cancelled_at else Phase("training")
 
 
-def _campaign(history: EventStore, projection: Projection, now: int, number: int) -> Phase:
-    campaign = projection.campaigns.get(number)
-    if campaign is None:
-        return Phase("being prepared")
-    if now < campaign.commit_end:
-        return Phase("accepting data", campaign.commit_end)
-    if now < campaign.reveal_end:
-        return Phase("data is being revealed", campaign.reveal_end)
-    rounds = [each for each in projection.rounds.values() if each.job_id == number and each.state == RoundState.COMMIT]
-    if rounds:
-        return Phase("being scored", rounds[-1].reveal_end)
-    revealed = history.find("Revealed", "SubmissionRegistry", jobId=number)
-    return Phase("waiting for validators" if revealed else "ended without submissions")
+def _round_phase(projection: Projection, number: int) -> Phase:
+    current = projection.rounds.get(number)
+    if current is None or current.stage == Stage.IDLE:
+        return Phase("waiting for validators")
+    if current.stage == Stage.APPEALABLE:
+        return Phase("result can be appealed", current.appeal_end)
+    judged = "being scored" if projection.jobs[number].kind == Kind.CAMPAIGN else "being audited"
+    return Phase("under appeal" if current.appeal_end else judged, projection.votes[current.vote_id].reveal_end)
