@@ -1,4 +1,4 @@
-"""Estimates of a job's time, traffic and disk use, and the default split of its reward."""
+"""Estimates of a job's time, traffic and disk use, and its default window and pay."""
 
 import math
 import shutil
@@ -11,8 +11,7 @@ from hydra_node.training.config.spec import TrainingSpec, parameter_count
 
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
-AUDIT_BUDGET_PERCENT = 10
-EXTRA_ROUNDS = 2  # validators are also paid for the rounds that late posts need
+WINDOW_MARGIN = 4  # validators may be this much slower than the sponsor
 _WIRE_BYTES = {"fp32": 4, "bf16": 2, "int8": 1}
 _BACKLOG_STEPS = 20  # by which posting and deletion typically lag behind training
 _STATE_VECTORS = 8  # the resumable state and the pinned checkpoints
@@ -42,16 +41,26 @@ class Estimate(NamedTuple):
 
 def estimate(spec: TrainingSpec, samples_per_s: float, input_bytes: int, validators: int) -> Estimate:
     """Estimate a job's needs from one trainer's throughput and the size of the job's weights and data."""
-    trainers, size = spec.min_trainers, parameter_count(spec)
-    drawn = min(spec.steps, 2 * spec.audit_rate * spec.steps + PERIOD_DRAWS * rounds(spec)) if spec.audit_rate else 0
+    trainers, size, drawn = spec.min_trainers, parameter_count(spec), _drawn(spec)
     # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Validators fetch every step's result.
     reduced = spec.steps * _WIRE_BYTES[spec.codec] * size * 2 * (trainers - 1) / trainers
     upload = reduced + validators * (spec.steps / trainers + drawn) * 4 * size
-    backlog = min(max(spec.round_steps, _BACKLOG_STEPS), spec.steps)
-    disk = input_bytes + (spec.steps + drawn + 5 * backlog + _STATE_VECTORS) * 4 * size
+    disk = input_bytes + (spec.steps + drawn + 5 * _backlog(spec) + _STATE_VECTORS) * 4 * size
     compute = spec.steps * (spec.global_batch / (samples_per_s * trainers) + size / PARAMETERS_PER_SECOND)
     durations = (compute + (upload + input_bytes) / speed for speed in (LAN_SPEED, spec.min_link_speed))
     return Estimate(*map(math.ceil, (*durations, input_bytes, upload, disk)))
+
+
+def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0) -> int:
+    """Return the seconds that a validator with this throughput needs for the longest phase of a vote.
+
+    One round may have to replay the whole job. Evidence is prefetched, so only the inputs, a checkpoint and the
+    latest steps remain to be downloaded.
+    """
+    size = parameter_count(spec)
+    replay = _drawn(spec) * spec.global_batch / samples_per_s + spec.steps * size / PARAMETERS_PER_SECOND
+    download = (input_bytes + (_backlog(spec) + _STATE_VECTORS) * 4 * size) / spec.min_link_speed
+    return math.ceil(max(replay, download))
 
 
 def check_disk(spec: TrainingSpec, input_bytes: int, folder: Path) -> None:
@@ -74,19 +83,16 @@ def rounds(spec: TrainingSpec) -> int:
     return math.ceil(spec.steps / spec.round_steps)
 
 
-def audit_fees(spec: TrainingSpec, validators: int) -> int:
-    """Return the maximum number of audit fees that a job pays."""
-    return (rounds(spec) + EXTRA_ROUNDS) * validators
-
-
-def split_reward(spec: TrainingSpec, reward: int, validators: int, audit_fee: int | None) -> tuple[int, int]:
-    """Return a (rate per sample, audit fee) in wei that spends almost all of `reward`, keeping a given fee."""
-    fees = audit_fees(spec, validators)
-    audit_fee = audit_fee or _round_down(reward * AUDIT_BUDGET_PERCENT // 100 // fees)
-    return _round_down((reward - fees * audit_fee) // (spec.steps * spec.global_batch)), audit_fee
-
-
-def _round_down(wei: int) -> int:
-    """Keep three significant digits; negative amounts become 0."""
+def sample_rate(spec: TrainingSpec, budget: int) -> int:
+    """Return the pay per sample that spends almost all of `budget`, in wei with three significant digits."""
+    wei = max(0, budget) // (spec.steps * spec.global_batch)
     unit: int = 10 ** max(0, len(str(wei)) - 3)
-    return max(0, wei - wei % unit)
+    return wei - wei % unit
+
+
+def _drawn(spec: TrainingSpec) -> float:
+    return min(spec.steps, 2 * spec.audit_rate * spec.steps + PERIOD_DRAWS * rounds(spec)) if spec.audit_rate else 0
+
+
+def _backlog(spec: TrainingSpec) -> int:
+    return min(max(spec.round_steps, _BACKLOG_STEPS), spec.steps)

@@ -55,6 +55,6 @@ def check(rate_per_sample: int, global_batch: int, penalty: int, audit_rate: flo
     if 0 < audit_rate < needed:
         raise InsufficientDeterrenceError(
             f"cheating is profitable at an audit rate of {audit_rate:g}",
-            expected=f"at least {needed:.3f}, or a higher penalty",
-            remedy="raise --audit-rate or --penalty, or lower --rate",
+            expected=f"at least {needed:.3f}, or a higher stake",
+            remedy="raise --audit-rate or --min-stake, or lower --rate",
         )
