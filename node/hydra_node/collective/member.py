@@ -304,6 +304,8 @@ class Member:
 
     def _on_bootstrap_message(self, sender: str, message: BootstrapMessage, now: float) -> None:
         """Handle a bootstrap message or, once a log exists, a quorum recovery message."""
+        if self.context.get_ruling().anchor == frozenset():
+            return  # The sender has read the anchor first, and will retransmit.
         if isinstance(message, msg.Hello):
             self._on_hello(sender, message, now)
         elif self.log is not None:

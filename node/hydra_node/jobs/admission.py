@@ -1,7 +1,7 @@
 """Admission control: a trainer needs a mutual on-chain binding of peer key and wallet, and must not be banned."""
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from hydra_node.chain.events.logs import Event
@@ -37,10 +37,20 @@ def bound_peers(bindings: Iterable[Event], chain_id: int, registry: str) -> dict
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """A job's active and banned trainers, each mapping peer IDs to payout wallets."""
+    """A job's trainers and banned trainers, each mapping peer IDs to payout wallets.
+
+    `inactive` holds the wallets among `trainers` that have left or that a pending result accuses. Their past work
+    counts, but they get no more.
+    """
 
     trainers: dict[PeerId, str]
     banned: dict[PeerId, str]
+    inactive: frozenset[str] = frozenset()
+
+    def active(self, ejected: Collection[str] = ()) -> dict[PeerId, str]:
+        """Return the trainers that may work, given the wallets that the latest settlement `ejected`."""
+        excluded = {wallet.lower() for wallet in (*self.inactive, *ejected)}
+        return {peer: wallet for peer, wallet in self.trainers.items() if wallet.lower() not in excluded}
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,19 +89,30 @@ def roster(events: Iterable[Event], job_id: int, chain_id: int, registry: str) -
     bound: set[tuple[str, bytes]] = set()
     joined: dict[PeerId, str] = {}
     banned: set[str] = set()
+    left: set[str] = set()
+    accused: Collection[int] = ()
+    began = False
     for event in events:
         args = event.args
-        if event.contract != "TrainingRegistry":
+        if args.get("jobId", job_id) != job_id:
             continue
-        if event.name == "PeerBound":
-            if verify_binding(args["peerKey"], args["signature"], chain_id, registry, args["wallet"]):
+        match event.name:
+            case "PeerBound" if verify_binding(args["peerKey"], args["signature"], chain_id, registry, args["wallet"]):
                 bound.add((args["wallet"], args["peerKey"]))
-        elif event.name == "TrainerJoined" and args["jobId"] == job_id:
-            if (args["trainer"], args["peerKey"]) in bound:
+            case "TrainerJoined" if (args["trainer"], args["peerKey"]) in bound:
                 joined.setdefault(peer_id_of(args["peerKey"]), args["trainer"])
-        elif event.name == "TrainerBanned" and args["jobId"] == job_id:
-            banned.add(args["trainer"])
+            case "ViewRecorded":
+                began = True
+            case "TrainerLeft" if began:
+                left.add(args["trainer"])
+            case "TrainerLeft":  # the wallet may join again, with any key
+                joined = {peer: wallet for peer, wallet in joined.items() if wallet != args["trainer"]}
+            case "TrainerBanned":
+                banned.add(args["trainer"])
+            case "ResultProposed" | "RoundSettled" | "RoundFailed":
+                accused = args["result"].penalties if event.name == "ResultProposed" else ()
     return Roster(
         {peer: wallet for peer, wallet in joined.items() if wallet not in banned},
         {peer: wallet for peer, wallet in joined.items() if wallet in banned},
+        frozenset(wallet for wallet in joined.values() if wallet in left or int(wallet, 16) in accused),
     )

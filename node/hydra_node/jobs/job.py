@@ -8,9 +8,7 @@ from typing import TYPE_CHECKING
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import Kind, State
-from hydra_node.chain.events.logs import Event
-from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.enums import Kind
 from hydra_node.errors import HydraError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import Kind as FileKind
@@ -28,7 +26,7 @@ MODEL_EXTRA_BYTES = 256 << 20
 
 
 class InvalidJobError(HydraError):
-    """The job does not exist, has no terms, or has a spec that contradicts its terms."""
+    """The job does not exist or has a spec that contradicts its terms."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,15 +118,9 @@ def open_samples(ipfs: IpfsClient, task: Task) -> SampleSource:
     return samples
 
 
-def end_events(history: EventStore, job_id: int) -> list[Event]:
-    """Return the events that end training for a job: its settlement or refund."""
-    ends = {State.CHALLENGE, State.REFUNDED}
-    return [event for event in history.find("StateChanged", jobId=job_id) if event.args["state"] in ends]
-
-
-def swarm_id(chain_id: int, registry: str, job_id: int) -> bytes:
-    """Return the 32-byte swarm ID that domain-separates all of a job's records and signatures."""
-    return hashlib.sha256(f"hydra-swarm:{chain_id}:{registry.lower()}:{job_id}".encode()).digest()
+def swarm_id(chain_id: int, registry: str, job_id: int, rollbacks: int = 0) -> bytes:
+    """Return the 32-byte swarm ID that domain-separates the records and signatures of one log of a job."""
+    return hashlib.sha256(f"hydra-swarm:{chain_id}:{registry.lower()}:{job_id}:{rollbacks}".encode()).digest()
 
 
 def load_spec(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[TrainingSpec, TrainingTerms]:
@@ -139,15 +131,14 @@ def load_spec(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[Train
     if not opened or opened[0].args["kind"] != Kind.TRAINING:
         raise InvalidJobError(f"there is no training job {job_id} on this chain", remedy="see: hydra-node job list")
     terms = client.training.terms(job_id)
-    if terms.steps == 0:
-        raise InvalidJobError(f"job {job_id} has no terms yet", remedy="wait until its sponsor has opened the training")
-    cid = Cid.parse(str(opened[0].args["specCid"]))
+    cid = Cid.parse(opened[0].args["terms"].spec_cid)
     document = ipfs.cat(cid, MAX_SPEC_BYTES)
     ipfs.pin(cid)
-    spec = parse_published(document, bytes(opened[0].args["specHash"]))
-    if (spec.steps, spec.round_steps) != (terms.steps, terms.round_steps):
+    spec = parse_published(document, opened[0].args["terms"].spec_hash)
+    if (spec.steps, spec.round_steps, spec.min_trainers) != (terms.steps, terms.round_steps, terms.min_trainers):
         raise InvalidJobError(
-            f"job {job_id}: the spec has {spec.steps} steps in rounds of {spec.round_steps}",
-            expected=f"the terms on chain: {terms.steps} in rounds of {terms.round_steps}",
+            f"job {job_id}: the spec has {spec.steps} steps in rounds of {spec.round_steps}"
+            f" for {spec.min_trainers} or more trainers",
+            expected=f"the terms on chain: {terms.steps} in rounds of {terms.round_steps} for {terms.min_trainers}",
         )
     return spec, terms

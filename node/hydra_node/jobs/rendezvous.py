@@ -44,8 +44,8 @@ def announced_peers(client: ChainClient) -> list[PeerAddress]:
     newest = {event.args["wallet"]: event.args for event in history.find("PeerAnnounced")}
     if not newest:
         return []
-    staked = {wallet for role in Role for wallet in client.stakes.operators(role)}
-    bindings = [event for event in history.find("PeerBound") if event.args["wallet"] in staked & newest.keys()]
+    staked = {wallet for wallet in newest if any(client.stakes.stake_of(role, wallet) for role in Role)}
+    bindings = [event for event in history.find("PeerBound") if event.args["wallet"] in staked]
     bound = bound_peers(bindings, deployment.chain_id, deployment.address("TrainingRegistry"))
     return [
         PeerAddress(_unpack_ip(newest[wallet]["host"]), newest[wallet]["port"], peer)

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate, founding_ballot
 from hydra_node.collective.protocol.context import Context
-from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.protocol.log import Entry, is_genesis
 from hydra_node.collective.protocol.messages import Genesis, GenesisVote, Hello, Welcome
 from hydra_node.collective.protocol.record import GENESIS_VIEW, ViewRecord
 
@@ -74,7 +74,7 @@ class Bootstrap:
         view = record.next
         if busy or view.members[0] != sender or view.incarnation(self._me) != self._context.incarnation:
             return
-        if record != records.genesis(self._context.swarm, view.members, view.incarnations, record.attempt):
+        if not is_genesis(record, self._context.swarm, self._context.get_ruling()):
             return
         self._signed = (sender, now)
         digest = self._signed_digest = records.digest(record)
@@ -111,14 +111,16 @@ class Bootstrap:
         self._propose(now)
 
     def _propose(self, now: float) -> None:
-        """Propose a view of the lowest known peer IDs if this member's is the lowest."""
+        """Propose the anchored view, or else one of the lowest known peer IDs, if this member's is the lowest."""
         if self._proposed is not None or self.entry is not None or self._signed_for_other(self._me, now):
             return
         present = {self._me: self._context.incarnation} | {peer: known[0] for peer, known in self._last_seen.items()}
-        chosen = tuple(sorted(present)[: max(1, self._options.min_members)])
-        if len(chosen) < self._options.min_members or chosen[0] != self._me:
+        ruling, size = self._context.get_ruling(), max(1, self._options.min_members)
+        chosen = tuple(sorted(present)[:size] if ruling.anchor is None else sorted(ruling.anchor))
+        if len(chosen) < size or chosen[0] != self._me or not present.keys() >= set(chosen):
             return
-        record = records.genesis(self._context.swarm, chosen, tuple(present[peer] for peer in chosen), self._attempt)
+        incarnations = tuple(present[peer] for peer in chosen)
+        record = records.genesis(self._context.swarm, chosen, incarnations, self._attempt, ruling.first_step)
         self._attempt += 1
         self._proposed = (record, now)
         self._signed = (self._me, now)

@@ -13,7 +13,7 @@ from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.keys import Keys
 from hydra_node.collective.protocol.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, StepRecord, View, ViewRecord
-from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
+from hydra_node.collective.protocol.ruling import Ruling, RulingProvider, no_chain
 from hydra_node.collective.tensor.vectors import from_bytes, vector_digest
 
 MAX_RETAINED = 1024
@@ -41,6 +41,13 @@ class CommitPoint(msgspec.Struct, frozen=True):
     last: Entry
 
 
+def is_genesis(record: ViewRecord, swarm: bytes, ruling: Ruling) -> bool:
+    """Return whether `record` may begin the swarm's log."""
+    view = record.next
+    expected = records.genesis(swarm, view.members, view.incarnations, record.attempt, ruling.first_step)
+    return record == expected and ruling.anchor in (None, frozenset(view.members))
+
+
 class Log:
     """Hash-chained log of entries, each certified by the view current at its height.
 
@@ -63,19 +70,19 @@ class Log:
         if not isinstance(record, ViewRecord):
             raise InvalidRecordError("the first log entry must be a view record, got a step record")
         records.check_well_formed(record)
-        if record != records.genesis(swarm, record.next.members, record.next.incarnations, record.attempt):
+        if not is_genesis(record, swarm, get_ruling()):
             raise InvalidRecordError("the first log entry is not a genesis record of this swarm")
         certificates.check(first.certificate, record, record.next, keys)
         self.view: View = record.next
         self.height = 1
-        self.step = 0
+        self.step = record.step
         self.head = records.digest(record)
         self.lineage: list[Entry] = [first]
         self.genesis = self.head
         self.size = 0
         self.needed_from = math.inf
         self._retain(first)
-        self._commit_points[0] = CommitPoint(1, self.head, first)
+        self._commit_points[self.step] = CommitPoint(1, self.head, first)
 
     @property
     def workers(self) -> set[str]:

@@ -134,14 +134,16 @@ def check_well_formed(record: Record) -> None:
         _check_view(record.next)
 
 
-def genesis(swarm: bytes, members: tuple[str, ...], incarnations: tuple[int, ...], attempt: int) -> ViewRecord:
+def genesis(
+    swarm: bytes, members: tuple[str, ...], incarnations: tuple[int, ...], attempt: int, step: int = 0
+) -> ViewRecord:
     """Build the first record of a log: view 1, which all its members must sign."""
     return ViewRecord(
         swarm=swarm,
         height=0,
         view=GENESIS_VIEW,
         attempt=attempt,
-        step=0,
+        step=step,
         next=View(1, members, incarnations),
         removed={},
         previous_digest=NO_DIGEST,

@@ -11,11 +11,15 @@ class Ruling:
 
     The lease expires at `until` on the local clock. The member then pauses until it reads a newer ruling, since it may
     have missed a takeover. Without a chain (`has_chain`) there are no founders and the lease never expires.
+
+    The log begins at `first_step` with a view of exactly the peers in `anchor`, or of any peers if that is None.
     """
 
     founders: tuple[str, ...] = ()
     until: float = math.inf
     has_chain: bool = True
+    anchor: frozenset[str] | None = None
+    first_step: int = 0
 
     @property
     def epoch(self) -> int:
