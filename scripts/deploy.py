@@ -1,9 +1,10 @@
 """Brownie script that deploys the contracts according to `plan.json` and writes the deployment file.
 
-    brownie run scripts/deploy.py main PARAMETERS [DEPLOYMENT] --network hydra
+    brownie run scripts/deploy.py main [PARAMETERS [DEPLOYMENT]] --network hydra
 
-PARAMETERS is a JSON file: {"treasury", "guardian", "supply", "thawSeconds", "activationSeconds", "disputeBond",
-"disputeSeconds", "takeoverBond", "takeoverSeconds"}; treasury and guardian default to the deployer.
+PARAMETERS is a JSON file that selects a profile of `plan.json` and overrides its values, such as
+{"profile": "public", "appealSeconds": 43200, "beacon": "0x..."}. The profile defaults to "devnet" on a local chain and
+to "public" elsewhere; treasury and guardian default to the deployer.
 DEPLOYMENT defaults to deployments/CHAIN_ID.json in the checkout. It is written after every contract, so the script is
 resumable and idempotent. Before anything is sent, each recorded contract is verified against this checkout's bytecode
 and these parameters.
@@ -30,6 +31,7 @@ ROOT = Path(__file__).resolve().parent.parent
 ARTIFACTS = ROOT / "node" / "hydra_node" / "chain" / "artifacts"
 PLAN: dict[str, Any] = json.loads((ARTIFACTS / "plan.json").read_text())
 ADMIN_ROLE = bytes(32)
+LOCAL_CHAINS = {1337, 31337}  # as in hydra_node, which is not installed in brownie's environment
 # Getters of constructor arguments, where they differ from the argument's name without its trailing "_".
 GETTERS = {"supply": "cap"}
 
@@ -51,6 +53,31 @@ def artifact(name: str) -> dict[str, Any]:
         raise DeploymentError(f"the plan names {name}, which {ARTIFACTS} does not have; run `make contracts`")
     compiled: dict[str, Any] = json.loads(path.read_text())
     return compiled
+
+
+def complete(given: dict[str, Any], admin: str) -> dict[str, Any]:
+    """Return every parameter of the plan: a profile's values with the given overrides. Raises `DeploymentError`."""
+    declared, overrides = PLAN["parameters"], dict(given)
+    profile = overrides.pop("profile", "devnet" if chain.id in LOCAL_CHAINS else "public")
+    if profile not in ("devnet", "public"):
+        raise DeploymentError(f"unknown profile {profile!r}; expected devnet or public")
+    names = sorted(declared.keys() - {"admin"})
+    if unknown := overrides.keys() - names:
+        raise DeploymentError(f"unknown parameter {min(unknown)!r}; expected one of {', '.join(names)}")
+    return {name: entry.get(profile, admin) for name, entry in declared.items()} | overrides
+
+
+def planned_steps(parameters: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the plan's steps, with a parameter in place of each contract that an existing one replaces."""
+    steps = PLAN["deployments"]
+    replaced = {
+        step["contract"]: {"parameter": step["replacedBy"]} for step in steps if parameters.get(step.get("replacedBy"))
+    }
+    return [
+        {**step, "args": [replaced.get(argument.get("address"), argument) for argument in step["args"]]}
+        for step in steps
+        if step["contract"] not in replaced
+    ]
 
 
 # ---- files
@@ -160,17 +187,17 @@ def getter_values(step: dict[str, Any], parameters: dict[str, Any], addresses: d
     shown = {}
     for given, argument in zip(inputs, step["args"], strict=True):
         getter = GETTERS.get(given["name"], given["name"].removesuffix("_"))
-        known = argument.get("address") in addresses or argument.get("parameter") in parameters
-        if getter in getters and known:
-            shown[getter] = typed(given["type"], resolve(argument, parameters, addresses))
+        names = argument.get("struct", [argument.get("parameter")])
+        if getter in getters and (argument.get("address") in addresses or parameters.keys() >= set(names)):
+            shown[getter] = typed(given, resolve(argument, parameters, addresses))
     return shown
 
 
-def typed(kind: str, value: Any) -> Any:
-    """Convert an argument to the type that its getter returns."""
-    if kind == "address":
-        return str(to_address(str(value)))
-    return int(to_uint(value, kind)) if kind.startswith("uint") else value
+def typed(entry: dict[str, Any], value: Any) -> Any:
+    """Convert the value of an ABI input to the type that its getter returns."""
+    if entry["type"] == "tuple":
+        return tuple(map(typed, entry["components"], value))
+    return str(to_address(str(value))) if entry["type"] == "address" else int(to_uint(value, entry["type"]))
 
 
 def check_record(sender: Any, parameters: dict[str, Any], record: dict[str, Any]) -> None:
@@ -179,7 +206,7 @@ def check_record(sender: Any, parameters: dict[str, Any], record: dict[str, Any]
     Raises `DeploymentError`.
     """
     addresses: dict[str, str] = record["addresses"]
-    recorded = [step for step in PLAN["deployments"] if step["contract"] in addresses]
+    recorded = [step for step in planned_steps(parameters) if step["contract"] in addresses]
     for step in recorded:
         name = step["contract"]
         verify(name, addresses[name], getter_values(step, parameters, addresses))
@@ -206,8 +233,10 @@ def require_admin(contract: Any, sender: Any) -> None:
 # ---- deployment
 
 
-def resolve(argument: dict[str, str], parameters: dict[str, Any], addresses: dict[str, str]) -> Any:
+def resolve(argument: dict[str, Any], parameters: dict[str, Any], addresses: dict[str, str]) -> Any:
     """Resolve a constructor argument of the plan to its value."""
+    if "struct" in argument:
+        return [parameters[name] for name in argument["struct"]]
     if "address" in argument:
         return addresses[argument["address"]]
     return parameters[argument["parameter"]]
@@ -221,7 +250,7 @@ def place_contracts(
     check_record(sender, parameters, record)
     addresses: dict[str, str] = record["addresses"]
     contracts = {}
-    for step in PLAN["deployments"]:
+    for step in planned_steps(parameters):
         name = step["contract"]
         if name not in addresses:
             found = find_unrecorded(name, getter_values(step, parameters, addresses), path)
@@ -301,10 +330,11 @@ def confirm(sent: list[Any]) -> None:
 
 def deploy(sender: Any, parameters: dict[str, Any], path: Path | None = None) -> dict[str, Any]:
     """Execute the plan and return the contracts by name."""
-    parameters = {"treasury": sender.address, "guardian": sender.address, **parameters, "admin": sender.address}
-    missing = set(PLAN["parameters"]) - set(parameters)
-    if missing:
-        raise DeploymentError(f"parameters are missing: {', '.join(sorted(missing))}")
+    parameters = complete(parameters, sender.address)
+    if parameters["beacon"] and not web3.eth.get_code(to_address(parameters["beacon"])):
+        raise DeploymentError(f"there is no contract at {parameters['beacon']}; expected an IBeacon")
+    if not parameters["beacon"] and chain.id not in LOCAL_CHAINS:
+        print("warning: without a beacon, this chain's block producers can choose committees")
     _, contracts = place_contracts(sender, parameters, path)
     wire(sender, contracts)
     return contracts
@@ -318,10 +348,10 @@ def deployer() -> Any:
     return accounts.load(keystore, password=password)
 
 
-def main(parameters: str, deployment: str | None = None) -> None:
+def main(parameters: str | None = None, deployment: str | None = None) -> None:
     """Entry point of `brownie run`."""
     path = Path(deployment) if deployment else default_path()
-    contracts = deploy(deployer(), json.loads(Path(parameters).read_text()), path)
+    contracts = deploy(deployer(), json.loads(Path(parameters).read_text()) if parameters else {}, path)
     print(f"deployment file {path}")
     for name, contract in contracts.items():
         print(f"{name:20} {contract.address}")

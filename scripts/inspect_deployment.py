@@ -2,8 +2,8 @@
 
     brownie run scripts/inspect_deployment.py main [DEPLOYMENT] --network hydra
 
-Prints each contract's address, bytecode verification result and role holders, then the token supply, job count and
-stakes. Exits with status 1 on any mismatch with the plan. DEPLOYMENT is as in `deploy.py`.
+Prints each contract's address, bytecode verification result, parameters and role holders, then the token supply,
+job count and stakes. Exits with status 1 on any mismatch with the plan. DEPLOYMENT is as in `deploy.py`.
 """
 
 from __future__ import annotations
@@ -14,12 +14,22 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from brownie import web3
+from brownie import ZERO_ADDRESS, web3
 
-from scripts.deploy import ADMIN_ROLE, PLAN, DeploymentError, artifact, default_path, getter_values, read_record, verify
+from scripts.deploy import (
+    ADMIN_ROLE,
+    PLAN,
+    DeploymentError,
+    artifact,
+    complete,
+    default_path,
+    getter_values,
+    planned_steps,
+    read_record,
+    verify,
+)
 from scripts.fund import from_wei
 
-STAKED = ("validators", "trainers")  # the order of the contracts' Role
 Holders = dict[tuple[str, bytes], set[str]]
 
 
@@ -98,6 +108,9 @@ def report_contract(report: Report, step: dict[str, Any], addresses: dict[str, s
         report.add_mismatch(str(error))
         return False
     report.add_line(f"{name:20} {addresses[name]} verified")
+    functions = contract_at(name, addresses[name]).functions
+    for getter in getter_values(step, complete({"beacon": ZERO_ADDRESS}, ZERO_ADDRESS), {}):
+        report.add_line(f"    {getter:20} {functions[getter]().call()}")
     report_roles(report, name, addresses, held)
     return True
 
@@ -119,11 +132,8 @@ def report_balances(report: Report, contracts: dict[str, Any]) -> None:
     if escrow:
         report.add_line(f"{'jobs':20} {escrow.functions.jobCount().call()}")
     if stakes:
-        totals = [stakes.functions.totalStaked(role).call() for role in range(len(STAKED))]
-        for role, total in zip(STAKED, totals, strict=True):
-            report.add_line(f"{'staked by ' + role:20} {from_wei(total)} HYDRA")
-        if token and token.functions.balanceOf(stakes.address).call() < sum(totals):
-            report.add_mismatch("StakeManager holds fewer tokens than are staked")
+        _, weights, total = stakes.functions.validatorsAt(web3.eth.get_block("latest")["timestamp"]).call()
+        report.add_line(f"{'validators':20} {sum(map(bool, weights))} with {from_wei(total)} HYDRA of matured stake")
 
 
 def examine(path: Path) -> Report:
@@ -133,7 +143,10 @@ def examine(path: Path) -> Report:
     held = role_holders(addresses, record["block"])
     report = Report()
     contracts = {}
-    for step in PLAN["deployments"]:
+    external = "BlockhashBeacon" not in addresses
+    if external:
+        report.add_line("The beacon of Committees is an external contract, which this script cannot verify.")
+    for step in planned_steps({"beacon": external}):
         if report_contract(report, step, addresses, held):
             contracts[step["contract"]] = contract_at(step["contract"], addresses[step["contract"]])
     for name in sorted(set(addresses) - {step["contract"] for step in PLAN["deployments"]}):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
@@ -22,9 +22,6 @@ from hydra_node.console.output import Output
 from hydra_node.console.progress import waiting_for
 from hydra_node.errors import HydraError
 
-DAY = 86_400
-TAKEOVER_SECONDS = 1800
-"""More than twice the time to finality of any supported chain."""
 DEPLOY_TIMEOUT = 900.0
 """Generous, because a public chain may spread the transactions over several blocks."""
 
@@ -35,6 +32,14 @@ class AlreadyDeployedError(HydraError):
 
 def deploy(
     out: Annotated[Path, typer.Argument(help="Deployment file to write. Every participant needs a copy.")],
+    profile: Annotated[
+        Literal["public", "devnet"] | None,
+        typer.Option(help="Limits and delays. Default: devnet on a local chain, and public elsewhere."),
+    ] = None,
+    overrides: Annotated[
+        list[str], typer.Option("--set", help="Override a parameter: NAME=VALUE, in wei or seconds. Repeatable.")
+    ] = [],
+    beacon: Annotated[str, typer.Option(help="Address of an IBeacon that seeds committee draws.")] = "",
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
     keystore: KeystoreOption = None,
@@ -44,13 +49,13 @@ def deploy(
 ) -> None:
     """Deploy the Hydra contracts to a chain.
 
-    Your wallet receives the entire token supply. The contracts are immutable, even for the deployer. The unbonding
-    period is 7 days; the reward activation delay and the dispute period are 1 day each.
+    Your wallet receives the entire token supply. The contracts are immutable, even for the deployer.
 
-    Example: hydra-node deploy sepolia.json --rpc https://... --wallet me
+    Example: hydra-node deploy sepolia.json --rpc https://... --set appeal_seconds=43200
     """
-    from hydra_node.chain.contracts.deploy import Parameters
+    from hydra_node.chain.contracts.deploy import Parameters, check_parameters
     from hydra_node.chain.contracts.deploy import deploy as send
+    from hydra_node.chain.finality import LOCAL_CHAINS
     from hydra_node.chain.rpc.client import Rpc
     from hydra_node.chain.tx.sender import Sender
 
@@ -60,13 +65,17 @@ def deploy(
         )
     signer = load_wallet(keystore, wallet, password_file)
     chain = Rpc(session.endpoint(rpc))
-    confirm(f"Deploy the contracts on chain {chain.chain_id} from {signer.address}?", yes=yes, as_json=as_json)
+    local = chain.chain_id in LOCAL_CHAINS
+    profile = profile or ("devnet" if local else "public")
+    changed = dict(each.partition("=")[::2] for each in overrides) | ({"beacon": beacon} if beacon else {})
+    parameters = Parameters(profile, **changed)
     sender = Sender(chain, signer, session.accounts_dir(), max_fee=session.max_fee())
-    times = Parameters(
-        thaw_seconds=7 * DAY, activation_seconds=DAY, dispute_seconds=DAY, takeover_seconds=TAKEOVER_SECONDS
-    )
+    check_parameters(chain, sender, parameters)
+    if not local and "beacon" not in changed:
+        Output(as_json).note("warning: without --beacon, this chain's block producers can choose committees")
+    confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {signer.address}?", yes=yes, as_json=as_json)
     with waiting_for("the chain"):
-        deployment = send(chain, sender, out, times, timeout=DEPLOY_TIMEOUT)
+        deployment = send(chain, sender, out, parameters, timeout=DEPLOY_TIMEOUT)
     text = f"deployed {len(deployment.addresses)} contracts to chain {chain.chain_id}; to use them, run: "
     text += f"hydra-node config set deployment {out}"
     Output(as_json).event("deployed", text, chain_id=chain.chain_id, contracts=deployment.addresses, path=str(out))

@@ -32,15 +32,8 @@ def deploy(rpc_url: str, deployment: Path, parameters: Parameters, workspace: Pa
     home = workspace / "brownie-home"
     chain_id = Rpc(rpc_url).chain_id
     file = workspace / "deployment-parameters.json"
-    wanted = {
-        "supply": parameters.supply,
-        "thawSeconds": parameters.thaw_seconds,
-        "activationSeconds": parameters.activation_seconds,
-        "disputeBond": parameters.dispute_bond,
-        "disputeSeconds": parameters.dispute_seconds,
-        "takeoverBond": parameters.takeover_bond,
-        "takeoverSeconds": parameters.takeover_seconds,
-    }
+    # The script fills in its own deployer.
+    wanted = {name: value for name, value in parameters.values(deployer="").items() if value != ""}
     file.write_text(json.dumps(wanted), encoding="utf-8")
     environment = {**os.environ, "HOME": str(home.resolve())}
     prepare = [sys.executable, str(root / "scripts" / "brownie_home.py"), "--home", str(home.resolve())]

@@ -19,6 +19,8 @@ from eth_utils.address import to_canonical_address, to_checksum_address
 
 from hydra_node.chain.abi import artifacts
 from hydra_node.chain.abi.codec import encode_call, encode_deployment
+from hydra_node.chain.addresses import parse_address
+from hydra_node.chain.bindings.blockhash_beacon import BlockhashBeacon
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
@@ -36,7 +38,7 @@ _TRANSFER_GAS = 100_000
 
 
 class InvalidPlanError(HydraError):
-    """The deployment plan refers to an unknown contract or parameter."""
+    """A deployment parameter is invalid, or the plan refers to an unknown contract."""
 
 
 class Parameters:
@@ -44,10 +46,11 @@ class Parameters:
 
     Args:
         profile: "devnet" or "public".
-        **overrides: Values by snake_case name, such as `appeal_seconds`. Addresses default to the deployer.
+        **overrides: Values by snake_case name, such as `appeal_seconds`. Treasury and guardian default to the deployer.
 
     Raises:
-        InvalidPlanError: A name is unknown.
+        InvalidPlanError: A name is unknown, or a number is invalid.
+        InvalidAccountError: An address is invalid.
     """
 
     def __init__(self, profile: Literal["devnet", "public"] = "devnet", /, **overrides: int | str) -> None:
@@ -56,7 +59,11 @@ class Parameters:
         if unknown := overrides.keys() - names.keys():
             raise InvalidPlanError(f"unknown parameter {min(unknown)!r}", expected=f"one of {', '.join(names)}")
         self._values = {name: entry.get(profile) for name, entry in declared.items()}
-        self._values |= {names[name]: value for name, value in overrides.items()}
+        for name, value in overrides.items():
+            numeric = isinstance(self._values[names[name]], int)
+            if numeric and not str(value).isdecimal():
+                raise InvalidPlanError(f"{name} is {value!r}", expected="a non-negative integer, in wei or seconds")
+            self._values[names[name]] = int(value) if numeric else parse_address(str(value))
 
     def __repr__(self) -> str:
         return f"Parameters({self._values})"
@@ -74,6 +81,17 @@ class Funds:
     tokens: int = 0
 
 
+def check_parameters(rpc: Rpc, sender: Sender, parameters: Parameters) -> None:
+    """Query the beacon and simulate the constructors, so that invalid values cost no gas. Raises `HydraError`."""
+    steps, values = json.loads(PLAN.read_text())["deployments"], parameters.values(sender.address)
+    if values["beacon"]:
+        BlockhashBeacon(rpc, values["beacon"], None).seed(0)
+    placeholders = {step["contract"]: sender.address for step in steps}
+    for step in steps:
+        arguments = [_resolve(argument, values, placeholders) for argument in step["args"]]
+        sender.simulate(_creation(step["contract"], arguments).call)
+
+
 def deploy(
     rpc: Rpc, sender: Sender, path: Path, parameters: Parameters | None = None, *, timeout: float = TIMEOUT
 ) -> Deployment:
@@ -84,10 +102,14 @@ def deploy(
     plan = json.loads(PLAN.read_text())
     values = (parameters or Parameters()).values(sender.address)
     addresses: dict[str, str] = {}
+    external: dict[str, str] = {}
     sent: list[Sent] = []
     for step in plan["deployments"]:
         name = step["contract"]
-        arguments = [_resolve(argument, values, addresses) for argument in step["args"]]
+        if replacement := values.get(step.get("replacedBy")):
+            external[name] = replacement
+            continue
+        arguments = [_resolve(argument, values, addresses | external) for argument in step["args"]]
         creation = sender.submit(_creation(name, arguments))
         addresses[name] = creation_address(sender.address, creation.nonce)
         sent.append(creation)
