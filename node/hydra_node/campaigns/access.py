@@ -1,15 +1,17 @@
-"""Access control for sealed submissions, derived only from chain events so that all key holders agree."""
+"""Access control for sealed submissions, derived only from the chain so that all key holders agree."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Sequence
 from enum import Enum
 
+from hydra_node.campaigns.keyring import KeyRecord
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.enums import State
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.store import EventStore
 
-Find = Callable[..., Iterable[Event]]
-"""An event query, such as `EventStore.find`."""
+KEY_STAKE_PERCENT = 98
 
 
 class Access(Enum):
@@ -20,32 +22,58 @@ class Access(Enum):
     ALL = "all items"
 
 
-def get_access(find: Find, job: int, payload: str, wallet: str) -> Access:
-    """Return the access level of `wallet` for the payload CID submitted to campaign `job`.
+def get_access(client: ChainClient, job_id: int, wallet: str) -> Access:
+    """Return what `wallet` may decrypt of a campaign's revealed, unrevoked submissions. Blocking.
 
-    Committee members and jurors may decrypt all items. The sponsor may decrypt accepted items after settlement, when
-    the reward is claimable and can no longer be disputed. Revoked submissions grant no access.
+    Committee members and jurors may decrypt all items until the campaign ends. The sponsor may decrypt accepted items
+    after settlement, when the rewards are final.
     """
-    if is_revoked(find, job, payload):
+    history, wallet = client.history, wallet.lower()
+    if (job := job_state(history, job_id)).ended_at:
+        return Access.ACCEPTED if job.state == State.SETTLED and job.sponsor.lower() == wallet else Access.NONE
+    if not job.started_at:
         return Access.NONE
-    if wallet.lower() in _validators(find, job):
+    draw = history.find("CommitteeDrawn", jobId=job_id)[-1].args["committee"].draw
+    members = {event.args["validator"].lower() for event in history.find("Accepted", jobId=job_id, draw=draw)}
+    if wallet in members & eligible_members(history, job_id):
         return Access.ALL
-    settled = any(event.args["state"] == State.SETTLED for event in find("StateChanged", "JobEscrow", jobId=job))
-    sponsors = {str(event.args["sponsor"]).lower() for event in find("JobOpened", "JobEscrow", jobId=job)}
-    return Access.ACCEPTED if settled and wallet.lower() in sponsors else Access.NONE
+    snapshots = {event.args["vote"].snapshot for event in history.find("VoteOpened", jobId=job_id)} - {0}
+    juries = (client.stakes.validators_at(snapshot) for snapshot in snapshots)
+    return Access.ALL if any(wallet in _largest(jurors, weights) for jurors, weights, _ in juries) else Access.NONE
 
 
-def is_revoked(find: Find, job: int, payload: str) -> bool:
-    revoked = {event.args["submissionId"] for event in find("Revoked", "SubmissionRegistry", jobId=job)}
-    revealed = find("Revealed", "SubmissionRegistry", jobId=job, cid=payload)
-    return any(event.args["submissionId"] in revoked for event in revealed)
+def eligible_members(history: EventStore, job_id: int) -> set[str]:
+    """Return the lowercase addresses in the latest draw that receive keys if they accept.
+
+    One ticket outweighs the share that is cut off, so this includes every ticket holder.
+    """
+    drawn = history.find("CommitteeDrawn", jobId=job_id)[-1].args
+    return _largest(drawn["validators"], drawn["weights"])
 
 
-def _validators(find: Find, job: int) -> set[str]:
-    """Return the lowercase addresses of all committee members and jurors of the campaign."""
-    rounds = find("RoundOpened", "QualityRounds", jobId=job)
-    validators = {str(member) for opened in rounds for member in opened.args["committee"]}
-    for challenge in find("Challenged", "DisputeManager", jobId=job):
-        for jury in find("JurySeated", "DisputeManager", disputeId=challenge.args["disputeId"]):
-            validators |= {str(juror) for juror in jury.args["jurors"]}
-    return {validator.lower() for validator in validators}
+def is_revoked(history: EventStore, record: KeyRecord, now: int) -> bool:
+    """Return whether a payload's keys must be destroyed at chain time `now`.
+
+    Several submissions can name one CID. Its keys remain while any of them is judged or delivered. Afterward only
+    submissions with the true items root count: a copier cannot compute it from the ciphertext.
+    """
+    revoked = {
+        event.args["submissionId"]: event.args["deferred"] for event in history.find("Revoked", jobId=record.job)
+    }
+    if not revoked or not (reveals := history.find("Revealed", jobId=record.job, cid=str(record.payload))):
+        return False
+    job = job_state(history, record.job)
+    if not job.ended_at or now < job.ended_at + job.notice_seconds:
+        return not any(revoked.get(event.args["submissionId"], True) for event in reveals)
+    owners = [event for event in reveals if event.args["itemsRoot"] == record.items_root] or reveals
+    return all(event.args["submissionId"] in revoked for event in owners)
+
+
+def _largest(validators: Sequence[str], weights: Sequence[int]) -> set[str]:
+    """Return the lowercase addresses of the fewest validators that hold KEY_STAKE_PERCENT of the weight."""
+    chosen, held = set(), 0
+    for weight, validator in sorted(zip(weights, map(str.lower, validators), strict=True), reverse=True):
+        if 100 * held < KEY_STAKE_PERCENT * sum(weights):
+            chosen.add(validator)
+            held += weight
+    return chosen

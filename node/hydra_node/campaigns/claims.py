@@ -7,102 +7,83 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.rewards.tree import NO_ROOT, InvalidRewardsError, RewardTree, claim_when_active
-from hydra_node.chain.rpc.clock import ChainTimeNotReachedError
-from hydra_node.errors import HydraError
-from hydra_node.settlements import backed_cids, settled_rounds
+from hydra_node.chain.rewards.tree import NO_ROOT, InvalidRewardsError, RewardTree, claim
 from hydra_node.storage.errors import StorageError
 from hydra_node.storage.ipld.cid import Cid
 
 if TYPE_CHECKING:
+    from hydra_node.chain.bindings.structs import Result
     from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.storage.kubo.client import IpfsClient
 
 
-def evidence_of(history: EventStore, tallied: Event) -> str:
-    """Return the evidence CID from the first reveal that matches a `Tallied` event."""
-    return _revealed_cids(history, tallied)[0]
-
-
-def _revealed_cids(history: EventStore, tallied: Event) -> list[str]:
-    result = {name: tallied.args[name] for name in ("roundId", "root", "total")}
-    return list(dict.fromkeys(e.args["evidenceCid"] for e in history.find("Revealed", "QualityRounds", **result)))
-
-
-def evidence_cids(history: EventStore, job_id: int) -> list[str]:
-    """Return the evidence CIDs of all backers of a job's latest reward root."""
-    if rounds := settled_rounds(history, job_id):
-        return [cid for cid, _share in backed_cids(history, rounds[-1])]
-    tallied = history.find("Tallied", jobId=job_id)
-    return _revealed_cids(history, tallied[-1]) if tallied else []
+def final_result(history: EventStore, job_id: int) -> Result | None:
+    """Return a job's latest final result, if any."""
+    settled = history.find("RoundSettled", jobId=job_id)
+    return settled[-1].args["result"] if settled else None
 
 
 def latest_evidence(history: EventStore) -> dict[int, str]:
-    """Return an evidence CID of the latest published reward root, by job ID."""
-    jobs = {int(event.args["jobId"]) for event in history.find("Tallied") + history.find("RoundSettled")}
-    return {job: cids[0] for job in sorted(jobs) if (cids := evidence_cids(history, job))}
+    """Return the evidence CID of the latest final result, by job ID."""
+    return {event.args["jobId"]: event.args["result"].evidence_cid for event in history.find("RoundSettled")}
 
 
 async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int) -> RewardTree | None:
-    """Fetch the job's current reward tree from any backer, or return None if no root is published."""
-    root, _total, _active_at = await asyncio.to_thread(client.rewards.current, job_id)
-    if root == NO_ROOT:
-        return None
+    """Fetch the job's current reward tree, or return None if it has awarded nothing."""
     await asyncio.to_thread(client.history.refresh)
-    failure: HydraError = InvalidRewardsError(f"no document is known for the rewards of job {job_id}")
-    for cid in evidence_cids(client.history, job_id):
-        try:
-            return RewardTree.from_document(job_id, await asyncio.to_thread(ipfs.get_node, Cid.parse(cid)), root)
-        except (StorageError, InvalidRewardsError) as error:
-            failure = error
-    raise failure
+    result = final_result(client.history, job_id)
+    if result is None or result.root == NO_ROOT:
+        return None
+    document = await asyncio.to_thread(ipfs.get_node, Cid.parse(result.evidence_cid))
+    return RewardTree.from_document(job_id, document, result.root)
 
 
-async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int) -> int:
-    """Claim this account's reward once the job's root is active and return the amount paid, in wei."""
+async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int, account: str = "") -> int:
+    """Claim the reward of `account`, by default the client's, and return the wei paid to it."""
     tree = await reward_tree(client, ipfs, job_id)
-    return 0 if tree is None else await claim_when_active(client, tree)
+    return 0 if tree is None else await asyncio.to_thread(claim, client, tree, account or client.address)
+
+
+def settle_bonds(client: ChainClient, **filters: int) -> None:
+    """Settle the bonds that this account paid in ended campaigns. `filters` selects `Committed` events. Blocking."""
+    history = client.history
+    settled = {event.args["submissionId"] for event in history.find("BondSettled")}
+    for event in history.find("Committed", "SubmissionRegistry", final=False, payer=client.address, **filters):
+        if event.args["submissionId"] not in settled and job_state(history, event.args["jobId"]).ended_at:
+            try:
+                client.submissions.settle_bond(event.args["submissionId"])
+            except RevertedError as error:
+                if error.error_name != "BondNotDue":  # anyone may have settled it first
+                    raise
 
 
 @dataclass(frozen=True, slots=True)
 class Rewards:
-    """Nonzero amounts in wei by job ID, the jobs without valid evidence, and the claims that came too early."""
+    """Nonzero amounts in wei by job ID, and the jobs without valid evidence."""
 
     amounts: Mapping[int, int]
     unreadable: tuple[int, ...]
-    inactive: tuple[ChainTimeNotReachedError, ...] = ()
 
 
 async def claim_everything(client: ChainClient, ipfs: IpfsClient) -> Rewards:
-    """Claim rewards from every job with a published root and return the amounts paid."""
+    """Settle this account's bonds, claim its rewards from every job, and return the rewards paid."""
     await asyncio.to_thread(client.history.refresh)
+    await asyncio.to_thread(settle_bonds, client)
     trees, unreadable = await _fetch_trees(client, ipfs, latest_evidence(client.history))
-    paid, inactive = {}, []
-
-    async def claim(tree: RewardTree) -> None:
-        try:
-            if amount := await claim_when_active(client, tree):
-                paid[tree.job_id] = amount
-        except ChainTimeNotReachedError as error:
-            inactive.append(error)
-
-    # Concurrently, so that a root that can still be appealed does not hold up the others.
-    claims = (claim(tree) for tree in trees.values() if tree.reward_of(client.address))
-    for failure in await asyncio.gather(*claims, return_exceptions=True):
-        if failure is not None:
-            raise failure
-    return Rewards(dict(sorted(paid.items())), unreadable, tuple(inactive))
+    paid = {job: await asyncio.to_thread(claim, client, trees[job], client.address) for job in sorted(trees)}
+    return Rewards({job: amount for job, amount in paid.items() if amount}, unreadable)
 
 
 async def claimable(client: ChainClient, ipfs: IpfsClient, account: str, jobs: Iterable[int]) -> Rewards:
-    """Return the unclaimed rewards of `account`, including those under roots that are not active yet."""
+    """Return the unclaimed rewards of `account`."""
     trees, unreadable = await _fetch_trees(client, ipfs, jobs)
     amounts = {}
     for job, tree in trees.items():
         reward = tree.reward_of(account)
-        claimed = await asyncio.to_thread(client.rewards.claimed, job, account)
+        claimed = await asyncio.to_thread(client.escrow.claimed, job, account)
         if reward is not None and reward.cumulative > claimed:
             amounts[job] = reward.cumulative - claimed
     return Rewards(amounts, unreadable)

@@ -17,7 +17,7 @@ _KEYS, _GRANT = "sealed-", "grant-"
 
 @dataclass(frozen=True, slots=True)
 class KeyRecord:
-    """A payload's keys and campaign ID. The contributor looks the record up by `items_root` when resuming."""
+    """A payload's keys, the campaign for which they were obtained, and the Merkle root of its decrypted items."""
 
     payload: Cid
     job: int
@@ -26,14 +26,14 @@ class KeyRecord:
 
 
 class KeyRing:
-    """Keys by payload CID, in owner-only files. Writes are durable on return and reads are not cached."""
+    """Keys by payload and campaign, in owner-only files. Writes are durable on return and reads are not cached."""
 
     def __init__(self, secrets: SecretStore) -> None:
         self._secrets = secrets
 
     def add(self, entry: KeyRecord) -> None:
-        """Store a record, replacing any existing one for the same payload."""
-        name = _KEYS + str(entry.payload)
+        """Store a record, replacing any existing one for the same payload and campaign."""
+        name = f"{_KEYS}{entry.payload}-{entry.job}"
         record: dict[str, Value] = {
             "job": entry.job,
             "root": entry.items_root,
@@ -43,15 +43,9 @@ class KeyRing:
             self._secrets.delete(name)
         self._secrets.put(name, record)
 
-    def get(self, payload: Cid) -> KeyRecord | None:
-        """Return the payload's record, if any. Raises InvalidSecretError if the file is corrupt."""
-        record = self._secrets.get(_KEYS + str(payload))
-        if record is None:
-            return None
-        job, root, keys = record.get("job"), record.get("root"), record.get("keys")
-        if not isinstance(job, int) or not isinstance(root, bytes) or not isinstance(keys, bytes):
-            raise InvalidSecretError(f"the key file for {payload} is corrupt", remedy="restore it from a backup")
-        return KeyRecord(payload, job, msgspec.msgpack.decode(keys, type=Keys), root)
+    def get(self, payload: Cid, job: int | None = None) -> KeyRecord | None:
+        """Return the payload's record for campaign `job`, or for any. Raises InvalidSecretError if it is corrupt."""
+        return next((entry for entry in self._records(f"{payload}-") if job in (None, entry.job)), None)
 
     def get_keys(self, payload: Cid) -> Keys | None:
         """Return the payload's keys, if any. Pass this method to `open_dataset`."""
@@ -59,16 +53,19 @@ class KeyRing:
         return entry.keys if entry else None
 
     def all(self) -> list[KeyRecord]:
-        payloads = [Cid.parse(name.removeprefix(_KEYS)) for name in self._secrets.pending(_KEYS)]
-        return [entry for payload in payloads if (entry := self.get(payload))]
+        return self._records("")
 
-    def forget(self, payload: Cid) -> bool:
-        """Destroy the payload's keys and grants, and return whether the keys existed."""
-        known = self._secrets.get(_KEYS + str(payload)) is not None
-        self._secrets.delete(_KEYS + str(payload))
-        for name in self._secrets.pending(f"{_GRANT}{payload}-"):
+    def _records(self, prefix: str) -> list[KeyRecord]:
+        return [_decode(name, record) for name, record in self._secrets.pending(_KEYS + prefix).items()]
+
+    def forget(self, payload: Cid, job: int | None = None) -> bool:
+        """Destroy the payload's grants and its keys for campaign `job`, or for all. Return whether keys existed."""
+        names = [
+            name for name in self._secrets.pending(f"{_KEYS}{payload}-") if job is None or name.endswith(f"-{job}")
+        ]
+        for name in (*names, *self._secrets.pending(f"{_GRANT}{payload}-")):
             self._secrets.delete(name)
-        return known
+        return bool(names)
 
     def grant(self, payload: Cid, wallet: str) -> None:
         """Allow `wallet` to request the payload's keys."""
@@ -80,6 +77,14 @@ class KeyRing:
 
     def has_granted(self, payload: Cid, wallet: str) -> bool:
         return self._secrets.get(_grant(payload, wallet)) is not None
+
+
+def _decode(name: str, record: dict[str, Value]) -> KeyRecord:
+    payload = Cid.parse(name.split("-")[1])
+    job, root, keys = record.get("job"), record.get("root"), record.get("keys")
+    if not isinstance(job, int) or not isinstance(root, bytes) or not isinstance(keys, bytes):
+        raise InvalidSecretError(f"the key file for {payload} is corrupt", remedy="restore it from a backup")
+    return KeyRecord(payload, job, msgspec.msgpack.decode(keys, type=Keys), root)
 
 
 def _grant(payload: Cid, wallet: str) -> str:

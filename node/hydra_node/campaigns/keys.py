@@ -9,20 +9,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
 from hydra_node.campaigns.access import Access, get_access, is_revoked
-from hydra_node.campaigns.claims import evidence_of
+from hydra_node.campaigns.claims import final_result
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.campaigns.scores import read_scores
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.datasets import items, sealing
-from hydra_node.datasets.dataset import Manifest, locked_entries
+from hydra_node.datasets.dataset import Entry, Manifest, locked_entries
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.sealing import Keys
 from hydra_node.errors import HydraError
@@ -70,19 +70,19 @@ class KeyExchange:
         self.ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
         host.node.handle(PROTOCOL, self._handle_request)
 
-    async def obtain(self, job: int, payload: Cid, timeout: float, verify: Callable[[Keys], object]) -> Keys:
+    async def obtain(self, job: int, payload: Cid, timeout: float, verify: Callable[[Keys], bytes]) -> Keys:
         """Request a payload's keys from its providers, then store and return them.
 
-        `verify` must raise StorageError for wrong keys. Raises KeyMissingError after `timeout` seconds.
+        `verify` returns the items root, or raises StorageError for wrong keys. Raises KeyMissingError after `timeout`
+        seconds.
         """
         try:
             async with asyncio.timeout(timeout):
                 while True:
                     async for peers in self._host.exchange.candidates(payload):
-                        for peer in peers:
-                            if (keys := await self._request_keys(peer, job, payload, verify)) is not None:
-                                await asyncio.to_thread(self._store_keys, KeyRecord(payload, job, keys))
-                                return keys
+                        if record := await self._race(peers, job, payload, verify):
+                            await asyncio.to_thread(self._store_keys, record)
+                            return record.keys
                     await asyncio.sleep(RETRY_INTERVAL)
         except TimeoutError:
             raise KeyMissingError(
@@ -99,16 +99,19 @@ class KeyExchange:
         await asyncio.to_thread(self._history.refresh)
         locked = await asyncio.to_thread(locked_entries, ipfs, manifest, self.ring.get_keys)
         for entry in locked:
-            data = await asyncio.to_thread(ipfs.cat, entry.payload, items.MAX_PAYLOAD_BYTES)
-            verify = partial(sealing.unpack(data, schema=manifest.schema).open, indices=entry.accepted)
-            await self.obtain(self._campaign_of(entry.submission), entry.payload, timeout, verify)
+            await self._unlock_entry(manifest.schema, entry, timeout)
         return len(locked)
 
-    def _campaign_of(self, submission: int) -> int:
-        revealed = self._history.find("Revealed", "SubmissionRegistry", submissionId=submission)
-        if not revealed:
-            raise KeyMissingError(f"submission {submission} is not on this chain", remedy="check --deployment")
-        return int(revealed[0].args["jobId"])
+    async def _unlock_entry(self, schema: items.Schema, entry: Entry, timeout: float) -> None:
+        if not (revealed := self._history.find("Revealed", submissionId=entry.submission)):
+            raise KeyMissingError(f"submission {entry.submission} is not on this chain", remedy="check --deployment")
+        sealed = sealing.unpack(await asyncio.to_thread(self._host.ipfs.cat, entry.payload), schema=schema)
+
+        def verify(keys: Keys) -> bytes:
+            sealed.open(keys, entry.accepted)
+            return bytes(revealed[0].args["itemsRoot"])
+
+        await self.obtain(revealed[0].args["jobId"], entry.payload, timeout, verify)
 
     async def follow_revocations(self) -> None:
         """Destroy the keys of revoked submissions until canceled."""
@@ -121,13 +124,16 @@ class KeyExchange:
 
     def _forget_revoked(self) -> None:
         self._history.refresh()
+        now = chain_time(self._client.rpc)
         for record in self.ring.all():
-            if is_revoked(self._history.find, record.job, str(record.payload)):
-                self.forget(record.payload)
+            if is_revoked(self._history, record, now):
+                self.forget(record.payload, record.job)
 
-    def forget(self, payload: Cid) -> None:
-        """Destroy a payload's keys and unpin it (blocking)."""
-        self.ring.forget(payload)
+    def forget(self, payload: Cid, job: int | None = None) -> None:
+        """Destroy a payload's keys, and unpin it unless another campaign needs it (blocking)."""
+        self.ring.forget(payload, job)
+        if self.ring.get(payload):
+            return
         try:
             self._host.ipfs.unpin(payload)
         except StorageError as error:
@@ -140,9 +146,24 @@ class KeyExchange:
         self.ring.add(record)
         self._host.ipfs.pin(record.payload)
 
+    async def _race(
+        self, peers: Sequence[PeerId], job: int, payload: Cid, verify: Callable[[Keys], bytes]
+    ) -> KeyRecord | None:
+        """Ask all peers at once, so that silent ones cannot use up the timeout."""
+        requests = [asyncio.create_task(self._request_keys(peer, job, payload, verify)) for peer in peers]
+        try:
+            for response in asyncio.as_completed(requests):
+                if record := await response:
+                    return record
+            return None
+        finally:
+            for request in requests:
+                request.cancel()
+            await asyncio.gather(*requests, return_exceptions=True)
+
     async def _request_keys(
-        self, peer: PeerId, job: int, payload: Cid, verify: Callable[[Keys], object]
-    ) -> Keys | None:
+        self, peer: PeerId, job: int, payload: Cid, verify: Callable[[Keys], bytes]
+    ) -> KeyRecord | None:
         private, recipient = sealing.new_recipient()
         context = self._signing_context(job, payload, recipient)
         signature = await asyncio.to_thread(self._client.sign_message, context)
@@ -150,11 +171,10 @@ class KeyExchange:
         try:
             response = await self._host.node.request(peer, PROTOCOL, body, timeout=REQUEST_TIMEOUT)
             keys = sealing.open_envelope(bytes(response.payload), private, context)
-            await asyncio.to_thread(verify, keys)
+            return KeyRecord(payload, job, keys, await asyncio.to_thread(verify, keys))
         except (PeerError, StorageError) as error:
             log.debug("key request for %s to %s failed: %s", payload, peer, error)
             return None
-        return keys
 
     # Server
 
@@ -166,32 +186,30 @@ class KeyExchange:
             raise MalformedFrameError(f"malformed key request: {error}") from error
         context = self._signing_context(request.job, payload, request.recipient)
         wallet = await asyncio.to_thread(recover_signer, context, request.signature)
-        record = await asyncio.to_thread(self.ring.get, payload)
-        if wallet is None or record is None or record.job != request.job:
+        record = await asyncio.to_thread(self.ring.get, payload, request.job)
+        if wallet is None or record is None:
             raise AccessDeniedError(f"no keys for {payload} are available to {wallet or 'an invalid signer'}")
-        keys = await self._authorized_keys(wallet, record)
+        keys = await asyncio.to_thread(self._authorized_keys, wallet, record)
         log.info("sent keys for %s to %s at %s", payload, wallet, peer)
         return Message(b"", sealing.seal_envelope(keys, request.recipient, context))
 
-    async def _authorized_keys(self, wallet: str, record: KeyRecord) -> Keys:
+    def _authorized_keys(self, wallet: str, record: KeyRecord) -> Keys:
         """Return the keys that `wallet` is authorized to receive, or raise AccessDeniedError."""
-        await asyncio.to_thread(self._history.refresh)
-        payload = str(record.payload)
-        access = get_access(self._history.find, record.job, payload, wallet)
-        if access is Access.ALL:
+        self._history.refresh()
+        if is_revoked(self._history, record, chain_time(self._client.rpc)):
+            raise AccessDeniedError(f"{record.payload} was revoked")
+        # Before the reveal, a validator could still submit the data as its own.
+        reveals = self._history.find("Revealed", jobId=record.job, cid=str(record.payload))
+        access = get_access(self._client, record.job, wallet) if reveals else Access.NONE
+        if access is Access.ALL or self.ring.has_granted(record.payload, wallet):
             return record.keys
-        if access is Access.ACCEPTED:
-            return record.keys.only(await asyncio.to_thread(self._accepted, record.job, payload))
-        if not is_revoked(self._history.find, record.job, payload) and self.ring.has_granted(record.payload, wallet):
-            return record.keys
-        raise AccessDeniedError(f"{wallet} is not authorized to decrypt {payload}", remedy="request access")
-
-    def _accepted(self, job: int, payload: str) -> tuple[int, ...]:
-        """Return the payload's accepted item indices from the final scoring report."""
-        tallied = self._history.find("Tallied", "QualityRounds", jobId=job)[-1]
-        scores = read_scores(self._host.ipfs.get_node(Cid.parse(evidence_of(self._history, tallied))))
-        submission = self._history.find("Revealed", "SubmissionRegistry", jobId=job, cid=payload)[0]
-        return scores.of(int(submission.args["submissionId"])).accepted
+        if access is Access.ACCEPTED and (result := final_result(self._history, record.job)):
+            scores = read_scores(self._host.ipfs.get_node(Cid.parse(result.evidence_cid)))
+            ids = {event.args["submissionId"] for event in reveals}
+            return record.keys.only(
+                index for entry in scores.submissions if entry.id in ids for index in entry.accepted
+            )
+        raise AccessDeniedError(f"{wallet} is not authorized to decrypt {record.payload}", remedy="request access")
 
     def _signing_context(self, job: int, payload: Cid, recipient: bytes) -> bytes:
         """Return the message that the wallet signs, which is also the envelope's HPKE `info`."""

@@ -43,7 +43,7 @@ def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, s
         commitment = commits[0].args["commitment"]
         payloads = [Cid.parse(str(record["cid"])) for record in records if record.get("commitment") == commitment]
     # Destroy the keys first: if removing the blocks fails, only ciphertext remains.
-    destroyed = sum(ring.forget(payload) for payload in payloads)
+    destroyed = sum(ring.forget(payload, job) for payload in payloads)
     for payload in payloads:
         BlockStore(folder / "store").discard(payload)
     return destroyed

@@ -18,6 +18,11 @@ class InvalidScoresError(HydraError):
     """An evidence document is not a valid scoring report."""
 
 
+def submission_bit(submission: int) -> int:
+    """Return a submission's bit in availability reports (little-endian) and in a result's penalties."""
+    return 1 << (submission % 2**32 - 1)
+
+
 class ScoredSubmission(BaseModel):
     """The scoring result of a submission: its reward in wei, and a `fault` if it was rejected entirely.
 

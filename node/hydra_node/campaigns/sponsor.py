@@ -3,45 +3,37 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from functools import partial
+from collections.abc import Callable
 from typing import Any
 
-from hydra_node.campaigns.claims import evidence_of
+from hydra_node.campaigns.claims import final_result
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy
-from hydra_node.campaigns.refund import finish, format_refund, refund
+from hydra_node.campaigns.refund import format_refund, refund
 from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
-from hydra_node.campaigns.terms import EXIT_SECONDS, campaign_seconds, check_campaign, check_training, training_seconds
-from hydra_node.chain.amounts import pluralize
+from hydra_node.campaigns.submit import fetch_policy, wait_for_committee
+from hydra_node.campaigns.terms import Offer, check_campaign, check_training
+from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.bindings.structs import CampaignTerms, TrainingTerms
-from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import current_phase, display_name
-from hydra_node.chain.enums import Kind, State
+from hydra_node.chain.enums import Kind
 from hydra_node.chain.events.logs import Event
-from hydra_node.chain.events.store import POLL_SECONDS, EventStore, NotSeenOnChainError
+from hydra_node.chain.events.store import NotSeenOnChainError
 from hydra_node.chain.rewards.tree import RewardTree
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.datasets import dataset, items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.settlements import wait_until_final
 from hydra_node.storage.ipld.cid import Cid
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
-GRACE_SECONDS = 120.0
 KEY_TIMEOUT = 120.0
 """Timeout for fetching the keys of one sealed submission."""
 
 
 class CampaignFailedError(HydraError):
     """A campaign ended without an accepted dataset."""
-
-
-class OpeningFailedError(HydraError):
-    """The reward was escrowed, but the campaign or job could not be opened."""
 
 
 class Sponsor:
@@ -63,77 +55,61 @@ class Sponsor:
         """Add and pin `data` on the sponsor's node and return its CID."""
         return await asyncio.to_thread(self._host.ipfs.add, data)
 
-    async def open_campaign(self, policy: CampaignPolicy, reward: int, terms: CampaignTerms) -> int:
-        """Escrow a reward, open a campaign for submissions and return its ID.
+    async def open_campaign(self, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms) -> int:
+        """Escrow a reward, open a campaign and return its ID. Keep the node running until a committee has formed.
 
         Args:
             policy: Requirements for submitted data.
-            reward: Amount to escrow, in wei.
-            terms: On-chain windows, bond and fees.
+            offer: Reward, validator fee and schedule.
+            terms: Reveal window, capacity and bond.
 
         Raises:
             InvalidTermsError: The terms are inconsistent or underfunded. No funds have moved.
             InvalidArgumentError: A term does not fit its ABI type. No funds have moved.
-            OpeningFailedError: Opening failed after the reward was escrowed.
         """
-        client = self._client
-        await asyncio.to_thread(check_campaign, client, terms, reward)
-        job = await self._escrow(Kind.CAMPAIGN, policy.digest(), policy.to_bytes(), reward, campaign_seconds(terms))
-        with self._escrowed(job, "campaign"):
-            await asyncio.to_thread(client.submissions.open_campaign, job, terms)
-        fields = {"campaign": job, "reward_wei": reward, "reference": policy.reference}
+        await asyncio.to_thread(check_campaign, self._client, offer, terms)
+        job = await self._open(policy.to_bytes(), policy.digest(), offer, terms)
+        fields = {"campaign": job, "reward_wei": offer.reward, "reference": policy.reference}
         self._report("campaign_created", f"campaign {job} is open", fields)
         return job
 
     async def open_job(
-        self,
-        spec: bytes,
-        spec_hash: bytes,
-        reward: int,
-        terms: TrainingTerms,
-        samples_per_step: int,
-        *,
-        expected_seconds: float = 0.0,
+        self, spec: bytes, spec_hash: bytes, offer: Offer, terms: TrainingTerms, samples_per_step: int
     ) -> int:
         """Escrow a reward, open a training job and return its ID. Raises the same errors as `open_campaign`.
 
         Args:
             spec: Serialized job specification.
             spec_hash: 32-byte hash of the specification, stored on chain.
-            reward: Amount to escrow, in wei.
-            terms: On-chain step count, rate, stake and fees.
+            offer: Reward, validator fee and schedule.
+            terms: On-chain step count, rate and stake.
             samples_per_step: Global batch size, used to check that the reward covers the job.
-            expected_seconds: Estimated duration on the slowest supported machines and links. The escrow and the
-                trainers' stakes stay locked for at most `DURATION_MARGIN` times as long, plus a week.
         """
-        client = self._client
-        await asyncio.to_thread(check_training, client, terms, reward, terms.steps * samples_per_step)
-        job = await self._escrow(Kind.TRAINING, spec_hash, spec, reward, training_seconds(expected_seconds))
-        with self._escrowed(job, "job"):
-            await asyncio.to_thread(client.training.open_training, job, terms)
-        self._report("job_created", f"training job {job} is open", {"job": job, "reward_wei": reward})
+        await asyncio.to_thread(check_training, self._client, offer, terms, terms.steps * samples_per_step)
+        job = await self._open(spec, spec_hash, offer, terms)
+        self._report("job_created", f"training job {job} is open", {"job": job, "reward_wei": offer.reward})
         return job
+
+    async def wait_for_committee(self, job: int) -> None:
+        """Serve a job's inputs until validators have accepted it. Raises JobEndedError with their reasons."""
+        await wait_for_committee(self._client, job, self._report)
 
     async def build_dataset(self, campaign: int) -> Cid:
         """Wait until `campaign` is scored, store the accepted items as a dataset and return the manifest CID.
 
         Raises:
-            CampaignFailedError: Scoring failed or timed out, or nothing was submitted or accepted.
+            CampaignFailedError: The campaign ended without a result, or nothing was accepted.
         """
-        final = await self._wait_for_scoring(campaign)
-        if final.name == "Failed":
-            raise CampaignFailedError(
-                f"campaign {campaign}: the validators did not agree", remedy=self._refund_hint(campaign)
-            )
-        document = await asyncio.to_thread(self._host.ipfs.get_node, Cid.parse(evidence_of(self._history, final)))
-        RewardTree.from_document(campaign, document, bytes(final.args["root"]))
-        policy = await self._policy(campaign)
+        await lifecycle.wait_for(self._client, campaign, lambda job: job.ended_at, "its end")
+        if (result := final_result(self._history, campaign)) is None:
+            raise self._failure(campaign, lifecycle.end_reason(self._history, campaign))
+        document = await asyncio.to_thread(self._host.ipfs.get_node, Cid.parse(result.evidence_cid))
+        RewardTree.from_document(campaign, document, result.root)
+        policy = await fetch_policy(self._client, self._host, self._history, campaign)
         manifest = self._manifest(campaign, policy, read_scores(document))
         cid = await asyncio.to_thread(dataset.save, self._host.ipfs, manifest)
         get_keys: dataset.KeyLookup = dataset.no_keys
         if policy.sealed:
-            # Key holders release keys to the sponsor only after settlement.
-            await finish(self._client, campaign)
             exchange = KeyExchange(self._host, self._client)
             await exchange.unlock(manifest, KEY_TIMEOUT)
             get_keys = exchange.ring.get_keys
@@ -153,17 +129,18 @@ class Sponsor:
         """
         try:
             async with asyncio.timeout(timeout):
-                await wait_until_final(self._client, job)
+                ended = await lifecycle.wait_for(
+                    self._client, job, lambda now: now if now.ended_at else None, "its end"
+                )
         except TimeoutError:
             remedy = f"keep waiting with: {self._client.command(f'job wait {job}')}"
             raise NotSeenOnChainError(f"job {job} was not settled in {timeout:.0f} s", remedy=remedy) from None
-        event = self._history.find("StateChanged", jobId=job)[-1]
         phase = await asyncio.to_thread(current_phase, self._client, job)
-        fields = {"job": job, "state": State(event.args["state"]).name}
+        fields = {"job": job, "state": ended.state.name}
         self._report("job_settled", f"{display_name(Kind.TRAINING, job)}: {phase}", fields)
 
     async def refund(self, job: int) -> int:
-        """Refund the unspent escrow of `job` after its challenge period and return the amount, in wei.
+        """End `job` if that is due, and return the wei that its sponsor received.
 
         Raises:
             NotRefundableError: The job is still active.
@@ -173,66 +150,13 @@ class Sponsor:
         self._report("refunded", format_refund(kind, job, amount), {"job": job, "amount_wei": amount})
         return amount
 
-    async def _escrow(self, kind: Kind, spec_hash: bytes, spec: bytes, reward: int, seconds: int) -> int:
-        client = self._client
-        cid = await self.add(spec)
-        exit_time = await asyncio.to_thread(chain_time, client.rpc) + seconds + EXIT_SECONDS
-        return await asyncio.to_thread(
-            partial(
-                actions.open_job,
-                client,
-                kind,
-                spec_hash=spec_hash,
-                spec_cid=str(cid),
-                amount=reward,
-                exit_time=exit_time,
-            )
-        )
+    async def _open(self, spec: bytes, spec_hash: bytes, offer: Offer, terms: CampaignTerms | TrainingTerms) -> int:
+        job = offer.job_terms(spec_hash, str(await self.add(spec)))
+        return await asyncio.to_thread(actions.open_job, self._client, job, terms)
 
-    @contextmanager
-    def _escrowed(self, job: int, noun: str) -> Iterator[None]:
-        """Add refund instructions to errors raised after the reward was escrowed."""
-        try:
-            yield
-        except HydraError as error:
-            refunding = self._client.command(f"{noun} refund {job}")
-            remedy = f"its reward is in escrow; refund it later with: {refunding}"
-            raise OpeningFailedError(f"{noun} {job} was not opened: {error}", remedy=remedy) from error
-
-    async def _wait_for_scoring(self, campaign: int) -> Event:
-        """Wait for the `Tallied` or `Failed` event. Raises CampaignFailedError on timeout."""
-        found = await asyncio.to_thread(self._client.submissions.campaign, campaign)
-        await self._wait_for_reveal(campaign, found.reveal_end)
-        left = max(0, found.reveal_end - await asyncio.to_thread(chain_time, self._client.rpc))
-        scoring = found.terms.score_commit_seconds + found.terms.score_reveal_seconds
-        try:
-            # Allow for two rounds: a failed round is redrawn once.
-            timeout = left + 2 * (scoring + GRACE_SECONDS)
-            return await self._history.wait_for(lambda h: _scoring_results(h, campaign), "the scoring result", timeout)
-        except NotSeenOnChainError:
-            raise CampaignFailedError(
-                f"campaign {campaign}: no validators have scored it", remedy=self._refund_hint(campaign)
-            ) from None
-
-    async def _wait_for_reveal(self, campaign: int, reveal_end: int) -> None:
-        while True:
-            late = await asyncio.to_thread(chain_time, self._client.rpc) > reveal_end
-            await asyncio.to_thread(self._history.refresh)
-            if self._history.find("Revealed", "SubmissionRegistry", jobId=campaign):
-                return
-            if late:
-                raise CampaignFailedError(
-                    f"campaign {campaign}: no data was submitted", remedy=self._refund_hint(campaign)
-                )
-            await asyncio.sleep(POLL_SECONDS)
-
-    def _refund_hint(self, campaign: int) -> str:
-        return f"refund the unspent reward with: {self._client.command(f'campaign refund {campaign}')}"
-
-    async def _policy(self, campaign: int) -> CampaignPolicy:
-        opened = self._history.find("JobOpened", jobId=campaign)[0]
-        document = await asyncio.to_thread(self._host.ipfs.cat, Cid.parse(str(opened.args["specCid"])), 1 << 20)
-        return CampaignPolicy.from_bytes(document, digest=bytes(opened.args["specHash"]))
+    def _failure(self, campaign: int, reason: str) -> CampaignFailedError:
+        refunded = format_hydra(self._history.find("JobEnded", jobId=campaign)[0].args["refund"])
+        return CampaignFailedError(f"campaign {campaign} has no dataset: {reason}; {refunded} was refunded")
 
     def _manifest(self, campaign: int, policy: CampaignPolicy, scores: Scores) -> dataset.Manifest:
         revealed = {
@@ -243,7 +167,7 @@ class Sponsor:
             _entry(submission, revealed[submission.id]) for submission in scores.submissions if submission.accepted
         )
         if not entries:
-            raise CampaignFailedError(f"campaign {campaign}: nothing was accepted", remedy=self._refund_hint(campaign))
+            raise self._failure(campaign, "nothing was accepted")
         return dataset.Manifest(
             schema=items.Schema.of(policy.item_schema),
             columns=policy.item_schema.typed_columns(),
@@ -251,10 +175,6 @@ class Sponsor:
             rule=scores.rule,
             entries=entries,
         )
-
-
-def _scoring_results(history: EventStore, campaign: int) -> list[Event]:
-    return history.find("Tallied", jobId=campaign) + history.find("Failed", "QualityRounds", jobId=campaign)
 
 
 def _entry(submission: ScoredSubmission, event: Event) -> dataset.Entry:

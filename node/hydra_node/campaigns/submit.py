@@ -10,17 +10,21 @@ import hashlib
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from hydra_node.campaigns.claims import claim_job, evidence_of
+from eth_abi.abi import encode
+from eth_utils.crypto import keccak
+
+from hydra_node.campaigns.claims import claim_job, final_result, settle_bonds
 from hydra_node.campaigns.keyring import KeyRecord, KeyRing
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPolicy
-from hydra_node.campaigns.scores import read_scores
+from hydra_node.campaigns.scores import InvalidScoresError, read_scores, submission_bit
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.bindings.structs import Campaign
-from hydra_node.chain.contracts.actions import commit_submission
+from hydra_node.chain.bindings.structs import Job, Result
+from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.events.logs import Event
@@ -39,6 +43,7 @@ if TYPE_CHECKING:
     from hydra_node.datasets.readers.table import Table
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
+RevealArgs = tuple[bytes, int, str, bytes, bytes]
 GRACE_SECONDS = 60.0
 REPAIR_INTERVAL = 0.5
 
@@ -70,6 +75,10 @@ class PreparedSubmission:
     notes: tuple[str, ...] = ()
     """What was read, converted or left out, to show before the user commits."""
 
+    def reveal_args(self, cid: str) -> RevealArgs:
+        """Return the arguments of `reveal` between the submission ID and the salt."""
+        return (self.items_root, self.item_count, cid, self.licence_hash, self.consent_hash)
+
 
 @dataclass(frozen=True, slots=True)
 class SubmissionResult:
@@ -89,9 +98,59 @@ async def fetch_policy(client: ChainClient, host: Host, history: EventStore, cam
         raise NoSuchCampaignError(
             f"there is no campaign {campaign} on this chain", remedy="see: hydra-node campaign list"
         )
-    cid = Cid.parse(str(opened[0].args["specCid"]))
+    cid = Cid.parse(opened[0].args["terms"].spec_cid)
     data = await asyncio.to_thread(host.ipfs.cat, cid, MAX_POLICY_BYTES)
-    return CampaignPolicy.from_bytes(data, digest=bytes(opened[0].args["specHash"]))
+    return CampaignPolicy.from_bytes(data, digest=opened[0].args["terms"].spec_hash)
+
+
+async def wait_for_committee(client: ChainClient, job_id: int, report: Reporter) -> None:
+    """Wait until validators have accepted a job. Raises JobEndedError with their reasons."""
+    if not (job := await asyncio.to_thread(client.escrow.job, job_id)).started_at and not job.ended_at:
+        text = f"waiting for validators to accept, until {format_timestamp(job.form_by)} at the latest"
+        report("waiting_for_committee", text, {"job": job_id, "until_at": job.form_by})
+    await lifecycle.wait_for(client, job_id, lambda job: job.started_at, "it started")
+
+
+def commitment_of(client: ChainClient, campaign: int, contributor: str, revealed: RevealArgs, salt: bytes) -> bytes:
+    """Compute `SubmissionRegistry.commitmentOf` locally, since a call would disclose the CID to the RPC provider."""
+    root, count, cid, *hashes = revealed
+    content = keccak(encode(["bytes32", "uint32", *["bytes32"] * 3], [root, count, keccak(text=cid), *hashes]))
+    values = [client.deployment.chain_id, client.submissions.address, campaign, contributor, content, salt]
+    return keccak(encode(["uint256", "address", "uint256", "address", "bytes32", "bytes32"], values))
+
+
+def commit_authorization(client: ChainClient, campaign: int, contributor: str, commitment: bytes) -> dict[str, Any]:
+    """Return the JSON-compatible EIP-712 message with which a contributor lets anyone commit for it. Blocking."""
+    registry = client.submissions
+    domain = [
+        ("name", "string", "Hydra submissions"),
+        ("version", "string", "1"),
+        ("chainId", "uint256", client.deployment.chain_id),
+        ("verifyingContract", "address", registry.address),
+    ]
+    message = [
+        ("jobId", "uint256", campaign),
+        ("contributor", "address", contributor),
+        ("commitment", "bytes32", "0x" + commitment.hex()),
+        ("nonce", "uint256", registry.nonces(contributor)),
+        ("deadline", "uint256", registry.deadlines(campaign).commit_end),
+    ]
+    structs = {"EIP712Domain": domain, "Commit": message}
+    return {
+        "types": {key: [{"name": name, "type": kind} for name, kind, _ in fields] for key, fields in structs.items()},
+        "primaryType": "Commit",
+        "domain": {name: value for name, _, value in domain},
+        "message": {name: value for name, _, value in message},
+    }
+
+
+def commit_for(client: ChainClient, campaign: int, contributor: str, commitment: bytes, signature: bytes) -> int:
+    """Pay the fee and bond for a signed `commit_authorization` and return the submission ID. Raises RevertedError."""
+    registry, key = client.submissions, f"commit-{campaign}-{commitment.hex()}"
+    fee, deadline = actions.max_submission_fee(client, campaign), registry.deadlines(campaign).commit_end
+    with actions.ensure_allowance(client, registry.address, registry.terms(campaign).bond + fee):
+        receipt = registry.commit_for(campaign, contributor, commitment, fee, deadline, signature, key=key)
+    return int(receipt.event("Committed").args["submissionId"])
 
 
 def prepare(policy: CampaignPolicy, path: Path, licence: str) -> PreparedSubmission:
@@ -158,22 +217,40 @@ async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:
 
 
 class Submitter:
-    """A client that submits a contributor's data to a campaign using commit-reveal.
+    """A client that submits data to a campaign using commit-reveal.
+
+    To relay for a wallet without tokens or ether, name it as `contributor`, have it sign `authorization`, and pass the
+    signature to `submit`. The client then pays the gas, fee and bond, and gets the bond back. The reward goes to the
+    contributor.
 
     Args:
         host: Running node that provides the data to validators.
-        client: Chain client with the contributor's wallet.
+        client: Chain client with the wallet that pays.
         secrets: Durable store for the commitment salt.
         campaign: Campaign ID.
         report: Progress callback, called with the event name, a message and the event's fields.
+        contributor: Checksummed address of the data's owner, by default the client's.
+        keys: The host's key exchange, if it already has one.
     """
 
-    def __init__(self, host: Host, client: ChainClient, secrets: SecretStore, campaign: int, report: Reporter) -> None:
+    def __init__(
+        self,
+        host: Host,
+        client: ChainClient,
+        secrets: SecretStore,
+        campaign: int,
+        report: Reporter,
+        *,
+        contributor: str = "",
+        keys: KeyExchange | None = None,
+    ) -> None:
         self._host = host
         self._client = client
         self._secrets = secrets
         self._campaign = campaign
         self._report = report
+        self._contributor = contributor or client.address
+        self._keys = keys
         self._history = client.history
         self._served: dict[Cid, bytes] = {}
 
@@ -184,158 +261,182 @@ class Submitter:
     async def is_committed(self, prepared: PreparedSubmission) -> bool:
         """Return whether `prepared` is already committed, in which case `submit` resumes without a second bond."""
         known = await asyncio.to_thread(self._secrets.get, self._key(prepared))
-        if known is None:
-            return False
-        cid, salt = known["cid"], known["salt"]
-        assert isinstance(cid, str) and isinstance(salt, bytes)
-        return await self._find_submission(await self._commitment(prepared, cid, salt)) is not None
+        return known is not None and await self._find_submission(known["commitment"]) is not None
 
-    async def submit(self, prepared: PreparedSubmission) -> int:
-        """Store and commit the data, reveal it when the commit window closes, and return the submission ID.
+    async def authorization(self, prepared: PreparedSubmission) -> dict[str, Any]:
+        """Store the data and return the EIP-712 message that a relayed contributor signs."""
+        _, _, commitment = await self._store(prepared)
+        return await asyncio.to_thread(
+            commit_authorization, self._client, self._campaign, self._contributor, commitment
+        )
+
+    async def submit(self, prepared: PreparedSubmission, signature: bytes = b"") -> int:
+        """Wait for the committee, commit, reveal when the commit window closes, and return the submission ID.
 
         Args:
             prepared: Result of `prepare`. If sealed, it is stored encrypted and the host starts serving key requests.
+            signature: When relaying, the contributor's signature of `authorization`. Not needed to resume.
 
         Raises:
+            JobEndedError: No committee accepted the campaign.
             NotRevealedError: The reveal window has closed or the submission was revoked.
         """
-        payload = prepared.payload
-        if prepared.sealed:
-            ring = KeyExchange(self._host, self._client).ring
-            payload = await asyncio.to_thread(seal, prepared, self._campaign, ring)
-        cid = await asyncio.to_thread(self._host.ipfs.add, payload)
-        self._served[cid] = payload
-        secret = await self._load_or_create_salt(prepared, str(cid))
-        submission = await self._commit(prepared, str(cid), secret)
-        await self._reveal(submission, prepared, str(cid), secret)
+        cid, salt, commitment = await self._store(prepared)
+        if (submission := await self._find_submission(commitment)) is None:
+            kind, submission = "committed", await asyncio.to_thread(self._commit, commitment, signature)
+        else:
+            kind = "resumed"
+            await self._require_revealable(submission)
+        fields = {"submission": submission, "cid": cid, "items": prepared.item_count}
+        self._report(kind, f"submission {submission} {kind}: {prepared.item_count} items", fields)
+        if not self._history.find("Revealed", submissionId=submission):
+            await self._reveal(submission, prepared, cid, salt)
         return submission
 
     async def outcome(self, submission: int) -> SubmissionResult:
-        """Provide the data until scoring ends and return the result of `submission`."""
+        """Provide the data until the campaign ends, settle the bond, and return the result of `submission`."""
         repair = asyncio.create_task(repair_content(self._host, self._served), name="repair submission")
         try:
-            final = await self._history.wait_for(
-                self._scoring_results, "the end of the scoring round", await self._scoring_timeout()
-            )
+            await self._follow_round(submission)
         finally:
             repair.cancel()
             await asyncio.wait([repair])
-        if final.name == "Failed":
-            return SubmissionResult(0, 0, 0, "the scoring round failed: the validators did not agree")
-        document = await asyncio.to_thread(self._host.ipfs.get_node, Cid.parse(evidence_of(self._history, final)))
-        entry = read_scores(document).of(submission)
-        outcome = SubmissionResult(len(entry.accepted), len(entry.buckets), entry.amount, entry.fault)
-        self._report(
-            "scored",
-            f"{outcome.accepted} of {outcome.items} items accepted" + (f": {entry.fault}" if entry.fault else ""),
-            {
-                "submission": submission,
-                "accepted": outcome.accepted,
-                "items": outcome.items,
-                "amount_wei": outcome.amount,
-            },
-        )
+        await asyncio.to_thread(settle_bonds, self._client, submissionId=submission)
+        await asyncio.to_thread(self._history.refresh)
+        for event in self._history.find("BondSettled", submissionId=submission):
+            bond, returned = event.args["bond"], event.args["returned"]
+            fate = "returned" if returned else "burned: the data was revoked, or the validators could not fetch it"
+            fields = {"submission": submission, "bond_wei": bond, "returned": returned}
+            self._report("bond_settled", f"the bond of {format_hydra(bond)} was {fate}", fields)
+        outcome, text = await self._read(submission, final_result(self._history, self._campaign))
+        counts = {"accepted": outcome.accepted, "items": outcome.items, "amount_wei": outcome.amount}
+        self._report("scored", text, {"submission": submission, "reason": outcome.reason, **counts})
         return outcome
 
     async def claim(self) -> int:
-        """Claim this account's campaign reward and return the amount paid, in wei."""
-        return await claim_job(self._client, self._host.ipfs, self._campaign)
+        """Claim the contributor's campaign reward and return the wei paid to it."""
+        return await claim_job(self._client, self._host.ipfs, self._campaign, self._contributor)
 
-    async def _load_or_create_salt(self, prepared: PreparedSubmission, cid: str) -> bytes:
-        key = self._key(prepared)
-        if known := await asyncio.to_thread(self._secrets.get, key):
-            assert isinstance(known["salt"], bytes)
-            return known["salt"]
-        salt = SecretStore.new_salt()
-        known = {"salt": salt, "cid": cid, "commitment": await self._commitment(prepared, cid, salt)}
-        await asyncio.to_thread(self._secrets.put, key, known)
-        return salt
+    async def _follow_round(self, submission: int) -> None:
+        """Wait for the campaign's end, reporting when the data is replicated and when a result can be appealed."""
+
+        async def until(probe: Callable[[], object]) -> Job:
+            return await lifecycle.wait_for(
+                self._client, self._campaign, lambda job: job if job.ended_at or probe() else None, "its end"
+            )
+
+        proposals = partial(self._history.find, "ResultProposed", jobId=self._campaign)
+        if not (await until(lambda: proposals() or self._is_held(submission))).ended_at and self._is_held(submission):
+            text = "the validators hold the data; you may stop, and rerun this command later for the bond and reward"
+            self._report("replicated", text, {"submission": submission})
+        if not (await until(proposals)).ended_at:
+            await self._report_proposal(submission, proposals()[-1])
+        await until(lambda: False)
+
+    def _is_held(self, submission: int) -> bool:
+        """Return whether a quorum has reported that it holds the submission."""
+        for opened in self._history.find("VoteOpened", jobId=self._campaign):
+            reports = [event.args for event in self._history.find("Reported", voteId=opened.args["voteId"])]
+            holders = [
+                each for each in reports if int.from_bytes(each["holdings"], "little") & submission_bit(submission)
+            ]
+            if sum(each["weight"] for each in holders) >= opened.args["vote"].quorum:
+                return True
+        return False
+
+    async def _report_proposal(self, submission: int, proposed: Event) -> None:
+        try:
+            _, text = await self._read(submission, proposed.args["result"])
+        except (StorageError, InvalidScoresError) as error:
+            text = f"unreadable ({error})"
+        end, command = proposed.args["appealEnd"], self._client.command(f"campaign appeal {self._campaign}")
+        text = f"provisional result: {text}; to contest it before {format_timestamp(end)}, keep this running and run: {command}"
+        self._report("proposed", text, {"submission": submission, "appeal_until_at": end})
+
+    async def _read(self, submission: int, result: Result | None) -> tuple[SubmissionResult, str]:
+        """Return a submission's part of a result, and its description."""
+        if result is None:
+            reason = "the validators reached no result"
+            return SubmissionResult(0, 0, 0, reason), f"nothing is paid: {reason}"
+        scores = read_scores(await asyncio.to_thread(self._host.ipfs.get_node, Cid.parse(result.evidence_cid)))
+        entry = scores.of(submission)
+        outcome, why = (
+            SubmissionResult(len(entry.accepted), len(entry.buckets), entry.amount, entry.fault),
+            scores.explain(entry),
+        )
+        return outcome, f"{outcome.accepted} of {outcome.items} items accepted" + (f" ({why})" if why else "")
+
+    async def _store(self, prepared: PreparedSubmission) -> tuple[str, bytes, bytes]:
+        """Persist the payload and salt once the campaign has started, and return the CID, salt and commitment."""
+        await wait_for_committee(self._client, self._campaign, self._report)
+        payload = prepared.payload
+        if prepared.sealed:
+            self._keys = self._keys or KeyExchange(self._host, self._client)
+            payload = await asyncio.to_thread(seal, prepared, self._campaign, self._keys.ring)
+        cid = await asyncio.to_thread(self._host.ipfs.add, payload)
+        self._served[cid] = payload
+        known = await asyncio.to_thread(self._secrets.get, self._key(prepared))
+        salt = known["salt"] if known else SecretStore.new_salt()
+        assert isinstance(salt, bytes)
+        commitment = commitment_of(
+            self._client, self._campaign, self._contributor, prepared.reveal_args(str(cid)), salt
+        )
+        if not known:
+            known = {"salt": salt, "cid": str(cid), "commitment": commitment}
+            await asyncio.to_thread(self._secrets.put, self._key(prepared), known)
+        return str(cid), salt, commitment
 
     def _key(self, prepared: PreparedSubmission) -> str:
-        return f"job-{self._campaign}-{prepared.items_root.hex()[:16]}"
+        content = keccak(prepared.items_root + prepared.licence_hash + self._contributor.encode())
+        return f"job-{self._campaign}-{content.hex()[:32]}"
 
-    async def _commitment(self, prepared: PreparedSubmission, cid: str, salt: bytes) -> bytes:
-        client = self._client
-        revealed = self._reveal_args(prepared, cid)
-        return await asyncio.to_thread(
-            client.submissions.commitment_of, self._campaign, client.address, *revealed, salt
-        )
-
-    async def _find_submission(self, commitment: bytes) -> int | None:
-        """Return the ID of the on-chain submission with this commitment, if any."""
+    async def _find_submission(self, commitment: object) -> int | None:
+        """Return the ID of the contributor's submission with this commitment. Others may have copied the commitment."""
         await asyncio.to_thread(self._history.refresh)
-        commits = self._history.find("Committed", "SubmissionRegistry", jobId=self._campaign, commitment=commitment)
+        commits = self._history.find(
+            "Committed", jobId=self._campaign, contributor=self._contributor, commitment=commitment
+        )
         return int(commits[0].args["submissionId"]) if commits else None
 
-    async def _commit(self, prepared: PreparedSubmission, cid: str, salt: bytes) -> int:
-        commitment = await self._commitment(prepared, cid, salt)
-        if (submission := await self._find_submission(commitment)) is not None:
-            await self._require_revealable(submission)
-            fields = {"submission": submission, "cid": cid, "items": prepared.item_count}
-            self._report("resumed", f"submission {submission} resumed", fields)
-            return submission
-        submission = await asyncio.to_thread(commit_submission, self._client, self._campaign, commitment)
-        text = f"submission {submission} committed: {prepared.item_count} items"
-        self._report("committed", text, {"submission": submission, "cid": cid, "items": prepared.item_count})
-        return submission
+    def _commit(self, commitment: bytes, signature: bytes) -> int:
+        if self._contributor == self._client.address:
+            return actions.commit_submission(self._client, self._campaign, commitment)
+        return commit_for(self._client, self._campaign, self._contributor, commitment, signature)
 
     async def _reveal(self, submission: int, prepared: PreparedSubmission, cid: str, salt: bytes) -> None:
-        client = self._client
-        if self._is_revealed(submission):
-            return
-        campaign = await asyncio.to_thread(client.submissions.campaign, self._campaign)
-        again = f"rerun this command before {format_timestamp(campaign.reveal_end)}, or {_describe_penalty(campaign)}"
-        due = {
-            "submission": submission,
-            "reveal_from_at": campaign.commit_end,
-            "reveal_until_at": campaign.reveal_end,
-            "bond_wei": campaign.terms.bond,
-        }
-        text = f"reveal scheduled for {format_timestamp(campaign.commit_end)}: keep this running; if it stops, {again}"
+        registry, rpc = self._client.submissions, self._client.rpc
+        start, end = await asyncio.to_thread(registry.deadlines, self._campaign)
+        again = f"rerun this command before {format_timestamp(end)}, or {_describe_penalty(self._bond)}"
+        due = {"submission": submission, "reveal_from_at": start, "reveal_until_at": end, "bond_wei": self._bond}
+        text = f"reveal scheduled for {format_timestamp(start)}: keep this running; if it stops, {again}"
         self._report("reveal_due", text, due)
-        revealed = self._reveal_args(prepared, cid)
         try:
-            await self._wait_until(campaign.commit_end)
+            await wait_until(rpc, start, max(0, start - await asyncio.to_thread(chain_time, rpc)) + GRACE_SECONDS)
             await self._require_revealable(submission)
-            await asyncio.to_thread(client.submissions.reveal, submission, *revealed, salt, key=f"reveal-{submission}")
+            await asyncio.to_thread(
+                registry.reveal, submission, *prepared.reveal_args(cid), salt, key=f"reveal-{submission}"
+            )
         except asyncio.CancelledError:
             self._report("interrupted", f"to reveal submission {submission}, {again}", due)
             raise
         self._report("revealed", f"submission {submission} revealed as {cid}", {"submission": submission, "cid": cid})
 
-    def _is_revealed(self, submission: int) -> bool:
-        return bool(self._history.find("Revealed", "SubmissionRegistry", submissionId=submission))
-
     async def _require_revealable(self, submission: int) -> None:
         """Raise NotRevealedError unless the submission is revealed or still can be."""
-        if self._is_revealed(submission):
-            return
-        if self._history.find("Revoked", "SubmissionRegistry", submissionId=submission):
+        if self._history.find("Revoked", submissionId=submission, deferred=False):
             raise NotRevealedError(f"submission {submission} was revoked")
-        campaign = await asyncio.to_thread(self._client.submissions.campaign, self._campaign)
-        if await asyncio.to_thread(chain_time, self._client.rpc) >= campaign.reveal_end:
-            ended = f"the reveal window for submission {submission} closed at {format_timestamp(campaign.reveal_end)}"
-            raise NotRevealedError(f"{ended}: {_describe_penalty(campaign)}")
+        if self._history.find("Revealed", submissionId=submission):
+            return
+        end = lifecycle.job_state(self._history, self._campaign).work_end
+        if await asyncio.to_thread(chain_time, self._client.rpc) >= end:
+            ended = f"the reveal window for submission {submission} closed at {format_timestamp(end)}"
+            raise NotRevealedError(f"{ended}: {_describe_penalty(self._bond)}")
 
-    @staticmethod
-    def _reveal_args(prepared: PreparedSubmission, cid: str) -> tuple[bytes, int, str, bytes, bytes]:
-        return (prepared.items_root, prepared.item_count, cid, prepared.licence_hash, prepared.consent_hash)
-
-    def _scoring_results(self, history: EventStore) -> list[Event]:
-        job = self._campaign
-        return history.find("Tallied", jobId=job) + history.find("Failed", "QualityRounds", jobId=job)
-
-    async def _scoring_timeout(self) -> float:
-        terms = (await asyncio.to_thread(self._client.submissions.campaign, self._campaign)).terms
-        scoring = terms.score_commit_seconds + terms.score_reveal_seconds + GRACE_SECONDS
-        return terms.commit_seconds + terms.reveal_seconds + 2 * scoring  # A failed round is redrawn once.
-
-    async def _wait_until(self, timestamp: int) -> None:
-        remaining = timestamp - await asyncio.to_thread(chain_time, self._client.rpc)
-        await wait_until(self._client.rpc, timestamp, max(0, remaining) + GRACE_SECONDS)
+    @property
+    def _bond(self) -> int:
+        return int(self._history.find("CampaignOpened", jobId=self._campaign)[0].args["terms"].bond)
 
 
-def _describe_penalty(campaign: Campaign) -> str:
+def _describe_penalty(bond: int) -> str:
     """Describe the penalty for missing the reveal deadline."""
-    bond = campaign.terms.bond
     return f"the bond of {format_hydra(bond)} is lost" if bond else "the data will not be scored"

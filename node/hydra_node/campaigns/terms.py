@@ -1,77 +1,88 @@
-"""Preflight checks of a sponsor's terms, run before any funds are escrowed."""
+"""A sponsor's terms, their defaults, and the checks that run before any funds move."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
+from dataclasses import dataclass
 
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.bindings.structs import CampaignTerms, TrainingTerms
+from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import Role
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 
-EXIT_SECONDS = 7 * 24 * 3600
-"""Maximum time that funds stay locked after the last window closes."""
-MAX_WINDOWS_SECONDS = 365 * 24 * 3600
-MAX_POST_SECONDS = 6 * 3600  # trainers refuse jobs whose last rounds could outlast the escrow
-DURATION_MARGIN = 4
+DEFAULT_FEE_PERCENT = 5
+MIN_DEFAULT_WINDOW = 600
 
 
 class InvalidTermsError(HydraError):
     """A campaign or job could not complete under these terms."""
 
 
-def check_campaign(client: ChainClient, terms: CampaignTerms, reward: int) -> None:
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """The terms that campaigns and training jobs share.
+
+    Attributes:
+        reward: Wei to escrow, including `validator_fee`. The opening fee is charged in addition.
+        validator_fee: Wei for all validators together.
+        duration: Seconds from the committee's acceptance to the end of work.
+        window: Seconds for the acceptance, and for each phase of a vote.
+    """
+
+    reward: int
+    validator_fee: int
+    duration: int
+    window: int
+
+    def job_terms(self, spec_hash: bytes, spec_cid: str) -> JobTerms:
+        """Return the on-chain terms for a specification."""
+        return JobTerms(spec_hash, spec_cid, self.reward, self.validator_fee, self.duration, self.window)
+
+
+def default_fee(client: ChainClient, reward: int) -> int:
+    """Return the default validator fee for a reward, in wei."""
+    return max(reward * DEFAULT_FEE_PERCENT // 100, client.escrow.limits().min_validator_fee)
+
+
+def default_window(client: ChainClient, needed: float) -> int:
+    """Return the default window for a job whose phases need this many seconds."""
+    return max(math.ceil(needed), MIN_DEFAULT_WINDOW, client.escrow.limits().min_window)
+
+
+def validator_stake(client: ChainClient) -> int:
+    """Return the matured stake of the validator set, in wei."""
+    return client.stakes.validators_at(chain_time(client.rpc) - 1).total
+
+
+def check_campaign(client: ChainClient, offer: Offer, terms: CampaignTerms) -> None:
     """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid."""
-    _check_window("total window duration", campaign_seconds(terms))
-    if reward <= terms.validator_fee + terms.gas_pool:
-        raise InvalidTermsError(
-            f"the reward of {format_hydra(reward)} does not cover one validator fee and the gas pool",
-            expected=f"more than {format_hydra(terms.validator_fee + terms.gas_pool)}",
-            remedy="increase the reward, or lower --validator-fee or --gas-pool",
-        )
-    if terms.relay_fee > terms.bond:
-        raise InvalidTermsError(
-            f"the relay fee of {format_hydra(terms.relay_fee)} exceeds the bond",
-            expected=f"at most {format_hydra(terms.bond)}, so that relaying unrevealed commits is unprofitable",
-        )
-    # ABI-encode without sending, to reject values that overflow the contract's types.
-    client.submissions.call("openCampaign", 0, terms)
+    _check(client, offer, lambda job: client.submissions.check_terms(job, terms))
 
 
-def _check_window(name: str, seconds: int, limit: int = MAX_WINDOWS_SECONDS) -> None:
-    if not 0 < seconds <= limit:
-        raise InvalidTermsError(f"{name} of {seconds} s is out of range", expected=f"1 s to {limit} s")
-
-
-def check_training(client: ChainClient, terms: TrainingTerms, reward: int, samples: int) -> None:
+def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samples: int) -> None:
     """Raise InvalidTermsError or InvalidArgumentError if the terms are invalid for a job of `samples` in total."""
-    _check_window("posting window (--post-seconds)", terms.post_seconds, MAX_POST_SECONDS)
-    if terms.penalty > terms.min_stake:
+    if offer.reward < (needed := samples * terms.rate_per_sample + offer.validator_fee):
         raise InvalidTermsError(
-            f"the penalty of {format_hydra(terms.penalty)} exceeds the minimum stake",
-            expected=f"at most {format_hydra(terms.min_stake)}",
-            remedy="lower --penalty, or increase --min-stake",
-        )
-    pay = samples * terms.rate_per_sample
-    if reward < pay:
-        auditors = len(client.stakes.operators(Role.VALIDATOR))
-        fees = math.ceil(terms.steps / terms.round_steps) * auditors * terms.audit_fee
-        raise InvalidTermsError(
-            f"the reward of {format_hydra(reward)} does not cover {samples} samples",
-            expected=f"at least {format_hydra(pay + fees)}, {format_hydra(fees)} of it for audits",
+            f"the reward of {format_hydra(offer.reward)} does not cover {samples} samples",
+            expected=f"at least {format_hydra(needed)}, {format_hydra(offer.validator_fee)} of it for audits",
             remedy="increase the reward, or lower --rate",
         )
-    # ABI-encode without sending, as in `check_campaign`.
-    client.training.call("openTraining", 0, terms)
+    _check(client, offer, lambda job: client.training.check_terms(job, terms))
 
 
-def campaign_seconds(terms: CampaignTerms) -> int:
-    """Return the time from the opening of a campaign to the end of scoring, in seconds."""
-    return terms.commit_seconds + terms.reveal_seconds + terms.score_commit_seconds + terms.score_reveal_seconds
-
-
-def training_seconds(expected_seconds: float) -> int:
-    """Return the time to reserve for a job of this estimated duration. Raises InvalidTermsError beyond a year."""
-    _check_window("expected job duration", math.ceil(expected_seconds) or 1)
-    return min(math.ceil(DURATION_MARGIN * expected_seconds), MAX_WINDOWS_SECONDS)
+def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms], None]) -> None:
+    try:
+        check_bounds(offer.job_terms(bytes(32), "pending"))
+    except RevertedError as error:
+        raise InvalidTermsError(f"this deployment does not admit the terms: {error.reason}") from error
+    committees = client.committees
+    needed = offer.reward * committees.collateral_percent() * committees.tickets() // (100 * committees.quorum())
+    if 0 < (staked := validator_stake(client)) < needed:
+        raise InvalidTermsError(
+            f"the validators' stake of {format_hydra(staked)} cannot back a reward of {format_hydra(offer.reward)}",
+            expected=f"at least {format_hydra(needed)} of stake",
+            remedy=f"lower the reward to {format_hydra(offer.reward * staked // needed)}, or wait for more stake",
+        )

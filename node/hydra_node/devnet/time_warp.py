@@ -7,8 +7,7 @@ import contextlib
 from collections.abc import Iterator
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import project_events
-from hydra_node.chain.enums import SubmissionState
+from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
 from hydra_node.chain.rpc.errors import RpcError
 
@@ -18,13 +17,12 @@ CONFIRM_SECONDS = 30.0
 class TimeWarp:
     """Advances a local chain's clock to the end of a window once all expected actions have happened.
 
-    `contributors` is the expected number of submission commits and reveals, `validators` that of score reveals.
+    `contributors` is the expected number of submission commits and reveals. Votes end early by themselves.
     """
 
-    def __init__(self, client: ChainClient, contributors: int, validators: int) -> None:
+    def __init__(self, client: ChainClient, contributors: int) -> None:
         self._client = client
         self._contributors = contributors
-        self._validators = validators
 
     async def run(self) -> None:
         """Run until canceled, or until the chain rejects `evm_increaseTime`, as an external chain may."""
@@ -46,13 +44,10 @@ class TimeWarp:
 
     def skippable_deadlines(self) -> Iterator[int]:
         """Yield the end times of windows in which all expected actions have happened."""
-        projected = project_events(self._client.history.all())
-        for number, campaign in projected.campaigns.items():
-            states = [each.state for each in projected.submissions.values() if each.job_id == number]
-            if len(states) == self._contributors:
-                yield campaign.commit_end
-                if all(state is SubmissionState.REVEALED for state in states):
-                    yield campaign.reveal_end
-        for number, scoring in projected.rounds.items():
-            if len(self._client.history.find("Revealed", "QualityRounds", roundId=number)) == self._validators:
-                yield scoring.reveal_end
+        history = self._client.history
+        for opened in history.find("CampaignOpened"):
+            job = job_state(history, number := opened.args["jobId"])
+            if job.has_work and len(history.find("Committed", jobId=number)) == self._contributors:
+                yield job.work_end - opened.args["terms"].reveal_seconds
+                if len(history.find("Revealed", jobId=number)) == self._contributors:
+                    yield job.work_end

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 import numpy as np
 from sklearn.datasets import load_digits
 
+from hydra_node.campaigns.terms import Offer
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
@@ -33,18 +34,8 @@ PASSWORD = "a password of a test"
 HUNG_SECONDS = 300.0
 POLL_SECONDS = 0.1
 WINDOW = 900
-TERMS = CampaignTerms(
-    commit_seconds=WINDOW,
-    reveal_seconds=WINDOW,
-    score_commit_seconds=WINDOW,
-    score_reveal_seconds=WINDOW,
-    bond=HYDRA,
-    max_items=1000,
-    validator_fee=10 * HYDRA,
-    validator_penalty=40 * HYDRA,
-    relay_fee=0,
-    gas_pool=0,
-)
+TERMS = CampaignTerms(reveal_seconds=WINDOW, max_items=200, max_submissions=64, bond=HYDRA)
+OFFER = Offer(reward=1000 * HYDRA, validator_fee=50 * HYDRA, duration=2 * WINDOW, window=WINDOW)
 """The windows are long enough for slow machines; `World.time_warp` skips the idle time."""
 T = TypeVar("T")
 
@@ -90,9 +81,9 @@ class World:
         return process
 
     @contextlib.asynccontextmanager
-    async def time_warp(self, *, contributors: int, validators: int) -> AsyncIterator[None]:
+    async def time_warp(self, *, contributors: int) -> AsyncIterator[None]:
         """Skip to the end of each campaign window once this many participants have committed or revealed."""
-        warp = TimeWarp(ChainClient(self.rpc, self.deployment), contributors, validators)
+        warp = TimeWarp(ChainClient(self.rpc, self.deployment), contributors)
         task = asyncio.create_task(warp.run(), name="time warp")
         try:
             yield
@@ -182,7 +173,9 @@ async def eventually(
 
 def running_world(folder: Path, *, block_time: int = 1, **parameters: int) -> Iterator[World]:
     """Yield a world on its own chain, and kill its validators afterward."""
-    with deployed_chain(folder, Parameters(**{"thaw_seconds": 30, **parameters}), block_time=block_time) as chain:
+    with deployed_chain(
+        folder, Parameters("devnet", **{"appeal_seconds": 0, **parameters}), block_time=block_time
+    ) as chain:
         rpc = Rpc(chain.rpc_url, chain_id=chain.chain_id)
         world = World(folder, chain, rpc, Deployment.load(folder / "deployment.json"))
         try:
