@@ -71,7 +71,9 @@ def planned_steps(parameters: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the plan's steps, with a parameter in place of each contract that an existing one replaces."""
     steps = PLAN["deployments"]
     replaced = {
-        step["contract"]: {"parameter": step["replacedBy"]} for step in steps if parameters.get(step.get("replacedBy"))
+        step["contract"]: {"parameter": step["replacedBy"]}
+        for step in steps
+        if parameters.get(step.get("replacedBy", ""))
     }
     return [
         {**step, "args": [replaced.get(argument.get("address"), argument) for argument in step["args"]]}

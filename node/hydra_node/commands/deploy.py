@@ -37,7 +37,8 @@ def deploy(
         typer.Option(help="Limits and delays. Default: devnet on a local chain, and public elsewhere."),
     ] = None,
     overrides: Annotated[
-        list[str], typer.Option("--set", help="Override a parameter: NAME=VALUE, in wei or seconds. Repeatable.")
+        list[str],
+        typer.Option("--set", metavar="NAME=VALUE", help="Override a parameter, in wei or seconds. Repeatable."),
     ] = [],
     beacon: Annotated[str, typer.Option(help="Address of an IBeacon that seeds committee draws.")] = "",
     wallet: WalletOption = "me",
@@ -70,7 +71,7 @@ def deploy(
     changed = dict(each.partition("=")[::2] for each in overrides) | ({"beacon": beacon} if beacon else {})
     parameters = Parameters(profile, **changed)
     sender = Sender(chain, signer, session.accounts_dir(), max_fee=session.max_fee())
-    check_parameters(chain, sender, parameters)
+    check_parameters(chain, signer.address, parameters)
     if not local and "beacon" not in changed:
         Output(as_json).note("warning: without --beacon, this chain's block producers can choose committees")
     confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {signer.address}?", yes=yes, as_json=as_json)

@@ -25,7 +25,7 @@ class Step(msgspec.Struct, frozen=True):
     contributors: int = 0
     samples: int = 0
     samples_per_s: float = 0.0
-    accuracy: float | None = None
+    accuracy: float | None = msgspec.field(default=None, name="validation_accuracy")
     shares: dict[str, int] = {}
 
 

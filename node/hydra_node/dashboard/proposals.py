@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.contracts.actions import max_submission_fee
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rewards.tree import RewardTree
 from hydra_node.chain.tx.simulation import Simulation
@@ -35,19 +36,19 @@ class Proposal:
 
 
 def submit(client: ChainClient, stored: StoredSubmission, title: str) -> Proposal:
-    """Propose the commit transaction, or first a token approval if the allowance does not cover the bond."""
+    """Propose the commit transaction, or first a token approval if the allowance does not cover bond and fee."""
     registry = client.submissions
-    campaign = registry.campaign(stored.campaign)
-    bond = campaign.terms.bond
-    if client.token.allowance(stored.account, registry.address) < bond:
+    bond, limit = registry.terms(stored.campaign).bond, max_submission_fee(client, stored.campaign)
+    fee = registry.submission_fee(stored.campaign, registry.submission_count(stored.campaign) + 1)
+    if client.token.allowance(stored.account, registry.address) < bond + fee:
         return Proposal(
             stored.account,
-            "Approve the bond",
+            "Approve the bond and fee",
             (
-                f"You allow Hydra's submission contract to spend up to {format_hydra(bond)} from your account.",
-                "This covers the bond for your submission. The next transaction submits the data.",
+                f"You allow Hydra's submission contract to spend up to {format_hydra(bond + limit)}.",
+                "This covers the bond and fee of your submission. The next transaction submits the data.",
             ),
-            client.token.call("approve", registry.address, bond),
+            client.token.call("approve", registry.address, bond + limit),
             has_next=True,
         )
     description = [
@@ -55,11 +56,12 @@ def submit(client: ChainClient, stored: StoredSubmission, title: str) -> Proposa
         f"under {stored.licence}.",
         "Only a hash of the data is published now. Return here during the reveal window shown below to reveal the "
         "data, and keep your node running from then on.",
+        f"The submission fee is {format_hydra(fee)}, or at most {format_hydra(limit)} if others submit first.",
     ]
     if bond:
-        description.append(f"You deposit a bond of {format_hydra(bond)}. It is returned when you reveal.")
-    call = registry.call("commit", stored.campaign, stored.commitment)
-    deadlines = {"reveal from": campaign.commit_end, "reveal until": campaign.reveal_end}
+        description.append(f"You deposit a bond of {format_hydra(bond)}. You get it back if you serve the data.")
+    call = registry.call("commit", stored.campaign, stored.commitment, limit)
+    deadlines = dict(zip(("reveal from", "reveal until"), registry.deadlines(stored.campaign), strict=True))
     return Proposal(stored.account, "Submit your data", tuple(description), call, deadlines)
 
 
@@ -68,7 +70,7 @@ def reveal(client: ChainClient, stored: StoredSubmission, number: int) -> Propos
     readers = "the selected validators" if stored.sealed else "anyone"
     description = (
         f"You reveal the {stored.item_count} items of submission {number}. From now on {readers} can read them.",
-        "Any bond is returned immediately. Keep the node running until the data is scored.",
+        "Keep the node running until the campaign ends: data that validators cannot fetch forfeits its bond.",
     )
     return Proposal(
         stored.account,
@@ -78,13 +80,19 @@ def reveal(client: ChainClient, stored: StoredSubmission, number: int) -> Propos
     )
 
 
+def withdraw(client: ChainClient, stored: StoredSubmission, number: int) -> Proposal:
+    """Propose the transaction that returns a submission's bond."""
+    description = (f"You get the bond of submission {number} back.",)
+    return Proposal(stored.account, "Withdraw your bond", description, client.submissions.call("settleBond", number))
+
+
 def claim(client: ChainClient, account: str, tree: RewardTree) -> Proposal:
     """Propose a claim against the job's latest reward root. Raises NothingToDoError."""
     reward = tree.reward_of(account)
-    due = reward.cumulative - client.rewards.claimed(tree.job_id, account) if reward else 0
+    due = reward.cumulative - client.escrow.claimed(tree.job_id, account) if reward else 0
     if reward is None or due <= 0:
         raise NothingToDoError(f"{account} has nothing to claim from job {tree.job_id}")
-    call = client.rewards.call("claim", tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
+    call = client.escrow.call("claim", tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
     description = (f"You receive {format_hydra(due)} for your contribution to job {tree.job_id}.",)
     return Proposal(account, "Claim your reward", description, call)
 

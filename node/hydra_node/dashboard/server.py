@@ -79,7 +79,7 @@ class Dashboard:
                 web.get("/events", self._events),
                 web.get("/metrics", self._metrics),
                 web.post("/submissions", self._upload),
-                web.post("/submissions/{key}/{action:submit|reveal|claim}", self._propose),
+                web.post("/submissions/{key}/{action:submit|reveal|claim|withdraw}", self._propose),
                 web.post("/claims/{job:[0-9]{1,18}}", self._propose_claim),
             ]
         )
@@ -180,9 +180,9 @@ class Dashboard:
             raise proposals.NothingToDoError(f"cannot {action} now: {status.words}")
         if action == "claim":
             return await self._claim(stored.campaign, stored.account)
-        if action == "reveal":
-            assert status.number is not None
-            proposal = await asyncio.to_thread(proposals.reveal, client, stored, status.number)
+        if status.number is not None:
+            propose = proposals.reveal if action == "reveal" else proposals.withdraw
+            proposal = await asyncio.to_thread(propose, client, stored, status.number)
         else:
             policy = policy_of(snapshot, stored.campaign)
             proposal = await asyncio.to_thread(proposals.submit, client, stored, policy.title if policy else "untitled")

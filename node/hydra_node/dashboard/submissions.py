@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Any
 from hydra_node.campaigns.keyring import KeyRing
 from hydra_node.campaigns.submit import fetch_policy, prepare, seal
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import RoundState, SubmissionState
+from hydra_node.chain.contracts.phases import phase_of
+from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.dashboard.pages.data import scores_of
+from hydra_node.dashboard.pages.data import accepts_data, scores_of
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
@@ -160,19 +161,33 @@ class Status:
 
 def get_status(stored: StoredSubmission, snapshot: Snapshot) -> Status:
     """Derive a submission's status from chain state."""
-    committed = snapshot.history.find("Committed", "SubmissionRegistry", commitment=stored.commitment)
+    # Anyone can copy a commitment, so the contributor is part of the query.
+    query = {"jobId": stored.campaign, "contributor": stored.account, "commitment": stored.commitment}
+    committed = snapshot.history.find("Committed", "SubmissionRegistry", **query)
     if not committed:
-        end = snapshot.projection.campaigns[stored.campaign].commit_end
-        if snapshot.now < end:
+        if accepts_data(snapshot, stored.campaign):
+            end = snapshot.projection.campaigns[stored.campaign].commit_end
             return Status("stored locally, not submitted yet", "submit", end)
-        return Status("not submitted: the commit phase has ended")
+        return Status("not submitted: the campaign is not accepting data")
     number = int(committed[0].args["submissionId"])
     state = snapshot.projection.submissions[number].state
     if state is SubmissionState.COMMITTED:
         return _committed(stored, snapshot, number)
     if state is SubmissionState.REVEALED:
-        return _scored(stored, snapshot, number)
-    return Status("revoked" if state is SubmissionState.REVOKED else "not revealed in time", number=number)
+        status = _scored(stored, snapshot, number)
+        if not status.action and _bond_is_returnable(snapshot, number):
+            return Status(f"{status.words}; the bond can be withdrawn", "withdraw", number=number)
+        return status
+    return Status("revoked", number=number)
+
+
+def _bond_is_returnable(snapshot: Snapshot, number: int) -> bool:
+    submission = snapshot.projection.submissions[number]
+    job, result = snapshot.projection.jobs[submission.job_id], snapshot.projection.rewards.get(submission.job_id)
+    word, bit = divmod(number % 2**32 - 1, 256)
+    unavailable = result is not None and word < len(result.penalties) and result.penalties[word] >> bit & 1
+    held = submission.bond_returned is None and snapshot.projection.campaigns[submission.job_id].terms.bond
+    return bool(job.ended_at and held and submission.payer == submission.contributor and not unavailable)
 
 
 def _committed(stored: StoredSubmission, snapshot: Snapshot, number: int) -> Status:
@@ -185,10 +200,9 @@ def _committed(stored: StoredSubmission, snapshot: Snapshot, number: int) -> Sta
 
 
 def _scored(stored: StoredSubmission, snapshot: Snapshot, number: int) -> Status:
-    rounds = [each for each in snapshot.projection.rounds.values() if each.job_id == stored.campaign]
-    if not rounds or rounds[-1].state is not RoundState.TALLIED:
-        failed = bool(snapshot.history.find("Failed", "QualityRounds", jobId=stored.campaign))
-        return Status("the validators did not agree" if failed else "revealed; awaiting scores", number=number)
+    if stored.campaign not in snapshot.projection.rewards:
+        phase = phase_of(snapshot.history, snapshot.projection, snapshot.now, stored.campaign)
+        return Status(f"revealed; campaign status: {phase.label}", "", phase.until, number)
     scores = scores_of(snapshot, stored.campaign)
     entry = next((each for each in scores.submissions if each.id == number), None) if scores else None
     if scores is None or entry is None:
@@ -202,7 +216,4 @@ def _scored(stored: StoredSubmission, snapshot: Snapshot, number: int) -> Status
         return Status(result, number=number)
     if claimed >= reward.cumulative:
         return Status(f"{result}; paid", number=number)
-    active = snapshot.projection.rewards[stored.campaign].active_at
-    if snapshot.now < active:
-        return Status(f"{result}; the reward can be claimed soon", "", active, number)
     return Status(f"{result}; ready to claim", "claim", number=number)

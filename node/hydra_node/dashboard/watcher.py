@@ -11,7 +11,6 @@ from typing import Self
 
 import aiohttp
 
-from hydra_node.campaigns.claims import latest_evidence
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, project_events
 from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
@@ -43,7 +42,6 @@ class Watcher:
         self._lock = asyncio.Lock()
         self._head: tuple[int, bytes] | None = None
         self._projection = Projection()
-        self._settled: dict[int, str] = {}
         self._trees: dict[tuple[int, bytes], RewardTree] = {}
         self._balances: dict[str, Balances] = {}
 
@@ -84,11 +82,12 @@ class Watcher:
 
     def rewards(self, job: int) -> RewardTree | None:
         """Return the tree of a job's latest reward root, or None until its document has been fetched."""
-        root = self._projection.rewards[job].root if job in self._projection.rewards else b""
+        if (result := self._projection.rewards.get(job)) is None:
+            return None
+        root = result.root
         if (job, root) in self._trees:
             return self._trees[job, root]
-        cid = self._settled.get(job)
-        document = self._documents.get(cid) if cid else None
+        document = self._documents.get(result.evidence_cid)
         if document is None:
             return None
         try:
@@ -108,7 +107,6 @@ class Watcher:
         newest = (len(events), events[-1].block_hash) if events else (0, b"")
         if newest != self._head:
             self._projection = project_events(events)
-            self._settled = latest_evidence(history)
             self._balances.clear()
             self._head = newest
 

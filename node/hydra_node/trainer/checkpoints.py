@@ -38,6 +38,7 @@ class CheckpointManager:
         self._finished = folder / "model"
         self._report = report
         self._due = asyncio.Event()
+        self.metrics: dict[str, float] = {}  # of the latest evaluation
 
     def on_step(self, step: int) -> None:
         if (step + 1) % self._job.spec.round_steps == 0:
@@ -55,14 +56,16 @@ class CheckpointManager:
 
     async def save(self, workload: TrainingWorkload) -> None:
         step, parameters = await workload.snapshot()
-        fields: dict[str, object] = {"step": step}
         spec = self._job.spec
         # Evaluation is unpaid, so it is limited to a small part of a round's work.
         validation = self._job.validation.head(max(1, spec.round_steps * spec.global_batch // 8))
         if len(validation):
             quality = await workload.evaluate(parameters, validation)
-            fields |= {"validation_loss": round(quality.loss, 5), "validation_accuracy": round(quality.accuracy, 5)}
-        await asyncio.to_thread(self._store, step, parameters, fields)
+            self.metrics = {
+                "validation_loss": round(quality.loss, 5),
+                "validation_accuracy": round(quality.accuracy, 5),
+            }
+        await asyncio.to_thread(self._store, step, parameters, {"step": step, **self.metrics})
 
     def _store(self, step: int, parameters: Vector, fields: dict[str, object]) -> None:
         cid = str(self._ipfs.add(checkpoint_buffers(self._job.task, parameters, step)))

@@ -114,7 +114,7 @@ class TrainingSession:
             # This step is replayed during catch-up; a previous process already reported it.
             return
         fields = metrics.step_metrics(step)
-        self._metrics.write({**fields, "shares": step.shares})
+        self._metrics.write(fields | self._checkpoints.metrics)
         self._report("step", "", fields)
         if self._on_step is not None:
             self._on_step(step)

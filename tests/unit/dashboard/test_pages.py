@@ -3,29 +3,35 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
+from string import Formatter
 from typing import Any
 
 import pytest
 
-from hydra_node.chain.bindings.structs import Campaign, CampaignTerms, Job, Submission, TrainingTerms
+from hydra_node.chain.abi.artifacts import ARTIFACTS
+from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Result, TrainingTerms
 from hydra_node.chain.contracts import phases
-from hydra_node.chain.contracts.projection import Projection, Rewards, Stake
-from hydra_node.chain.enums import Kind, Role, State, SubmissionState
+from hydra_node.chain.contracts.projection import Campaign, Projection, Round, Stake, Submission
+from hydra_node.chain.enums import Kind, Review, Role, Stage, State, SubmissionState
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.dashboard.metrics import render_metrics
 from hydra_node.dashboard.nodes import NodeFolder, RunningNode
-from hydra_node.dashboard.pages import PAGES, money, overview, swarm
+from hydra_node.dashboard.pages import PAGES, activity, data, money, overview, swarm
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.progress import Progress, ProgressReader, Step, downsample
 from hydra_node.dashboard.snapshot import Balances, Snapshot
+from hydra_node.dashboard.submissions import StoredSubmission, get_status
 
 HYDRA = 10**18
 ADA, BOB = "0x" + "a" * 40, "0x" + "b" * 40
-TERMS = CampaignTerms(60, 60, 60, 60, HYDRA, 100, 0, 0, 0, 0)
-TRAINING = TrainingTerms(1, 1, 1, 1, 8, 4, 5)
+TERMS = CampaignTerms(100, 100, 64, HYDRA)
+TRAINING = TrainingTerms(1, 1, 8, 4, 5, 1)
+RESULT = Result(b"root", 30 * HYDRA, 0, True, False, (), "")
+STORED = StoredSubmission(1, ADA, "a.csv", 1, "", b"", 40, "CC0-1.0", b"", b"", 0, b"", b"commitment")
 
 
 class History:
@@ -46,24 +52,24 @@ def event(contract: str, name: str, **args: Any) -> Event:
     return Event(contract, name, args, 1, b"\1" * 32, b"\2" * 32, 0, 0, 100)
 
 
-def job(kind: Kind, state: State) -> Job:
-    return Job(BOB, kind, state, 10_000, b"", 500 * HYDRA, 0, 0, 0)
+def job(kind: Kind = Kind.CAMPAIGN, **changed: Any) -> Job:
+    active = Job(BOB, kind, State.ACTIVE, True, 199, 60, 500 * HYDRA, 25 * HYDRA, 5, 90, 480, 1, 200, 0, 0, 10_000)
+    return replace(active, **changed)
 
 
 def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
     """Build a snapshot of one campaign (commit until 100, reveal until 200) with a submission by Ada."""
     held = Projection(
-        jobs={1: job(Kind.CAMPAIGN, State.OPEN)},
+        jobs={1: job()},
         campaigns={1: Campaign(TERMS, 100, 200)},
-        submissions={7: Submission(1, ADA, SubmissionState.REVEALED, b"", 40, 1)},
+        submissions={7: Submission(1, ADA, ADA, SubmissionState.REVEALED, 40)},
         stakes={(Role.TRAINER, ADA): Stake(active=100 * HYDRA)},
-        rewards={1: Rewards(b"root", 30 * HYDRA, 250)},
+        rewards={1: RESULT},
         claimed={(1, ADA): 10 * HYDRA},
     )
     tree = RewardTree(1, [Reward(ADA, 30 * HYDRA, bytes(32))])
-    opened = event(
-        "JobEscrow", "JobOpened", jobId=1, kind=Kind.CAMPAIGN, sponsor=BOB, amount=500 * HYDRA, specCid="", specHash=b""
-    )
+    terms = JobTerms(b"", "", 500 * HYDRA, 25 * HYDRA, 199, 60)
+    opened = event("JobEscrow", "JobOpened", jobId=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms)
     values: dict[str, Any] = {
         "chain_id": 1337,
         "now": now,
@@ -82,7 +88,7 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
     [
         (99, {"phase": "accepting data", "until": 100}),
         (100, {"phase": "data is being revealed", "until": 200}),
-        (200, {"phase": "ended without submissions", "until": None}),
+        (200, {"phase": "waiting for validators", "until": None}),
     ],
 )
 def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
@@ -90,35 +96,76 @@ def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("state", "held", "events", "words"),
+    ("changed", "stage", "posted", "label"),
     [
-        (State.OPEN, {}, [], "being prepared"),
-        (State.COLLECTING, {"trainings": {1: TRAINING}}, [], "waiting for trainers"),
-        (State.COLLECTING, {"trainings": {1: TRAINING}}, ["TrainerJoined"], "training"),
-        (
-            State.COLLECTING,
-            {"trainings": {1: TRAINING}},
-            ["TrainerJoined", "RecordPosted"],
-            "trained; waiting for validators, there are none",
-        ),
-        (
-            State.COLLECTING,
-            {"trainings": {1: TRAINING}, "stakes": {(Role.VALIDATOR, ADA): Stake(active=HYDRA)}},
-            ["TrainerJoined", "RecordPosted"],
-            "trained; being audited",
-        ),
-        (
-            State.CHALLENGE,
-            {"rewards": {1: Rewards(active_at=200)}},
-            [],
-            f"done; can be disputed until {format_timestamp(200)}",
-        ),
-        (State.REFUNDED, {}, [], "ended without a result"),
+        ({"state": State.FORMING}, Stage.IDLE, 0, f"waiting for validators to accept until {format_timestamp(480)}"),
+        ({"has_work": False}, Stage.IDLE, 0, "waiting for trainers"),
+        ({}, Stage.APPEALABLE, 3, "training"),
+        ({}, Stage.IDLE, 7, "waiting for validators"),
+        ({}, Stage.APPEALABLE, 7, f"result can be appealed until {format_timestamp(300)}"),
+        ({"state": State.REFUNDED, "ended_at": 50}, Stage.IDLE, 0, "ended without a result"),
     ],
 )
-def test_job_phase(state: State, held: dict[str, Any], events: list[str], words: str) -> None:
-    history: Any = History(*(event("TrainingRegistry", name, jobId=1, lastStep=TRAINING.steps - 1) for name in events))
-    assert str(phases.phase_of(history, Projection(jobs={1: job(Kind.TRAINING, state)}, **held), 100, 1)) == words
+def test_job_phase(changed: dict[str, Any], stage: Stage, posted: int, label: str) -> None:
+    history: Any = History(event("TrainingRegistry", "RecordPosted", jobId=1, lastStep=posted))
+    held = Projection({1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: Round(1, stage, 1, 300)})
+    assert str(phases.phase_of(history, held, 100, 1)) == label
+    seen = snapshot(history=history, projection=held, now=100)
+    assert label.startswith(PAGES["training"](seen)["jobs"][0]["phase"])
+
+
+@pytest.mark.parametrize("changed", [{}, {"state": State.FORMING}, {"cancelled_at": 5}])
+def test_only_a_started_campaign_accepts_data(changed: dict[str, Any]) -> None:
+    seen = snapshot()
+    seen.projection.jobs[1] = job(**changed)
+    assert data.page(seen)["campaigns"][0]["takes_data"] == (not changed)
+    assert get_status(STORED, seen).action == ("" if changed else "submit")
+
+
+def committed(contributor: str) -> Event:
+    args = {"submissionId": 7, "jobId": 1, "contributor": contributor, "commitment": STORED.commitment}
+    return event("SubmissionRegistry", "Committed", **args)
+
+
+def test_copied_commitment_is_not_taken_for_the_own() -> None:
+    assert get_status(STORED, snapshot(committed(BOB))).action == "submit"
+
+
+@pytest.mark.parametrize(
+    ("ended_at", "payer", "penalties", "action"),
+    [(300, ADA, (1 << 5,), "withdraw"), (0, ADA, (), ""), (300, BOB, (), ""), (300, ADA, (1 << 6,), "")],
+)
+def test_bond_is_offered_only_if_it_returns(ended_at: int, payer: str, penalties: tuple[int, ...], action: str) -> None:
+    seen = snapshot(committed(ADA))
+    seen.projection.jobs[1] = job(ended_at=ended_at)
+    seen.projection.rewards[1] = replace(RESULT, penalties=penalties)
+    seen.projection.submissions[7].payer = payer
+    assert get_status(STORED, seen).action == action
+
+
+@pytest.mark.parametrize(("ended_at", "expected"), [(0, [10, 20, 25, 0, 450]), (300, [10, 20, 25, 450, 0])])
+def test_escrow_parts_add_up(ended_at: int, expected: list[int]) -> None:
+    seen = snapshot(event("JobEscrow", "JobEnded", jobId=1, refund=450 * HYDRA))
+    seen.projection.jobs[1] = job(ended_at=ended_at)
+    seen.projection.rewards[1] = replace(RESULT, compensation=5 * HYDRA)
+    (row,) = money.page(seen)["jobs"]
+    assert [int(row[f"{part}_wei"]) / HYDRA for part in ("paid", "reserved", "fee", "refunded", "left")] == expected
+    assert int(row["deposited_wei"]) == sum(expected) * HYDRA
+
+
+def test_activity_templates_match_the_contracts() -> None:
+    entries = [entry for path in ARTIFACTS.glob("*.json") for entry in json.loads(path.read_text()).get("abi", [])]
+    for name, template in activity._TEMPLATES.items():
+        (inputs,) = [entry["inputs"] for entry in entries if entry["type"] == "event" and entry["name"] == name]
+        used = {"jobId" if key in {"job", "reward"} else key for _, key, _, _ in Formatter().parse(template) if key}
+        assert used <= {each["name"] for each in inputs}, name
+
+
+def test_accuracy_is_read_under_the_trainers_key(tmp_path: Path) -> None:
+    path = tmp_path / "training" / "job-3" / "metrics.jsonl"
+    path.parent.mkdir(parents=True)
+    path.write_text('{"step": 1}\n{"step": 2, "validation_accuracy": 0.75}\n')
+    assert [step.accuracy for step in ProgressReader().read([NodeFolder("tom", tmp_path)])[0].steps] == [None, 0.75]
 
 
 def test_pages_serialize_amounts_as_strings() -> None:
@@ -131,16 +178,18 @@ def test_pages_serialize_amounts_as_strings() -> None:
 def test_claimable_excludes_claimed_rewards() -> None:
     (account,) = money.page(snapshot())["accounts"]
     assert account["name"] == "ada"
-    assert account["claims"] == [{"job": 1, "amount_wei": str(20 * HYDRA), "active_at": 250}]
+    assert account["claims"] == [{"job": 1, "amount_wei": str(20 * HYDRA)}]
     assert account["stakes"] == {"trainer": str(100 * HYDRA)}
 
 
 def test_activity_is_newest_first() -> None:
-    caught = event("TrainingRegistry", "TrainerBanned", jobId=2, trainer=ADA, slashed=60 * HYDRA)
-    result = [each["text"] for each in overview.page(snapshot(caught))["happened"]]
+    decided = event("Settlements", "AppealDecided", jobId=1, round=1, review=Review.UPHELD)
+    slashed = event("StakeManager", "Slashed", jobId=1, role=Role.VALIDATOR, operator=ADA, amount=60 * HYDRA)
+    result = [each["text"] for each in overview.page(snapshot(decided, slashed))["happened"]]
     assert result == [
-        "ada was banned from job 2 for invalid gradients",
-        "0xbbbb…bbbb opened a data campaign (ID 1) with 500 HYDRA",
+        "ada was slashed 60 HYDRA as validator",
+        "The jury reviewed round 1 of campaign 1: upheld",
+        "0xbbbb…bbbb opened campaign 1 with 500 HYDRA",
     ]
 
 
@@ -163,7 +212,7 @@ def test_prometheus_metrics() -> None:
     assert 'hydra_node_sent_bytes_total{node="tom"} 20.0' in lines
     assert 'hydra_training_loss{job="3",node="tom"} 0.5' in lines
     assert 'hydra_training_accuracy{job="3",node="tom"} 0.75' in lines
-    assert 'hydra_jobs{kind="campaign",state="open"} 1.0' in lines
+    assert 'hydra_jobs{kind="campaign",state="active"} 1.0' in lines
     assert 'hydra_account_stake{role="trainer",wallet="ada"} 100.0' in lines
 
 

@@ -24,6 +24,7 @@ from hydra_node.chain.bindings.blockhash_beacon import BlockhashBeacon
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.tx.simulation import Simulation
 from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt, Sent, Simulated
 from hydra_node.errors import HydraError
 
@@ -81,15 +82,15 @@ class Funds:
     tokens: int = 0
 
 
-def check_parameters(rpc: Rpc, sender: Sender, parameters: Parameters) -> None:
+def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
     """Query the beacon and simulate the constructors, so that invalid values cost no gas. Raises `HydraError`."""
-    steps, values = json.loads(PLAN.read_text())["deployments"], parameters.values(sender.address)
+    steps, values = json.loads(PLAN.read_text())["deployments"], parameters.values(deployer)
     if values["beacon"]:
         BlockhashBeacon(rpc, values["beacon"], None).seed(0)
-    placeholders = {step["contract"]: sender.address for step in steps}
+    placeholders = {step["contract"]: deployer for step in steps}
     for step in steps:
         arguments = [_resolve(argument, values, placeholders) for argument in step["args"]]
-        sender.simulate(_creation(step["contract"], arguments).call)
+        Simulation(rpc, deployer).run(_creation(step["contract"], arguments).call)
 
 
 def deploy(
@@ -106,7 +107,7 @@ def deploy(
     sent: list[Sent] = []
     for step in plan["deployments"]:
         name = step["contract"]
-        if replacement := values.get(step.get("replacedBy")):
+        if replacement := values.get(step.get("replacedBy", "")):
             external[name] = replacement
             continue
         arguments = [_resolve(argument, values, addresses | external) for argument in step["args"]]

@@ -2,34 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from enum import Enum
 from itertools import islice
 from typing import Any
 
 from hydra_node.chain.amounts import WEI_PER_HYDRA
+from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.contracts.phases import display_name
-from hydra_node.chain.enums import Kind, Role, State
 from hydra_node.chain.events.logs import Event
 from hydra_node.dashboard.snapshot import Snapshot
 
-Formatter = Callable[[Snapshot, Mapping[str, Any]], str]
+_TEMPLATES = {
+    "JobOpened": "{sponsor} opened {job} with {reward}",
+    "JobEnded": "{sponsor} was refunded {refund} at the end of {job}",
+    "Accepted": "{validator} joined the committee of {job}",
+    "Declined": "{validator} declined {job}",
+    "Committed": "{contributor} committed to data for {job}",
+    "Revealed": "{contributor} revealed {itemCount} items for {job}",
+    "Revoked": "{contributor} revoked submission {submissionId}",
+    "TrainerJoined": "{trainer} joined {job}",
+    "TrainerBanned": "{trainer} was banned from {job} for cheating",
+    "RoundOpened": "Validators opened round {round} of {job}",
+    "ResultProposed": "The committee agreed on round {round} of {job}",
+    "Appealed": "{challenger} appealed round {round} of {job}",
+    "AppealDecided": "The jury reviewed round {round} of {job}: {review}",
+    "RoundSettled": "Round {round} of {job} is final",
+    "RoundFailed": "Validators reached no result in round {round} of {job}",
+    "Staked": "{operator} staked {amount} as {role}",
+    "Slashed": "{operator} was slashed {amount} as {role}",
+    "Claimed": "{account} was paid {amount}",
+}
+_ACCOUNTS = {"sponsor", "validator", "contributor", "trainer", "challenger", "operator", "account"}
 
 
 def recent_activity(snapshot: Snapshot, limit: int) -> list[dict[str, Any]]:
-    """Return up to `limit` entries, newest first, each with a timestamp, a description and the related page."""
-    return list(islice(_entries(snapshot), limit))
-
-
-def _entries(snapshot: Snapshot) -> Iterator[dict[str, Any]]:
-    for event in reversed(snapshot.history.all()):
-        if (found := _FORMATTERS.get((event.contract, event.name))) is not None:
-            page, describe = found
-            if text := describe(snapshot, event.args):
-                yield {"at": event.timestamp, "text": text, "page": page, "id": _event_id(event)}
-
-
-def _event_id(event: Event) -> str:
-    return f"{event.block}-{event.log_index}"
+    """Return up to `limit` entries, newest first, each with a timestamp and a description."""
+    events = (event for event in reversed(snapshot.history.all()) if event.name in _TEMPLATES)
+    return [{"at": event.timestamp, "text": _describe(snapshot, event)} for event in islice(events, limit)]
 
 
 def tokens(wei: int) -> str:
@@ -38,90 +47,13 @@ def tokens(wei: int) -> str:
     return f"{hundredths / 100:,.2f}".rstrip("0").rstrip(".") + " HYDRA"
 
 
-def _job(snapshot: Snapshot, number: int) -> str:
-    job = snapshot.projection.jobs.get(number)
-    return display_name(job.kind if job else Kind.TRAINING, number)
-
-
-def _opened(snapshot: Snapshot, args: Mapping[str, Any]) -> str:
-    what = "a data campaign" if args["kind"] == Kind.CAMPAIGN else "a training job"
-    return f"{snapshot.name(args['sponsor'])} opened {what} (ID {args['jobId']}) with {tokens(args['amount'])}"
-
-
-def _ended(snapshot: Snapshot, args: Mapping[str, Any]) -> str:
-    job = _job(snapshot, args["jobId"]).capitalize()
-    return {State.SETTLED: f"{job} is settled", State.REFUNDED: f"{job} ended without a result"}.get(args["state"], "")
-
-
-def _slashed(snapshot: Snapshot, args: Mapping[str, Any]) -> str:
-    role = Role(args["role"]).name.lower()
-    return f"{snapshot.name(args['operator'])} was slashed {tokens(args['amount'])} as {role}"
-
-
-def _staked(snapshot: Snapshot, args: Mapping[str, Any]) -> str:
-    role = Role(args["role"]).name.lower()
-    return f"{snapshot.name(args['operator'])} staked {tokens(args['amount'])} as {role}"
-
-
-_FORMATTERS: Mapping[tuple[str, str], tuple[str, Formatter]] = {
-    ("JobEscrow", "JobOpened"): ("money", _opened),
-    ("JobEscrow", "StateChanged"): ("overview", _ended),
-    ("JobEscrow", "Refunded"): (
-        "money",
-        lambda snapshot, args: (
-            f"{tokens(args['amount'])} of {_job(snapshot, args['jobId'])} was refunded to its sponsor"
-        ),
-    ),
-    ("SubmissionRegistry", "Committed"): (
-        "data",
-        lambda snapshot, args: f"{snapshot.name(args['contributor'])} committed to data for campaign {args['jobId']}",
-    ),
-    ("SubmissionRegistry", "Revealed"): (
-        "data",
-        lambda snapshot, args: (
-            f"{snapshot.name(args['contributor'])} revealed {args['itemCount']} items for campaign {args['jobId']}"
-        ),
-    ),
-    ("SubmissionRegistry", "Revoked"): (
-        "data",
-        lambda snapshot, args: f"{snapshot.name(args['contributor'])} revoked submission {args['submissionId']}",
-    ),
-    ("QualityRounds", "RoundOpened"): (
-        "data",
-        lambda _, args: f"{len(args['committee'])} validators started scoring campaign {args['jobId']}",
-    ),
-    ("QualityRounds", "Tallied"): (
-        "data",
-        lambda _, args: f"The validators agreed on campaign {args['jobId']}: {tokens(args['total'])} for its data",
-    ),
-    ("QualityRounds", "Failed"): (
-        "data",
-        lambda _, args: f"The validators did not agree on campaign {args['jobId']}",
-    ),
-    ("TrainingRegistry", "TrainerJoined"): (
-        "training",
-        lambda snapshot, args: f"{snapshot.name(args['trainer'])} joined training job {args['jobId']}",
-    ),
-    ("TrainingRegistry", "RoundSettled"): (
-        "training",
-        lambda _, args: f"Round {args['round']} of job {args['jobId']} was audited and settled",
-    ),
-    ("TrainingRegistry", "TrainerBanned"): (
-        "training",
-        lambda snapshot, args: (
-            f"{snapshot.name(args['trainer'])} was banned from job {args['jobId']} for invalid gradients"
-        ),
-    ),
-    ("StakeManager", "Staked"): ("money", _staked),
-    ("StakeManager", "Slashed"): ("money", _slashed),
-    ("RewardsDistributor", "Claimed"): (
-        "money",
-        lambda snapshot, args: f"{snapshot.name(args['account'])} was paid {tokens(args['amount'])}",
-    ),
-    ("DisputeManager", "Challenged"): (
-        "overview",
-        lambda snapshot, args: (
-            f"{snapshot.name(args['challenger'])} disputes the result of {_job(snapshot, args['jobId'])}"
-        ),
-    ),
-}
+def _describe(snapshot: Snapshot, event: Event) -> str:
+    args = event.args
+    fields = {name: value.name.lower() if isinstance(value, Enum) else value for name, value in args.items()}
+    fields |= {name: snapshot.name(args[name]) for name in args.keys() & _ACCOUNTS}
+    fields |= {name: tokens(args[name]) for name in args.keys() & {"amount", "refund"}}
+    # The history is shared, so it can be newer than the projection.
+    if "jobId" in args:
+        opened = opening(snapshot.history, args["jobId"]).args
+        fields |= {"job": display_name(opened["kind"], args["jobId"]), "reward": tokens(opened["terms"].reward)}
+    return _TEMPLATES[event.name].format_map(fields)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.policy import CampaignPolicy, InvalidPolicyError
 from hydra_node.campaigns.scores import InvalidScoresError, Scores, read_scores
-from hydra_node.chain.bindings.structs import Submission
-from hydra_node.chain.enums import Kind
+from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.contracts.projection import Submission
+from hydra_node.chain.enums import State
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.snapshot import Snapshot
 
@@ -18,34 +18,38 @@ MAX_SUBMISSIONS = 200
 
 def page(snapshot: Snapshot) -> dict[str, Any]:
     """Return the latest campaigns, newest first."""
-    numbers = sorted(
-        (number for number, job in snapshot.projection.jobs.items() if job.kind == Kind.CAMPAIGN), reverse=True
-    )
+    numbers = sorted(snapshot.projection.campaigns, reverse=True)
     return {"campaigns": [_campaign(snapshot, number) for number in numbers[:MAX_CAMPAIGNS]]}
 
 
 def policy_of(snapshot: Snapshot, number: int) -> CampaignPolicy | None:
     """Return a campaign's policy, or None if it is unavailable or invalid."""
-    opened = snapshot.history.find("JobOpened", jobId=number)[0]
-    document = snapshot.document(str(opened.args["specCid"]))
+    terms = opening(snapshot.history, number).args["terms"]
+    document = snapshot.document(terms.spec_cid)
     if not isinstance(document, bytes):
         return None
     try:
-        return CampaignPolicy.from_bytes(document, digest=bytes(opened.args["specHash"]))
+        return CampaignPolicy.from_bytes(document, digest=terms.spec_hash)
     except InvalidPolicyError:
         return None
 
 
+def accepts_data(snapshot: Snapshot, number: int) -> bool:
+    """Return whether a campaign's commit window is open."""
+    job, campaign = snapshot.projection.jobs[number], snapshot.projection.campaigns[number]
+    return job.state == State.ACTIVE and not job.cancelled_at and snapshot.now < campaign.commit_end
+
+
 def _campaign(snapshot: Snapshot, number: int) -> dict[str, Any]:
-    job, campaign = snapshot.projection.jobs[number], snapshot.projection.campaigns.get(number)
+    job, campaign = snapshot.projection.jobs[number], snapshot.projection.campaigns[number]
     policy, scores = policy_of(snapshot, number), scores_of(snapshot, number)
     submissions = [(key, each) for key, each in snapshot.projection.submissions.items() if each.job_id == number]
     return {
         "number": number,
         **phase_of(snapshot, number),
-        "reward_wei": str(job.deposited),
-        "bond_wei": str(campaign.terms.bond) if campaign else "0",
-        "takes_data": campaign is not None and snapshot.now < campaign.commit_end,
+        "reward_wei": str(job.reward),
+        "bond_wei": str(campaign.terms.bond),
+        "takes_data": accepts_data(snapshot, number),
         "title": policy.title if policy else None,
         "consent": policy.consent if policy else None,
         "licences": list(policy.licences) if policy else [],
@@ -60,8 +64,8 @@ def _campaign(snapshot: Snapshot, number: int) -> dict[str, Any]:
 
 def scores_of(snapshot: Snapshot, number: int) -> Scores | None:
     """Return a campaign's scores, or None if they are unpublished, unavailable or invalid."""
-    tallied = snapshot.history.find("Tallied", jobId=number)
-    document = snapshot.document(evidence_of(snapshot.history, tallied[-1])) if tallied else None
+    result = snapshot.projection.rewards.get(number)
+    document = snapshot.document(result.evidence_cid) if result else None
     if document is None:
         return None
     try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.enums import Role
 from hydra_node.dashboard.snapshot import Balances, Snapshot
 
 MAX_PAYMENTS = 30
@@ -14,18 +14,7 @@ def page(snapshot: Snapshot) -> dict[str, Any]:
     """Return the accounts, and the jobs and payments newest first."""
     return {
         "accounts": [_account(snapshot, account, balances) for account, balances in snapshot.balances.items()],
-        "jobs": [
-            {
-                "number": number,
-                "kind": "campaign" if job.kind == Kind.CAMPAIGN else "training",
-                "deposited_wei": str(job.deposited),
-                "paid_wei": str(job.paid),
-                "reserved_wei": str(job.reserved),
-                "refunded_wei": str(job.refunded),
-                "left_wei": str(job.deposited - job.paid - job.reserved - job.refunded),
-            }
-            for number, job in sorted(snapshot.projection.jobs.items(), reverse=True)
-        ],
+        "jobs": [_escrow(snapshot, number) for number in sorted(snapshot.projection.jobs, reverse=True)],
         "payments": [
             {
                 "at": event.timestamp,
@@ -35,8 +24,28 @@ def page(snapshot: Snapshot) -> dict[str, Any]:
                 "amount_wei": str(event.args["amount"]),
                 "transaction": event.tx_hash.hex(),
             }
-            for event in reversed(snapshot.history.find("Claimed", "RewardsDistributor")[-MAX_PAYMENTS:])
+            for event in reversed(snapshot.history.find("Claimed")[-MAX_PAYMENTS:])
         ],
+    }
+
+
+def _escrow(snapshot: Snapshot, number: int) -> dict[str, Any]:
+    """Split a job's funds, which include slashed stake that was awarded as compensation."""
+    job, result = snapshot.projection.jobs[number], snapshot.projection.rewards.get(number)
+    funds, awarded = (job.reward + result.compensation, result.total) if result else (job.reward, 0)
+    paid = sum(amount for (key, _), amount in snapshot.projection.claimed.items() if key == number)
+    refunded = snapshot.history.find("JobEnded", jobId=number)[0].args["refund"] if job.ended_at else 0
+    rest = funds - awarded - refunded
+    fee = rest if job.ended_at else job.validator_fee
+    return {
+        "number": number,
+        "kind": job.kind.name.lower(),
+        "deposited_wei": str(funds),
+        "paid_wei": str(paid),
+        "reserved_wei": str(awarded - paid),
+        "fee_wei": str(fee),
+        "refunded_wei": str(refunded),
+        "left_wei": str(rest - fee),
     }
 
 
@@ -53,7 +62,7 @@ def _account(snapshot: Snapshot, account: str, balances: Balances) -> dict[str, 
         "thawing_wei": str(sum(stake.thawing for stake in stakes.values())),
         "earned_wei": str(sum(claimed.values())),
         "claims": [
-            {"job": job, "amount_wei": str(amount), "active_at": snapshot.projection.rewards[job].active_at}
+            {"job": job, "amount_wei": str(amount)}
             for job in snapshot.projection.rewards
             if (amount := _due(snapshot, job, account) - claimed.get(job, 0)) > 0
         ],

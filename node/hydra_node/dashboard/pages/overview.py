@@ -4,18 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
-from hydra_node.chain.enums import Kind, Role, State
+from hydra_node.chain.enums import Kind, Role
 from hydra_node.dashboard.pages.activity import recent_activity
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.snapshot import Snapshot
 
 MAX_ACTIVITY = 15
-_FINISHED = {State.SETTLED, State.REFUNDED}
 
 
 def page(snapshot: Snapshot) -> dict[str, Any]:
     projection = snapshot.projection
-    active = {number: job for number, job in projection.jobs.items() if job.state not in _FINISHED}
+    active = {number: job for number, job in projection.jobs.items() if not job.ended_at}
     return {
         "numbers": {
             "campaigns": sum(job.kind == Kind.CAMPAIGN for job in projection.jobs.values()),
@@ -29,7 +28,7 @@ def page(snapshot: Snapshot) -> dict[str, Any]:
             {
                 "number": number,
                 "kind": job.kind.name.lower(),
-                "reward_wei": str(job.deposited),
+                "reward_wei": str(job.reward),
                 **phase_of(snapshot, number),
             }
             for number, job in sorted(active.items(), reverse=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from hydra_node.chain.enums import Kind
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.progress import Progress
 from hydra_node.dashboard.snapshot import Snapshot
@@ -14,28 +13,25 @@ MAX_JOBS = 20
 
 def page(snapshot: Snapshot) -> dict[str, Any]:
     """Return the latest training jobs, newest first."""
-    numbers = sorted(
-        (number for number, job in snapshot.projection.jobs.items() if job.kind == Kind.TRAINING), reverse=True
-    )
+    numbers = sorted(snapshot.projection.trainings, reverse=True)
     return {"jobs": [_job(snapshot, number) for number in numbers[:MAX_JOBS]]}
 
 
 def _job(snapshot: Snapshot, number: int) -> dict[str, Any]:
-    job, terms = snapshot.projection.jobs[number], snapshot.projection.trainings.get(number)
+    job, terms = snapshot.projection.jobs[number], snapshot.projection.trainings[number]
     settled = snapshot.history.find("RoundSettled", jobId=number)
     return {
         "number": number,
         **phase_of(snapshot, number),
-        "reward_wei": str(job.deposited),
-        "rate_wei": str(terms.rate_per_sample) if terms else "0",
-        "stake_wei": str(terms.min_stake) if terms else "0",
-        "steps": terms.steps if terms else 0,
+        "reward_wei": str(job.reward),
+        "rate_wei": str(terms.rate_per_sample),
+        "stake_wei": str(terms.stake),
+        "steps": terms.steps,
         "trainers": _trainers(snapshot, number),
         "rounds": [
-            {"round": event.args["round"], "at": event.timestamp, "total_wei": str(event.args["total"])}
+            {"round": event.args["round"], "at": event.timestamp, "total_wei": str(event.args["result"].total)}
             for event in settled
         ],
-        "attested": len(snapshot.history.find("Attested", jobId=number)),
         "seen_here": [_progress(each) for each in snapshot.progress if each.job == number],
     }
 
@@ -46,8 +42,7 @@ def _trainers(snapshot: Snapshot, number: int) -> list[dict[str, Any]]:
     }
     tree = snapshot.rewards(number)
     trainers = []
-    for event in snapshot.history.find("TrainerJoined", jobId=number):
-        account = str(event.args["trainer"])
+    for account in dict.fromkeys(each.args["trainer"] for each in snapshot.history.find("TrainerJoined", jobId=number)):
         reward = tree.reward_of(account) if tree else None
         trainers.append(
             {

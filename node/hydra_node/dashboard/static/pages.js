@@ -62,7 +62,7 @@ function job(each) {
       const title = `${name}, reported by ${seen.node}`;
       return plot({ id: `${name.split(" ")[0]}-${each.number}-${seen.node}`, title, x: seen.steps, xName: "step", lines: [{ name, values }], half: true });
     };
-    return [curve("Loss", seen.loss), curve("Accuracy", seen.accuracy), curve("Throughput (samples/s, all trainers)", seen.samples_per_s)];
+    return [curve("Loss", seen.loss), curve("Validation accuracy", seen.accuracy), curve("Throughput (samples/s, all trainers)", seen.samples_per_s)];
   });
   const trainers = [
     ["Trainer", (who) => account(who.name, who.account)],
@@ -77,7 +77,7 @@ function job(each) {
       ["steps", count(each.steps)],
       ["reward", amount(each.reward_wei)],
       ["reward per verified sample", amount(each.rate_wei)],
-      ["minimum stake", amount(each.stake_wei)],
+      ["stake per trainer", amount(each.stake_wei)],
       ["rounds audited and settled", count(each.rounds.length)],
     ),
     h("div", { class: "columns" }, curves),
@@ -151,7 +151,7 @@ function owed(each, due, claim) {
 }
 
 function escrow(each) {
-  const parts = [["paid", each.paid_wei], ["reserved for rewards", each.reserved_wei], ["unallocated", each.left_wei], ["refunded", each.refunded_wei]];
+  const parts = [["paid", each.paid_wei], ["reserved for rewards", each.reserved_wei], ["unallocated", each.left_wei], ["refunded", each.refunded_wei], ["validator fee", each.fee_wei]];
   const part = (place) => `part-${place + 1}`;
   const bar = h("div", { class: "bar", "aria-hidden": "true" }, parts.map((_, place) => h("span", { class: part(place) })));
   // Set widths from script, because the Content Security Policy forbids inline styles.
@@ -167,7 +167,7 @@ function escrow(each) {
 
 export function mine(page, act) {
   document.getElementById("mine-section").hidden = page.submissions.length === 0;
-  const verbs = { submit: "Submit …", reveal: "Reveal …", claim: "Claim …" };
+  const verbs = { submit: "Submit …", reveal: "Reveal …", claim: "Claim …", withdraw: "Withdraw the bond …"" };
   show(
     "mine",
     page.submissions.map((each) =>
