@@ -32,7 +32,7 @@ OTHERS := $(OTHERS_VENV)/.installed
 
 .PHONY: help install install-dev demo demo-finetune clean test lint test-python test-unit test-integration test-contracts \
 	verify test-long long-python long-contracts schedules test-contracts-anvil test-contracts-embedded test-forge \
-	planted-bugs coverage slither test-outbox fuzz-peers simulate-dht test-chaos test-cheats recovery chaos soak \
+	planted-bugs coverage slither test-outbox fuzz-peers simulate-dht test-attacks test-chaos test-cheats recovery chaos soak \
 	portable release mutants fuzz-contracts contracts gas docs bench
 
 help:
@@ -40,6 +40,7 @@ help:
 	@echo "make demo            run the end-to-end demo (CHAIN=embedded|ganache|anvil SEED=n)"
 	@echo "make test            lint, types, unit and core integration tests, contracts on Ganache"
 	@echo "make test-long       the long suites (SUITES='p2p chain' selects some, SEED=n)"
+	@echo "make test-attacks    play the known attacks on the protocol and print who gains and who loses"
 	@echo "make verify          both demos, make test and all long suites with a fresh seed (SEED=n replays one)"
 	@echo "make install         create $(VENV) (PIP_ARGS=... selects another index or torch build)"
 	@echo "make install-dev     also install the test tools, Ganache and brownie"
@@ -163,11 +164,11 @@ test-contracts: $(BROWNIE) $(NODE)
 
 # --- long suites ------------------------------------------------------------------------------------------------------
 
-# A suite is `contracts`, `schedules`, or the slow tests in tests/*/NAME. scripts/ci.py selects them for a change.
+# A suite is `contracts`, `schedules`, `attacks`, or the slow tests in tests/*/NAME. scripts/ci.py selects them.
 ALL_SUITES = $(shell $(PYTHON) scripts/ci.py all)
 SUITES ?= $(ALL_SUITES)
 UNKNOWN_SUITES = $(filter-out $(ALL_SUITES),$(SUITES))
-SUITE_PATHS = $(strip $(foreach kind,faults browser integration unit,$(wildcard $(SUITES:%=tests/$(kind)/%))))
+SUITE_PATHS = $(strip $(if $(filter attacks,$(SUITES)),tests/attacks) $(foreach kind,faults browser integration unit,$(wildcard $(SUITES:%=tests/$(kind)/%))))
 SCHEDULES ?= 2000
 TRIALS ?= 10
 
@@ -183,6 +184,9 @@ test-long: install-dev $(CLUSTER)
 long-python: WORKERS = 3
 long-python: install-dev
 	$(if $(SUITE_PATHS),HYDRA_TRIALS=$(TRIALS) $(PYTEST) $(PARALLEL) -m "slow and not stress" $(SUITE_PATHS))
+
+test-attacks: $(NODE)
+	$(PYTEST) $(PARALLEL) tests/attacks
 
 # Sequential, because they share brownie's home and Forge's cache.
 long-contracts:

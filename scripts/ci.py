@@ -23,7 +23,7 @@ FULL_SCHEDULES = 18_000
 
 PACKAGE_SUITES = {
     "batching": "trainer training",
-    "campaigns": "commands dashboard docs validator",
+    "campaigns": "attacks commands dashboard docs validator",
     "chain": "chain commands devnet trainer validator",
     "collective": "collective schedules trainer training validator",
     "commands": "commands dashboard docs",
@@ -36,7 +36,7 @@ PACKAGE_SUITES = {
     "p2p": "collective p2p trainer training",
     "storage": "commands p2p storage validator",
     "testing": "collective schedules trainer validator",
-    "trainer": "commands docs trainer",
+    "trainer": "attacks commands docs trainer",
     "training": "docs trainer training validator",
 }
 """For each package of `hydra_node`, its own suite and those of its closest consumers."""
@@ -47,12 +47,13 @@ ALWAYS = frozenset({"finetune"})
 ALL = ALWAYS | frozenset(" ".join(PACKAGE_SUITES.values()).split()) | {"contracts"}
 
 RULES = (
-    (r"(contracts|node/hydra_node/chain/artifacts)/.*", "chain contracts demo trainer validator"),
+    (r"(contracts|node/hydra_node/chain/artifacts)/.*", "attacks chain contracts demo trainer validator"),
     (r"tests/(contracts|forge)/.*|foundry\.toml|scripts/(coverage|forge|planted_bugs|slither)\.py", "contracts"),
     (r"node/hydra_node/commands/demo\.py", "demo"),
     (r"node/hydra_node/devnet/embedded/.*", "chain contracts devnet"),
     *((rf"node/hydra_node/{package}/.*", suites) for package, suites in PACKAGE_SUITES.items()),
-    (r"validator/.*", "dashboard docs validator"),
+    (r"validator/.*", "attacks dashboard docs validator"),
+    (r"tests/attacks/.*", "attacks"),
     (r"tests/unit/collective/(conftest|test_many_schedules)\.py", "collective schedules"),
     *((rf"tests/(unit|integration|faults|browser)/{suite}/.*", suite) for suite in ALL),
     (r"benchmarks/.*", "collective commands p2p"),

@@ -27,7 +27,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if item.get_closest_marker("stress") and item.nodeid.partition("::")[0] not in makefile:
             raise pytest.UsageError(f"{item.nodeid} is a stress test without a target in the Makefile")
         parts = item.nodeid.split("/")
-        if parts[0] == "tests" and item.get_closest_marker("slow") and ALL.isdisjoint(parts[2:3]):
+        if parts[0] == "tests" and item.get_closest_marker("slow") and ALL.isdisjoint(parts[1:3]):
             raise pytest.UsageError(f"{item.nodeid} is slow but in no long suite; add its directory to scripts/ci.py")
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -26,6 +25,7 @@ from hydra_node.console.options import (
 )
 
 if TYPE_CHECKING:
+    from hydra_node.chain.events.logs import Event
     from hydra_node.console.output import Output
     from hydra_validator.watch import Report
 
@@ -49,7 +49,13 @@ def top(*, version: entry.VersionOption = False) -> None:
 def run(
     *,
     stake: Annotated[str, typer.Option("--stake", help="Top up the validator stake to this amount first.")] = "",
-    campaign: Annotated[list[int], typer.Option("--campaign", help="Score only this campaign. Repeatable.")] = [],  # noqa: B006  typer reads the default and never changes it
+    appeal_budget: Annotated[
+        str, typer.Option(help="Most to lose on appeals in 30 days, from the wallet. Default: half of the stake.")
+    ] = "",
+    hourly_fee: Annotated[str, typer.Option(help="Decline jobs that pay less per hour of computation.")] = "0.1 HYDRA",
+    annual_return: Annotated[
+        float, typer.Option(min=0, max=1e6, help="Decline jobs that pay less on allocated stake, in percent per year.")
+    ] = 5.0,
     ray: Annotated[
         str, typer.Option("--ray", metavar="ADDRESS", help='Score on this Ray cluster, such as "auto". Requires ray.')
     ] = "",
@@ -67,11 +73,11 @@ def run(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Score every campaign and audit every training job until stopped. Safe to restart at any time.
+    """Score campaigns, audit training jobs and appeal false results until stopped. Safe to restart at any time.
 
     Example: hydra-validator run --wallet me --stake "300 HYDRA"
     """
-    from hydra_node.chain.amounts import format_hydra
+    from hydra_node.chain.amounts import format_hydra, parse_hydra
     from hydra_node.chain.enums import Role
     from hydra_node.console import session
     from hydra_node.console.confirm import confirm
@@ -81,6 +87,7 @@ def run(
 
     device = _resolve(device)
     wei = positive_amount(stake) if stake else 0
+    prices = parse_hydra(hourly_fee), annual_return, parse_hydra(appeal_budget) if appeal_budget else None
     node = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, announce=announce
     )
@@ -91,16 +98,20 @@ def run(
         require_tokens(client, wei - client.stakes.stake_of(Role.VALIDATOR, client.address))
         confirm(f"Stake up to {format_hydra(wei)} from {client.address}?", yes=yes, as_json=as_json)
     # scikit-learn takes seconds to import, so wallet and chain errors are reported first.
-    from hydra_validator.validator import Validator, ValidatorOptions
+    from hydra_validator.committee.agent import JobAgent
+    from hydra_validator.committee.judge import Services
+    from hydra_validator.committee.policy import Policy
+    from hydra_validator.validator import Validator
 
-    validator_class = session.load_adversary("validator", adversary) if adversary else Validator
-    options, report = ValidatorOptions(wei, frozenset(campaign), ray, device), _reporter(Output(as_json))
+    agent_class = session.load_adversary("validator", adversary) if adversary else JobAgent
+    report = _reporter(Output(as_json))
 
     async def main() -> None:
         async with node.host(client) as host:
             facts = {"address": client.address, "peer": str(host.peer_id), "listen": str(host.address)}
             report("validator_started", f"validator {client.address} at {host.address}", facts)
-            await validator_class(host, client, node.secrets(), options, report).run()
+            services = Services.create(host, client, report, device, ray)
+            await Validator(services, node.secrets(), wei, Policy(*prices), agent_class).run()
 
     session.run(main())
 
@@ -183,10 +194,9 @@ def report(
 @app.command()
 def verify(
     *,
-    job: Annotated[int, typer.Argument(min=1, help="Training job ID.")],
-    dispute: Annotated[
-        bool, typer.Option("--dispute", help="Dispute an invalid settlement, posting a bond from --wallet.")
-    ] = False,
+    job: Annotated[int, typer.Argument(min=1, help="Campaign or job ID.")],
+    appeal: Annotated[bool, typer.Option("--appeal", help="Appeal a wrong result, paying from --wallet.")] = False,
+    force: Annotated[bool, typer.Option("--force", help="With --appeal: appeal without checking first.")] = False,
     device: DeviceOption = "cpu",
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -197,7 +207,7 @@ def verify(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Recompute a job's latest settlement and compare it with the attested one. Requires no stake or wallet.
+    """Recompute a job's latest result, and exit with status 1 unless it holds. Requires no stake or wallet.
 
     Example: hydra-validator verify 2
     """
@@ -207,41 +217,34 @@ def verify(
     from hydra_node.console.confirm import confirm
     from hydra_node.console.jobs import ephemeral_host
     from hydra_node.console.output import Output
-    from hydra_validator.audit import verify as audit
+    from hydra_validator import validator
+    from hydra_validator.committee.judge import Check, Services
 
-    signer = wallet if dispute else ""
+    signer, output = wallet if appeal else "", Output(as_json)
     client = session.open_chain(rpc, deployment, keystore=keystore, wallet=signer, password_file=password_file)
-    if dispute:
-        bond = format_hydra(client.disputes.bond())
-        confirm(f"Post a bond of {bond} if the settlement is invalid?", yes=yes, as_json=as_json)
-    output = Output(as_json)
 
-    async def main() -> None:
+    def send_appeal(number: int) -> None:
+        fee = format_hydra(client.settlements.appeal_fee(job))
+        confirm(f"Pay the jury {fee}, which is lost if the result stands?", yes=yes, as_json=as_json)
+        actions.appeal(client, job, number)
+        output.event("appealed", f"appealed round {number} of job {job}", job=job, round=number)
+
+    async def main() -> tuple[Event, Check]:
         async with ephemeral_host(bootstrap, client) as host:
-            found = await audit.verify(client, host.ipfs, job, _reporter(output), _resolve(device))
-            if dispute and not found.holds and not found.missing:
-                evidence = str(await asyncio.to_thread(host.ipfs.put_node, dict(found.document)))
-                number = await asyncio.to_thread(actions.dispute, client, job, found.attested_root, evidence)
-                output.event("disputed", f"opened dispute {number}", job=job, dispute=number)
-        facts = {
-            "job": job,
-            "round": found.round_number,
-            "holds": found.holds,
-            "attested_root": found.attested_root.hex(),
-            "rebuilt_root": found.rebuilt_root.hex(),
-            "attested_total_wei": found.attested_total,
-            "rebuilt_total_wei": found.rebuilt_total,
-            "verdicts": dict(found.verdicts),
-            "offences": dict(found.offences),
-            "missing": found.missing,
-        }
-        output.details("settlement", facts)
-        if not found.holds and found.missing:
-            output.event("inconclusive", "could not check: evidence is missing; peers delete it when appeals end")
-        if not found.holds:
-            raise typer.Exit(1)
+            return await validator.verify(Services.create(host, client, _reporter(output), _resolve(device)), job)
 
-    session.run(main())
+    if appeal and force:
+        send_appeal(client.settlements.round(job).number)
+        return
+    event, check = session.run(main())
+    number, result, holds = event.args["round"], event.args["result"], check is Check.HOLDS
+    facts = {"holds": holds, "check": check.name.lower(), "root": result.root.hex(), "total_wei": result.total}
+    hint = "; peers delete training evidence when appeals end" if check is Check.UNKNOWN else ""
+    output.event("settlement", f"the result of round {number} {check.value}{hint}", job=job, round=number, **facts)
+    if appeal and check not in {Check.HOLDS, Check.UNKNOWN}:
+        send_appeal(number)
+    if not holds:
+        raise typer.Exit(1)
 
 
 def _resolve(device: str) -> str:

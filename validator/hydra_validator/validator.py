@@ -1,118 +1,139 @@
-"""The validator service: staking plus the scoring, audit and dispute agents."""
+"""The validator service, and the independent verification of a result."""
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from hydra_node.campaigns.keys import KeyExchange
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.contracts import actions
-from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import Role
+from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
-from hydra_node.host import Host
-from hydra_validator.audit.agent import AuditAgent, JobAudit
-from hydra_validator.audit.verify import verify
-from hydra_validator.juror import Juror
-from hydra_validator.rounds import ScoringAgent
-from hydra_validator.watch import Report, Watch
+from hydra_validator.audit.judge import TrainingJudge
+from hydra_validator.campaign.judge import CampaignJudge
+from hydra_validator.committee.agent import JobAgent
+from hydra_validator.committee.judge import Check, Judge, Services
+from hydra_validator.committee.policy import Policy
+from hydra_validator.committee.votes import proposal_of
+
+SEAT_RETRY_SECONDS = 3600
+MIN_CHECK_SECONDS = 60
 
 
 class CannotValidateError(HydraError):
     """The wallet has no validator stake, or too few tokens to stake."""
 
 
+class NoResultError(HydraError):
+    """A job has no result that could be verified."""
+
+
 @dataclass(frozen=True, slots=True)
-class ValidatorOptions:
-    """Configuration of a `Validator`.
+class Validator:
+    """A service that sits on committees and juries, and appeals false results.
 
     Attributes:
+        secrets: Persistent store for ballots between commit and reveal.
         stake: Target total stake in wei; 0 leaves the stake unchanged.
-        campaigns: IDs of the campaigns to score; empty means all.
-        cluster: Address of the Ray cluster to score on; empty uses the local CPU cores.
-        device: Torch device on which audits recompute gradients.
     """
 
+    services: Services
+    secrets: SecretStore
     stake: int = 0
-    campaigns: frozenset[int] = frozenset()
-    cluster: str = ""
-    device: str = "cpu"
-
-
-class Validator:
-    """A service that scores campaigns, audits training jobs and votes in disputes.
-
-    Args:
-        host: Running peer and block store.
-        client: Chain client with the validator's wallet.
-        secrets: Persistent store for votes between commit and reveal.
-        options: Stake and scoring configuration.
-        report: Called with `(event name, message, fields)` for every event.
-    """
-
-    _scoring_class: type[ScoringAgent] = ScoringAgent
-    _audit_class: type[JobAudit] = JobAudit
-
-    def __init__(
-        self, host: Host, client: ChainClient, secrets: SecretStore, options: ValidatorOptions, report: Report
-    ) -> None:
-        self._client = client
-        self._options = options
-        self._report = report
-        self._ipfs = host.ipfs
-        self._watch = Watch(client, report)
-        self._exchange = KeyExchange(host, client)
-        self._scoring = self._scoring_class(
-            self._watch,
-            host.ipfs,
-            self._exchange,
-            secrets,
-            report,
-            campaigns=options.campaigns,
-            cluster=options.cluster,
-        )
-        self._audit = AuditAgent(self._watch, host, report, self._audit_class, options.device)
-        self._juror = Juror(self._watch, self._verify_result, report)
+    policy: Policy = field(default_factory=Policy)
+    agent_class: type[JobAgent] = JobAgent
 
     async def run(self) -> None:
-        """Top up the stake, then run all agents until canceled.
+        """Top up the stake, then take part in every job until canceled.
 
         Raises:
             CannotValidateError: The wallet has no stake, or cannot afford the requested one.
             HydraError: An unrecoverable chain error, such as a deployment mismatch.
         """
-        await asyncio.to_thread(self._stake)
+        await asyncio.to_thread(self._top_up)
+        watch, appealing = self.services.watch, asyncio.Lock()
+        seen: set[int] = set()
         try:
             async with asyncio.TaskGroup() as group:
-                for agent in (self._watch, self._scoring, self._audit, self._juror):
-                    group.create_task(agent.run(), name=type(agent).__name__)
-                group.create_task(self._exchange.follow_revocations(), name="revocations")
+                for service in (watch.run, self.services.keys.follow_revocations, self._keep_seat):
+                    group.create_task(service(), name=service.__qualname__)
+                while True:
+                    await watch.next_update()
+                    for job_id in {event.args["jobId"] for event in watch.find("JobOpened", final=True)} - seen:
+                        seen.add(job_id)
+                        agent = self.agent_class(judge_for(self.services, job_id), self.secrets, self.policy, appealing)
+                        group.create_task(agent.run(), name=f"job {job_id}")
         except* HydraError as failed:
             raise failed.exceptions[0] from None
 
-    async def _verify_result(self, job_id: int) -> bool | None:
-        """Return whether a job's latest result is reproducible, or None if the data is unavailable."""
-        if self._watch.first("CampaignOpened", "SubmissionRegistry", jobId=job_id):
-            return await self._scoring.holds(job_id)
-        found = await verify(self._client, self._ipfs, job_id, self._report, self._options.device)
-        return True if found.holds else None if found.missing else False
+    async def _keep_seat(self) -> None:
+        """Enter the validator set whenever this validator is outside it and its stake suffices."""
+        watch, client = self.services.watch, self.services.watch.client
+        while True:
+            await watch.next_update()
+            if any(event.args["seated"] for event in watch.find("SeatChanged", operator=client.address)[-1:]):
+                continue
+            try:
+                await asyncio.to_thread(client.stakes.take_seat)
+            except HydraError as error:
+                reason = error.reason if isinstance(error, RevertedError) else error
+                self.services.report("not_seated", f"not in the validator set: {reason}", {})
+            await watch.until_time(watch.now + SEAT_RETRY_SECONDS)
 
-    def _stake(self) -> None:
-        client, wanted = self._client, self._options.stake
+    def _top_up(self) -> None:
+        client = self.services.watch.client
         present = client.stakes.stake_of(Role.VALIDATOR, client.address)
-        missing = wanted - present
-        if missing > 0:
-            tokens = client.token.balance_of(client.address)
-            if tokens < missing:
+        if (missing := self.stake - present) > 0:
+            if (tokens := client.token.balance_of(client.address)) < missing:
                 raise CannotValidateError(
                     f"the wallet {client.address} holds {format_hydra(tokens)}",
                     expected=f"{format_hydra(missing)} to stake",
                     remedy="lower --stake or fund the wallet",
                 )
-            actions.stake(client, Role.VALIDATOR, missing)
-            present = client.stakes.stake_of(Role.VALIDATOR, client.address)
-            self._report("staked", f"total stake: {format_hydra(present)}", {"stake_wei": present})
-        if present == 0:
+            staked = actions.stake(client, Role.VALIDATOR, missing).event("Staked")
+            text = f"total stake: {format_hydra(self.stake)}"
+            if maturity := client.stakes.maturity_seconds():
+                text += f"; the new stake counts from {format_timestamp(staked.timestamp + maturity)}"
+            self.services.report("staked", text, {"stake_wei": self.stake})
+        elif present == 0:
             raise CannotValidateError(
                 f"{client.address} has no validator stake", remedy='pass --stake, such as "300 HYDRA"'
             )
+
+
+def judge_for(services: Services, job_id: int) -> Judge:
+    """Return the judge for a job's kind. Raises UnknownJobError."""
+    kind = lifecycle.job_state(services.watch.client.history, job_id).kind
+    return CampaignJudge(services, job_id) if kind == Kind.CAMPAIGN else TrainingJudge(services, job_id)
+
+
+async def verify(services: Services, job_id: int) -> tuple[Event, Check]:
+    """Recompute a job's latest result from public data, without a stake or a wallet.
+
+    Returns:
+        The result's `ResultProposed` or `RoundSettled` event, and whether it holds.
+
+    Raises:
+        NoResultError: No round has a result yet.
+    """
+    watch, history = services.watch, services.watch.client.history
+    try:
+        async with asyncio.TaskGroup() as group:
+            polling = group.create_task(watch.run())
+            await watch.until_time(1)
+            judge = judge_for(services, job_id)
+            results = [each for each in watch.all("ResultProposed", "RoundSettled") if each.args["jobId"] == job_id]
+            if not results:
+                raise NoResultError(f"job {job_id} has no result yet", remedy=f"see: hydra-node job show {job_id}")
+            running = group.create_task(judge.run())
+            deadline = watch.now + max(MIN_CHECK_SECONDS, lifecycle.job_state(history, job_id).window)
+            check = await judge.check(proposal_of(history, results[-1]), deadline)
+            polling.cancel()
+            running.cancel()
+    except* HydraError as failed:
+        raise failed.exceptions[0] from None
+    # Backers need not serve inputs after appeals have ended.
+    final = watch.find("RoundSettled", voteId=results[-1].args["voteId"])
+    return results[-1], Check.UNKNOWN if final and check is Check.WITHHELD else check

@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
+from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.errors import HydraError
@@ -63,6 +64,18 @@ class Watch:
                     raise DeadlinePassedError(message, expected=f"before {deadline}")
                 await self._updated.wait()
             return found
+
+    async def next_update(self) -> None:
+        """Wait until the next poll has finished."""
+        async with self._updated:
+            await self._updated.wait()
+
+    def finalized_time(self) -> int:
+        """Return the timestamp of the latest block that no reorg can replace. Blocking."""
+        if not (depth := finality_depth(self.client.deployment.chain_id)):
+            return self.now
+        eth = self.client.rpc.w3.eth
+        return min(self.now, eth.get_block(max(0, eth.block_number - depth))["timestamp"])
 
     async def until_time(self, timestamp: int) -> None:
         """Wait until chain time has reached `timestamp`."""

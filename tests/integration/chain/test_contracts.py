@@ -10,7 +10,6 @@ from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import names
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.base import NotAContractError, NoWalletError
 from hydra_node.chain.contracts.client import ChainClient, connect, deploy
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
@@ -19,10 +18,10 @@ from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wai
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.chain.tx.transactions import InsufficientFundsError
 from hydra_node.chain.wallet.keystore import Wallet
+from tests.support.chain.committee import CAMPAIGN, JOB
 from tests.support.chain.network import Network
 
 HYDRA = 10**18
-TERMS = CampaignTerms(60, 60, 60, 60, HYDRA, 1000, HYDRA, HYDRA, HYDRA, 3 * HYDRA)
 
 
 def test_transfer_moves_tokens_and_returns_a_receipt(network: Network) -> None:
@@ -61,21 +60,13 @@ def test_view_reads_historical_state(network: Network) -> None:
 def test_open_job_and_campaign(network: Network) -> None:
     sponsor = network.client(tokens=100 * HYDRA)
     sponsor.token.approve(sponsor.escrow.address, 100 * HYDRA)
-    spec_hash = bytes(range(32))
-    exit_time = chain_time(network.rpc) + 100_000
-    opened = sponsor.escrow.open(Kind.CAMPAIGN, spec_hash, "bafy-spec", 100 * HYDRA, exit_time).event("JobOpened")
-    assert opened.args["kind"] is Kind.CAMPAIGN
-    assert opened.args["specCid"] == "bafy-spec"
-    job_id = opened.args["jobId"]
-    job = sponsor.escrow.job(job_id)
-    assert (job.sponsor, job.kind, job.state, job.exit_time) == (sponsor.address, Kind.CAMPAIGN, State.OPEN, exit_time)
-    assert (job.spec_hash, job.deposited, job.paid) == (spec_hash, 100 * HYDRA, 0)
-    assert sponsor.escrow.available(job_id) == 100 * HYDRA
-
-    campaign = sponsor.submissions.open_campaign(job_id, TERMS).event("CampaignOpened")
-    assert campaign.args["terms"] == TERMS
-    assert sponsor.submissions.campaign(job_id).terms == TERMS
-    assert sponsor.submissions.submissions_of(job_id) == []
+    receipt = sponsor.submissions.open_campaign(JOB, CAMPAIGN)
+    opened = receipt.event("JobOpened").args
+    assert opened["kind"] is Kind.CAMPAIGN and opened["terms"] == JOB
+    job = sponsor.escrow.job(opened["jobId"])
+    assert (job.sponsor, job.state, job.reward) == (sponsor.address, State.FORMING, JOB.reward)
+    assert receipt.event("JobUpdated").args["job"] == job
+    assert receipt.event("CampaignOpened").args["terms"] == sponsor.submissions.terms(opened["jobId"]) == CAMPAIGN
 
 
 def test_revert_is_decoded_before_sending(network: Network) -> None:
@@ -100,7 +91,7 @@ def test_nested_revert_is_decoded(network: Network) -> None:
 
 def test_view_revert_is_decoded(network: Network) -> None:
     with pytest.raises(RevertedError) as caught:
-        network.client(gas=0).escrow.available(10**9)
+        network.client(gas=0).escrow.job(10**9)
     assert caught.value.error_name == "UnknownJob"
     assert caught.value.error_args == {"jobId": 10**9}
 
@@ -111,10 +102,10 @@ def test_staking_by_role(network: Network) -> None:
     staked = client.stakes.stake(Role.TRAINER, 50 * HYDRA).event("Staked")
     assert staked.args["role"] is Role.TRAINER
     assert client.stakes.stake_of(Role.TRAINER, client.address) == 50 * HYDRA
-    assert client.address in client.stakes.operators(Role.TRAINER)
-    assert client.address not in client.stakes.operators(Role.VALIDATOR)
+    assert client.stakes.stake_of(Role.VALIDATOR, client.address) == 0
     asked = client.stakes.request_withdraw(Role.TRAINER, 50 * HYDRA).event("WithdrawRequested")
-    assert client.stakes.thawing_of(Role.TRAINER, client.address) == (50 * HYDRA, asked.args["readyAt"])
+    account = client.stakes.account_of(Role.TRAINER, client.address)
+    assert (account.thawing, account.ready_at) == (50 * HYDRA, asked.args["readyAt"])
 
 
 def test_account_without_gas_raises_insufficient_funds(network: Network) -> None:
@@ -176,11 +167,11 @@ def test_the_client_has_every_contract(network: Network) -> None:
             client.stakes,
             client.escrow,
             client.submissions,
-            client.quality,
+            client.committees,
             client.training,
-            client.rewards,
-            client.disputes,
+            client.voting,
+            client.settlements,
             client.arbiter,
         )
     }
-    assert reached == set(names())
+    assert reached == set(names()) - {"BlockhashBeacon"}

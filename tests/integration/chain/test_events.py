@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from hydra_node.chain.bindings.structs import CampaignTerms
-from hydra_node.chain.contracts.actions import commit_submission, open_job, stake, top_up
-from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.contracts.actions import commit_submission, open_job, stake
+from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import EventLog
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.keystore import Wallet
+from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
 from tests.support.chain.network import Network
 
 HYDRA = 10**18
@@ -17,12 +16,8 @@ def test_events_of_all_contracts_are_in_chain_order(network: Network) -> None:
     client = network.client(tokens=100 * HYDRA)
     start = client.events.head() + 1
     stake(client, Role.VALIDATOR, 30 * HYDRA)
-    exit_time = chain_time(network.rpc) + 100_000
-    job_id = open_job(
-        client, Kind.CAMPAIGN, spec_hash=bytes(32), spec_cid="bafy", amount=20 * HYDRA, exit_time=exit_time
-    )
-    top_up(client, job_id, HYDRA)
-    client.submissions.open_campaign(job_id, CampaignTerms(60, 60, 60, 60, HYDRA, 10, HYDRA, HYDRA, 0, 0))
+    job_id = open_job(client, JOB, CAMPAIGN)
+    form_committee(network.treasury, job_id)
     submission_id = commit_submission(client, job_id, b"\x07" * 32)
 
     events = client.events.poll(start)
@@ -66,7 +61,7 @@ def test_invalid_utf8_does_not_break_log_reading(network: Network) -> None:
     """A sponsor may put any bytes into a CID; the log must stay readable for the others."""
     client = network.client(tokens=10 * HYDRA)
     client.token.approve(client.escrow.address, 10 * HYDRA)
-    call = client.escrow.call("open", Kind.CAMPAIGN, bytes(32), "bafy", HYDRA, chain_time(network.rpc) + 100_000)
+    call = client.submissions.call("openCampaign", JOB, CAMPAIGN)
     assert client.sender is not None
     hostile = type(call)(call.title, call.address, call.data.replace(b"bafy", b"\xff\xfe\xfd\xfc"))
     receipt = client.sender.send(hostile)

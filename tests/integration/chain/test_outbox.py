@@ -10,10 +10,8 @@ from pathlib import Path
 import pytest
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.actions import commit_submission, open_job
-from hydra_node.chain.enums import Kind, Role
-from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import (
@@ -23,6 +21,7 @@ from hydra_node.chain.tx.transactions import (
     TransactionTimeoutError,
 )
 from hydra_node.chain.wallet.keystore import Wallet
+from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
 from tests.support.chain.network import Network, balance, gift, mining_stopped
 
 GWEI = 10**9
@@ -50,11 +49,8 @@ def test_idempotency_key_is_scoped_to_the_contract(network: Network) -> None:
 
 def test_repeated_commitment_posts_one_bond(network: Network) -> None:
     sponsor, contributor = network.client(tokens=20 * HYDRA), network.client(tokens=20 * HYDRA)
-    exit_time = chain_time(network.rpc) + 100_000
-    campaign = open_job(
-        sponsor, Kind.CAMPAIGN, spec_hash=bytes(32), spec_cid="bafy", amount=20 * HYDRA, exit_time=exit_time
-    )
-    sponsor.submissions.open_campaign(campaign, CampaignTerms(600, 60, 60, 60, HYDRA, 10, HYDRA, HYDRA, 0, 0))
+    campaign = open_job(sponsor, JOB, CAMPAIGN)
+    form_committee(network.treasury, campaign)
     numbers = [commit_submission(contributor, campaign, b"\x07" * 32) for _ in range(2)]
     assert len(set(numbers)) == 1
     assert contributor.token.balance_of(contributor.address) == 19 * HYDRA

@@ -57,9 +57,9 @@ def test_contracts_deploy_without_an_admin(kind: str, tmp_path: Path) -> None:
             client.stakes,
             client.escrow,
             client.submissions,
-            client.quality,
+            client.committees,
             client.training,
-            client.rewards,
+            client.voting,
         ):
             assert contract._view("hasRole(bytes32,address)", ADMIN_ROLE, sender.address) is False
         newcomers = [Wallet.create().address for _ in range(3)]

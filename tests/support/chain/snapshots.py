@@ -1,7 +1,6 @@
 """Isolated chains that start from a snapshot in which the contracts are already deployed."""
 
 import contextlib
-import functools
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +12,8 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainSpec, LocalChain, launch
 
+_snapshots: dict[str, TemporaryDirectory[str]] = {}
+
 
 @contextlib.contextmanager
 def deployed_chain(folder: Path, parameters: Parameters, *, block_time: int = 1) -> Iterator[LocalChain]:
@@ -20,15 +21,16 @@ def deployed_chain(folder: Path, parameters: Parameters, *, block_time: int = 1)
 
     With `block_time` 0, blocks are mined on demand, which suits tests that wait for no on-chain deadline.
     """
-    shutil.copytree(_snapshot(parameters).name, folder, dirs_exist_ok=True)
+    if repr(parameters) not in _snapshots:
+        _snapshots[repr(parameters)] = _snapshot(parameters)
+    shutil.copytree(_snapshots[repr(parameters)].name, folder, dirs_exist_ok=True)
     with launch(ChainSpec("embedded", block_time=block_time, data=folder / "chain"), folder / "chain.log") as chain:
         Rpc(chain.rpc_url).request("evm_mine")  # Deadlines are computed from the head, which may be minutes old.
         yield chain
 
 
-@functools.cache
 def _snapshot(parameters: Parameters) -> TemporaryDirectory[str]:
-    """Deploy once per process and set of parameters. The directory is removed when the process exits."""
+    """Deploy the contracts. The directory is removed when the process exits."""
     snapshot = TemporaryDirectory(prefix="hydra-snapshot-")
     folder = Path(snapshot.name)
     spec = ChainSpec("embedded", block_time=0, data=folder / "chain")

@@ -4,10 +4,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import TypeVar
+from typing import Self, TypeVar
 
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.chain.bindings.structs import Ballot, Result
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
@@ -73,6 +74,10 @@ class Services:
     device: str = "cpu"
     cluster: str = ""
 
+    @classmethod
+    def create(cls, host: Host, client: ChainClient, report: Report, device: str = "cpu", cluster: str = "") -> Self:
+        return cls(Watch(client, report), host, KeyExchange(host, client), report, device, cluster)
+
 
 class Judge(ABC):
     """Computes the results of one job, without sending transactions.
@@ -88,7 +93,7 @@ class Judge(ABC):
 
     @abstractmethod
     async def run(self) -> None:
-        """Own background transfers and delete expired evidence. Runs for every job, until it has ended and is pruned."""
+        """Own background transfers and delete expired evidence. Returns once the job has ended and is pruned."""
 
     @abstractmethod
     async def assess(self) -> float:

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+from eth_utils.abi import collapse_if_tuple
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import array_element, load, type_name
@@ -41,6 +42,12 @@ def encode_call(contract: str, function: str, args: Sequence[Any]) -> bytes:
     factory = _factory(contract, function)
     (abi,) = factory.abi
     return bytes.fromhex(factory.encode_abi(abi["name"], to_abi(abi["inputs"], args, function))[2:])
+
+
+def encode_values(prefix: Sequence[str], contract: str, function: str, values: Sequence[Any]) -> bytes:
+    """Return `abi.encode` of values that have the types `prefix`, followed by those of a function's parameters."""
+    params: list[Any] = [*({"name": "", "type": kind} for kind in prefix), *load(contract).function(function)["inputs"]]
+    return offline_web3().codec.encode([collapse_if_tuple(each) for each in params], to_abi(params, values, function))
 
 
 def encode_deployment(contract: str, args: Sequence[Any]) -> bytes:

@@ -65,6 +65,10 @@ class ChainClient:
         name = self.sender.wallet_name if self.sender else ""
         return f"hydra-node {arguments}" + (f" --wallet {name}" if name else "")
 
+    def send(self, call: ContractCall) -> Receipt:
+        """Send a call and wait until it is mined. Raises `NoWalletError` and the errors of `Sender.send`."""
+        return self._require_sender().send(call)
+
     def sign_message(self, message: bytes) -> bytes:
         """Return the 65-byte signature of an EIP-191 personal message.
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator
@@ -86,6 +87,7 @@ class EventStore:
         self._lock = threading.Lock()
         self._db = self._open()
         self._events: list[Event] = []
+        self._by_name: dict[str, list[Event]] = {}  # replaced as a whole, so that queries never wait for a refresh
         self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
         self._tip: tuple[int, str] | None = None
         self._head = -1
@@ -110,10 +112,11 @@ class EventStore:
             final: Whether to return only finalized events.
             **args: Required values of event arguments.
         """
+        last = self._head - self._finality if final and self._finality else math.inf
         return [
             event
-            for event in self.all(final=final)
-            if event.name == name
+            for event in self._by_name.get(name, ())
+            if event.block <= last
             and (not contract or event.contract == contract)
             and all(event.args[key] == value for key, value in args.items())
         ]
@@ -219,6 +222,10 @@ class EventStore:
         known = {(event.block_hash, event.log_index): event for event in self._events if event.block >= start}
         kept = [event for event in self._events if event.block < start]
         self._events = kept + [self._event(raw, timestamp, known) for raw, timestamp in rows]
+        by_name: dict[str, list[Event]] = {}
+        for event in self._events:
+            by_name.setdefault(event.name, []).append(event)
+        self._by_name = by_name
         self._loaded = (progress.generation, progress.anchor if progress.anchor_hash else self._log.first - 1)
 
     def _event(self, raw: str, timestamp: int, known: dict[tuple[bytes, int], Event]) -> Event:

@@ -36,7 +36,7 @@ def token_returning(data: bytes) -> HydraToken:
 
 
 @settings(deadline=None)  # the first example imports web3.py
-@given(st.builds(CampaignTerms, uint32, uint32, uint32, uint32, uint256, uint32, uint256, uint256, uint256, uint256))
+@given(st.builds(CampaignTerms, uint32, uint32, st.integers(0, 2**16 - 1), st.integers(0, 2**96 - 1)))
 def test_struct_round_trip(terms: CampaignTerms) -> None:
     assert round_trip("SubmissionRegistry", "openCampaign", [7, terms]) == [7, terms]
 
@@ -55,7 +55,7 @@ def test_enum_round_trip() -> None:
 def test_unknown_enum_value_stays_an_int() -> None:
     param = {"type": "uint8", "internalType": "enum State"}
     assert from_abi(param, 200) == 200
-    assert from_abi(param, 5) is State.SETTLED
+    assert from_abi(param, 3) is State.SETTLED
 
 
 @pytest.mark.parametrize(

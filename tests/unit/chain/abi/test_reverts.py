@@ -40,7 +40,7 @@ def test_roles_amounts_and_times_are_formatted() -> None:
     assert error.error_args["role"] is Role.TRAINER
     assert str(error).endswith(f"the trainer stake can be withdrawn from {format_timestamp(1_800_000_000)}")
     short = decode_revert("StakeManager.requestWithdraw", data_of("InsufficientStake", 0, ACCOUNT, 10**18, 2 * 10**18))
-    assert str(short).endswith("the active validator stake is 1 HYDRA and 2 HYDRA are asked for")
+    assert str(short).endswith("the unallocated validator stake is 1 HYDRA and 2 HYDRA are needed")
 
 
 def test_error_strings_and_panics_are_decoded() -> None:

@@ -1,0 +1,173 @@
+"""The committee agent against the real contracts, with judges whose answers the tests choose."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, JobTerms, Result
+from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Review, Role, State
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_validator.committee.agent import JobAgent
+from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services
+from hydra_validator.committee.policy import Policy
+from hydra_validator.testing.adversaries import Lazy
+from hydra_validator.watch import Watch
+from tests.support.chain.committee import decide, form_committee, skip_time
+from tests.support.validator.validators import HYDRA, World, eventually, running_world
+
+WINDOW, FEE, STAKE = 3000, 18 * HYDRA, 300 * HYDRA
+JOB = JobTerms(bytes(32), "spec", 120 * HYDRA, FEE, 2 * WINDOW, WINDOW)
+TRUE = Result(b"t" * 32, 100 * HYDRA, 0, last=True, rollback=False, penalties=[], evidence_cid="evidence")
+FALSE = replace(TRUE, root=b"f" * 32)
+
+
+class FixedJudge(Judge):
+    async def run(self) -> None: ...
+
+    async def prefetch(self) -> None: ...
+
+    async def assess(self) -> float:
+        return 3600.0
+
+    async def holdings(self, opened: Event, deadline: int) -> bytes:
+        return b"all"
+
+    async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+        return Ballot(TRUE, 10**9, fault=contested is not None and contested.result != TRUE)
+
+    async def check(self, proposal: Proposal, deadline: int) -> Check:
+        return Check.HOLDS if proposal.result == TRUE else Check.FALSE
+
+
+class BrokenJudge(FixedJudge):
+    async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+        raise OSError("disk full")
+
+
+class NeverReveals(JobAgent):
+    async def _reveal(self, opened: Event) -> None: ...
+
+
+class Scenario:
+    """One campaign with one submission."""
+
+    def __init__(self, world: World) -> None:
+        world.fund("sponsor", "a", "b", "c")
+        self.world, self.sponsor = world, world.client("sponsor")
+        self.job = actions.open_job(self.sponsor, JOB, CampaignTerms(WINDOW, 10, 64, 0))
+        self.logged: list[str] = []
+
+    def stake(self, *names: str) -> list[ChainClient]:
+        clients = [self.world.client(name) for name in names]
+        for client in clients:
+            actions.stake(client, Role.VALIDATOR, STAKE)
+        skip_time(self.sponsor, 2)
+        return clients
+
+    def finish_work(self) -> None:
+        actions.commit_submission(self.sponsor, self.job, bytes(32))
+        skip_time(self.sponsor, JOB.duration)
+
+    def propose_falsely(self) -> ChainClient:
+        liar = self.world.client("c")
+        form_committee(liar, self.job)
+        self.finish_work()
+        decide(liar, self.job, FALSE)
+        return liar
+
+    @contextlib.asynccontextmanager
+    async def agent(
+        self, client: ChainClient, judge: type[Judge] = FixedJudge, kind: type[JobAgent] = JobAgent, **policy: Any
+    ) -> AsyncIterator[None]:
+        def report(name: str, _text: str, _fields: object) -> None:
+            self.logged.append(name)
+
+        watch, secrets = Watch(client, report), SecretStore(self.world.folder / client.address)
+        services = Services(watch, cast(Any, None), cast(Any, None), report)
+        async with asyncio.TaskGroup() as group:
+            polling = group.create_task(watch.run())
+            await watch.next_update()
+            agent = kind(judge(services, self.job), secrets, Policy(**policy), asyncio.Lock())
+            running = group.create_task(agent.run())
+            yield
+            running.cancel()
+            polling.cancel()
+
+    async def event(self, name: str, count: int = 1) -> Any:
+        """Mine blocks until there are `count` such events, and return the arguments of the last."""
+
+        def found() -> list[Event]:
+            self.sponsor.rpc.request("evm_mine")
+            self.sponsor.history.refresh()
+            return self.sponsor.history.find(name)[count - 1 :]
+
+        return (await eventually(found, name, 120))[0].args
+
+    def profit(self, client: ChainClient) -> int:
+        held = client.token.balance_of(client.address) + client.stakes.stake_of(Role.VALIDATOR, client.address)
+        return held - 10_000 * HYDRA
+
+
+@pytest.fixture
+def scenario(tmp_path: Path) -> Iterator[Scenario]:
+    for world in running_world(tmp_path, block_time=0, appeal_seconds=WINDOW, grace_seconds=WINDOW):
+        yield Scenario(world)
+
+
+@pytest.mark.slow
+async def test_a_restarted_member_reveals_and_a_lazy_one_earns_nothing(scenario: Scenario) -> None:
+    a, b, lazy = scenario.stake("a", "b", "c")
+    async with scenario.agent(b), scenario.agent(lazy, kind=Lazy):
+        async with scenario.agent(a, kind=NeverReveals):
+            await scenario.event("Accepted", 3)
+            scenario.finish_work()
+            await scenario.event("BallotCommitted", 3)
+        async with scenario.agent(a, BrokenJudge):
+            await scenario.event("ResultProposed")
+            skip_time(a, WINDOW)
+            assert (await scenario.event("JobEnded"))["state"] is State.SETTLED
+    assert [scenario.profit(each) for each in (a, b, lazy)] == [FEE // 3, FEE // 3, 0]
+
+
+async def test_a_validator_appeals_a_false_result_once_its_budget_allows(scenario: Scenario) -> None:
+    liar, (watcher,) = scenario.propose_falsely(), scenario.stake("a")
+    async with scenario.agent(watcher, appeal_budget=2 * FEE - 1):
+        await eventually(lambda: "appeal_skipped" in scenario.logged, "the warning")
+    assert scenario.profit(watcher) == 0
+    async with scenario.agent(watcher), scenario.agent(liar):
+        settled = await scenario.event("RoundSettled")
+    assert (settled["result"], settled["review"]) == (TRUE, Review.FAULTED)
+    assert scenario.profit(liar) < 0 < scenario.profit(watcher)
+
+
+@pytest.mark.slow
+async def test_a_local_error_becomes_an_abstention_and_costs_no_stake(scenario: Scenario) -> None:
+    (member,) = scenario.stake("a")
+    async with scenario.agent(member, BrokenJudge):
+        await scenario.event("Accepted")
+        scenario.finish_work()
+        commit_end = (await scenario.event("VoteRescheduled"))["commitEnd"]
+        await eventually(lambda: "retrying" in scenario.logged, "the error")
+        skip_time(member, commit_end - chain_time(member.rpc) - WINDOW // 11)
+        assert not (await scenario.event("BallotRevealed"))["ballot"].result.evidence_cid
+    async with scenario.agent(member):
+        assert (await scenario.event("RoundSettled"))["result"] == TRUE
+    assert member.stakes.stake_of(Role.VALIDATOR, member.address) == STAKE
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("policy", [{"hourly_fee": 2 * FEE}, {"annual_return": 1e6}], ids=["work", "stake"])
+async def test_an_underpaid_job_is_declined_and_refunded(scenario: Scenario, policy: dict[str, Any]) -> None:
+    async with scenario.agent(scenario.stake("a")[0], **policy):
+        assert (await scenario.event("JobEnded"))["refund"] == JOB.reward
+    assert not scenario.sponsor.history.find("Allocated")
+    assert "raise --validator-fee" in lifecycle.end_reason(scenario.sponsor.history, scenario.job)

@@ -1,0 +1,372 @@
+"""One validator's duties in one job: accept, report, commit, reveal, appeal, and advance the job.
+
+The next duty always follows from the chain, so the agent resumes after a restart or a reorg. Its only state on disk is
+a ballot between commit and reveal.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, TypeVar
+
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings.structs import Ballot, Job
+from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts.base import Contract
+from hydra_node.chain.enums import Review, Role
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.errors import HydraError
+from hydra_node.logs import bind_context
+from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, UnsuitableJobError
+from hydra_validator.committee.policy import Policy
+from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of, proposal_of, schedule
+from hydra_validator.watch import position
+
+RETRY_SECONDS, MAX_RETRY_SECONDS = 0.25, 15.0
+MARGIN = 0.1  # of a phase, left for the transaction
+MAX_REASON_BYTES = 256
+# Estimates are too low for the transaction that happens to complete a quorum. Unused gas is refunded.
+_GAS, _GAS_PER_REPORT_BYTE, _GAS_PER_PENALTY = 700_000, 50, 25_000
+_SUPERSEDED = {"OutsidePhase", "AlreadyVoted", "AcceptanceClosed", "AlreadyResponded", "CannotOpenRound"}
+_STAGE_EVENTS = ("VoteOpened", "ResultProposed", "RoundSettled", "RoundFailed")
+
+T = TypeVar("T")
+_log = logging.getLogger(__name__)
+
+
+class StakeAllocatedError(HydraError):
+    """Other jobs hold the stake that this one needs."""
+
+
+class JobAgent:
+    """Runs the committee protocol for the job of `judge`. All agents of a validator share the lock `appealing`."""
+
+    def __init__(self, judge: Judge, secrets: SecretStore, policy: Policy, appealing: asyncio.Lock) -> None:
+        self._judge = judge
+        self._secrets = secrets
+        self._policy = policy
+        self._appealing = appealing
+        self._job_id = judge.job_id
+        self._watch = judge.services.watch
+        self._client = self._watch.client
+        self._history = self._client.history
+        self._me = self._client.address
+        self._compute_seconds: float | None = None
+        self._checks: dict[int, Check] = {}  # by vote
+        self._weights: dict[int, int] = {}  # by jury vote
+        self._announced: set[str] = set()
+        self._key_prefix = f"ballot-{self._client.deployment.fingerprint}-{self._job_id}-"
+
+    async def run(self) -> None:
+        """Run until the job has ended and its evidence is pruned. Errors are reported and retried."""
+        bind_context(job=self._job_id)
+        ended = partial(self._find, "JobEnded", final=True)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._retry(self._judge.run, permanent=()))
+            if not ended():
+                loops = (self._act, self._advance, self._prefetch)
+                tasks = [group.create_task(self._repeat(loop)) for loop in loops]
+                await self._watch.until(lambda: ended() or None, "the end of the job")
+                for task in tasks:
+                    task.cancel()
+                self._announce_outcomes()
+            await self._retry(lambda: asyncio.to_thread(self._delete_ballots))
+
+    @property
+    def _job(self) -> Job:
+        return lifecycle.job_state(self._history, self._job_id)
+
+    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            await self._retry(step, permanent=())
+            await self._watch.next_update()
+
+    async def _act(self) -> None:
+        self._announce_outcomes()
+        await self._respond_to_draw()
+        stage = self._stage()
+        if stage is None:
+            await self._open_round()
+        elif stage.name == "ResultProposed":
+            await self._review(stage)
+        elif await self._may_vote(stage):
+            await self._vote(stage)
+
+    def _stage(self) -> Event | None:
+        """Return the `VoteOpened` event of a running vote, the `ResultProposed` of an appealable result, or None."""
+        events = [event for name in _STAGE_EVENTS for event in self._find(name)[-1:]]
+        latest = max(events, key=position, default=None)
+        if latest is None or latest.name in {"RoundSettled", "RoundFailed"}:
+            return None
+        return self._find("ResultProposed")[-1] if self._find("AppealDecided", voteId=latest.args["voteId"]) else latest
+
+    def _is_member(self) -> bool:
+        return bool(self._find("Accepted", validator=self._me, draw=len(self._find("DrawRequested"))))
+
+    async def _prefetch(self) -> None:
+        if self._job.started_at and self._is_member():
+            await self._judge.prefetch()
+
+    async def _advance(self) -> None:
+        job, stage = self._job, self._stage()
+        if stage is None:
+            due = job.work_end if job.started_at else 0
+        else:
+            due = stage.args.get("appealEnd") or schedule(self._history, stage).reveal_end
+        if self._watch.now >= min(due, job.expiry) and await self._read(self._client.settlements.is_due):
+            await self._stagger()
+            await asyncio.to_thread(lifecycle.advance, self._client, self._job_id)
+
+    async def _stagger(self) -> None:
+        """Wait in proportion to this validator's rank, so that usually only one pays for a permissionless call."""
+        seats = {event.args["operator"]: event.args["seated"] for event in self._history.find("SeatChanged")}
+        seated = sorted({self._me, *filter(seats.get, seats)})
+        rank = (seated.index(self._me) + self._job_id) % len(seated)
+        seconds = 2 if self._client.deployment.chain_id in LOCAL_CHAINS else 30
+        await asyncio.sleep(min(rank * seconds, self._job.window * MARGIN))
+
+    async def _respond_to_draw(self) -> None:
+        if not (draws := self._find("CommitteeDrawn")):
+            return
+        drawn, committee = draws[-1], draws[-1].args["committee"]
+        weight = dict(zip(drawn.args["validators"], drawn.args["weights"], strict=True)).get(self._me)
+
+        def deadline() -> int:
+            return int(committee.deadline) if len(self._find("DrawRequested")) == committee.draw else 0
+
+        answers = (self._find(name, validator=self._me, draw=committee.draw) for name in ("Accepted", "Declined"))
+        if not weight or any(answers) or self._watch.now >= deadline():
+            return
+        fee, send = self._job.validator_fee * weight // committee.total, partial(self._send, self._client.committees)
+        try:
+            allocation = await self._in_time(partial(self._appraise, fee), drawn.timestamp, deadline)
+        except UnsuitableJobError as error:
+            reason = str(error).encode()[:MAX_REASON_BYTES].decode(errors="ignore")
+            await send("decline", self._job_id, committee.draw, reason)
+            self._report("declined", f"declined: {error}")
+            return
+        if await send("accept", self._job_id, committee.draw):
+            self._report("accepted", f"accepted for a fee of {format_hydra(fee)}; allocated {format_hydra(allocation)}")
+
+    async def _appraise(self, fee: int) -> int:
+        """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""
+        required = await self._read(self._client.committees.required_stake, self._me)
+        account = await asyncio.to_thread(self._client.stakes.account_of, Role.VALIDATOR, self._me)
+        needs = f"the job needs {format_hydra(required)} of this validator's stake of {format_hydra(account.active)}"
+        if required > account.active:
+            raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
+        self._policy.check_fee(fee, required, self._job.duration)
+        if required > account.active - account.allocated:
+            raise StakeAllocatedError(f"{needs}, of which other jobs hold {format_hydra(account.allocated)}")
+        self._policy.check_fee(fee, required, self._job.duration, await self._assess())
+        return required
+
+    async def _assess(self) -> float:
+        if self._compute_seconds is None:
+            self._compute_seconds = await self._judge.assess()
+        return self._compute_seconds
+
+    async def _as_voter(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Run `work`, first making sure that a job which this validator never accepted fits its machine."""
+        if not self._is_member():
+            await self._assess()
+        return await work()
+
+    async def _open_round(self) -> None:
+        job, opened = self._job, self._find("RoundOpened")
+        earliest = opened[-1].timestamp + job.appeal_seconds if opened else 0
+        allowed = job.has_work and earliest <= self._watch.now < job.work_end and self._is_member()
+        if allowed and await self._judge.wants_round():
+            await self._send(self._client.settlements, "openRound", self._job_id, len(opened) + 1, gas=4 * _GAS)
+
+    async def _may_vote(self, opened: Event) -> bool:
+        if not opened.args["vote"].snapshot:
+            return self._is_member()
+        if (vote_id := opened.args["voteId"]) not in self._weights:
+            self._weights[vote_id] = await asyncio.to_thread(self._client.voting.weight_of, vote_id, self._me)
+        return self._weights[vote_id] > 0
+
+    async def _vote(self, opened: Event) -> None:
+        bind_context(round=opened.args["round"])
+        now, vote = self._watch.now, schedule(self._history, opened)
+        events = partial(self._history.find, voteId=opened.args["voteId"])
+        if now < vote.report_end:
+            if not events("Reported", validator=self._me):
+                await self._report_holdings(opened)
+        elif now < vote.commit_end:
+            # A reorg of the reports would change the inputs, and make an honest ballot false.
+            if not events("BallotCommitted", validator=self._me) and await self._is_final(vote.report_end):
+                await self._commit(opened)
+        elif now < vote.reveal_end:
+            sealed = events("BallotCommitted", validator=self._me) and not events("BallotRevealed", validator=self._me)
+            if sealed and await self._is_final(vote.commit_end):
+                await self._reveal(opened)
+
+    async def _is_final(self, time: int) -> bool:
+        return await asyncio.to_thread(self._watch.finalized_time) >= time
+
+    async def _report_holdings(self, opened: Event) -> None:
+        vote, vote_id = opened.args["vote"], opened.args["voteId"]
+        target = int(vote.report_end - 2 * MARGIN * vote.window)
+        work = partial(self._as_voter, partial(self._judge.holdings, inputs_of(self._history, vote_id).opened, target))
+        try:
+            holdings = await self._in_time(work, vote.opened_at, lambda: schedule(self._history, opened).report_end)
+        except UnsuitableJobError:
+            holdings = b""
+        gas = _GAS + _GAS_PER_REPORT_BYTE * len(holdings)
+        if await self._send(self._client.voting, "report", vote_id, holdings, gas=gas):
+            self._report("reported", "reported its inputs" if holdings else "could not check the inputs", opened)
+
+    async def _commit(self, opened: Event) -> None:
+        vote_id, current = opened.args["voteId"], partial(schedule, self._history, opened)
+        sealed = await asyncio.to_thread(SealedBallot.load, self._secrets, self._key(opened))
+        if sealed is None:
+            proposed = self._find("ResultProposed", round=opened.args["round"])
+            contested = proposal_of(self._history, proposed[0]) if proposed else None
+            work = partial(self._as_voter, partial(self._ballot, inputs_of(self._history, vote_id), contested))
+            try:
+                ballot = await self._in_time(work, current().report_end, lambda: current().commit_end)
+            except UnsuitableJobError as error:
+                ballot = ABSTENTION
+                self._report("abstained", f"abstaining, which forfeits the fee: {error}", opened)
+            sealed = SealedBallot(ballot, SecretStore.new_salt())
+            await asyncio.to_thread(sealed.save, self._secrets, self._key(opened))
+        if await self._send(self._client.voting, "commit", vote_id, sealed.commitment(self._client, vote_id)):
+            self._report("committed", "committed", opened)
+
+    async def _ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+        return await self._judge.ballot(inputs, contested)
+
+    async def _reveal(self, opened: Event) -> None:
+        sealed = await asyncio.to_thread(SealedBallot.load, self._secrets, self._key(opened))
+        if sealed is None:
+            self._announce("ballot_lost", "cannot reveal: the ballot is not in this data directory", opened)
+            return
+        result = sealed.ballot.result
+        gas = _GAS + _GAS_PER_PENALTY * len(result.penalties)
+        if await self._send(self._client.voting, "reveal", opened.args["voteId"], sealed.ballot, sealed.salt, gas=gas):
+            self._report("revealed", "revealed", opened, root=result.root.hex(), total_wei=result.total)
+
+    async def _review(self, proposed: Event) -> None:
+        """Check a result that this validator did not back, and appeal it if it is wrong."""
+        vote_id, number, end = (proposed.args[name] for name in ("voteId", "round", "appealEnd"))
+        ballots = self._history.find("BallotRevealed", voteId=vote_id, validator=self._me)
+        backed = any(event.args["ballot"].result == proposed.args["result"] for event in ballots)
+        upheld = self._find("AppealDecided", round=number, review=Review.UPHELD)
+        if backed or upheld or self._watch.now >= end or self._find("Appealed", round=number, challenger=self._me):
+            return
+        if vote_id not in self._checks:
+            target = int(end - 2 * MARGIN * (end - proposed.timestamp))
+            work = partial(self._as_voter, partial(self._judge.check, proposal_of(self._history, proposed), target))
+            try:
+                check = await self._in_time(work, proposed.timestamp, lambda: end if self._stage() == proposed else 0)
+            except UnsuitableJobError:
+                if self._stage() != proposed:
+                    return
+                check = Check.UNKNOWN
+            self._checks[vote_id] = check
+            self._report("checked", f"the proposed result {check.value}", proposed, check=check.name.lower())
+        if self._checks[vote_id] not in {Check.HOLDS, Check.UNKNOWN}:
+            async with self._appealing:
+                await self._appeal(proposed)
+
+    async def _appeal(self, proposed: Event) -> None:
+        await asyncio.to_thread(self._history.refresh)
+        fee = await self._read(self._client.settlements.appeal_fee)
+        stake = await asyncio.to_thread(self._client.stakes.stake_of, Role.VALIDATOR, self._me)
+        if fee > self._policy.remaining_budget(self._history, self._me, stake, self._watch.now):
+            remedy = f"raise --appeal-budget, or run: hydra-validator verify {self._job_id} --appeal"
+            self._announce("appeal_skipped", f"an appeal costs {format_hydra(fee)}; {remedy}", proposed)
+        elif self._stage() == proposed:
+            await asyncio.to_thread(actions.appeal, self._client, self._job_id, proposed.args["round"])
+            await asyncio.to_thread(self._history.refresh)
+            self._report("appealed", f"appealed for {format_hydra(fee)}", proposed)
+
+    async def _in_time(self, work: Callable[[], Awaitable[T]], start: int, end: Callable[[], int]) -> T:
+        """Retry `work` until shortly before the chain time `end()`, which may move. Raises UnsuitableJobError."""
+
+        def late() -> bool | None:
+            return self._watch.now >= end() - max(1, MARGIN * (end() - start)) or None
+
+        errors: list[str] = []
+        working = asyncio.create_task(self._retry(work, errors))
+        timer = asyncio.create_task(self._watch.until(late, "a deadline"))
+        try:
+            await asyncio.wait((working, timer), return_when=asyncio.FIRST_COMPLETED)
+            if working.done():
+                return working.result()
+            raise UnsuitableJobError("it ran out of time" + (f" after {errors[-1]}" if errors else ""))
+        finally:
+            working.cancel()
+            timer.cancel()
+            await asyncio.wait((working, timer))
+
+    async def _retry(
+        self,
+        work: Callable[[], Awaitable[T]],
+        errors: list[str] | None = None,
+        permanent: tuple[type[Exception], ...] = (UnsuitableJobError,),
+    ) -> T:
+        """Repeat `work` until it succeeds. A local error must neither become a verdict nor stop the validator."""
+        pause = RETRY_SECONDS
+        while True:
+            try:
+                return await work()
+            except permanent:
+                raise
+            except Exception as error:  # noqa: BLE001  reported and retried
+                _log.debug("job %d failed", self._job_id, exc_info=True)
+                self._report("retrying", f"retrying after {type(error).__name__}: {error}")
+                if errors is not None:
+                    errors.append(type(error).__name__)  # may be published, so no paths or URLs
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, MAX_RETRY_SECONDS)
+
+    async def _send(self, contract: Contract, function: str, *args: Any, gas: int = _GAS) -> bool:
+        """Send a call, and return False if the chain has moved on."""
+        try:
+            await asyncio.to_thread(self._client.send, contract.call(function, *args, gas=gas))
+        except RevertedError as error:
+            if error.error_name not in _SUPERSEDED:
+                raise
+            return False
+        await asyncio.to_thread(self._history.refresh)
+        return True
+
+    async def _read(self, view: Callable[..., T], *args: Any) -> T:
+        return await asyncio.to_thread(view, self._job_id, *args)
+
+    def _find(self, name: str, **args: Any) -> list[Event]:
+        return self._history.find(name, jobId=self._job_id, **args)
+
+    def _key(self, opened: Event) -> str:
+        return f"{self._key_prefix}{opened.args['voteId']}-{opened.block_hash[:4].hex()}"
+
+    def _delete_ballots(self) -> None:
+        for key in self._secrets.pending(self._key_prefix):
+            self._secrets.delete(key)
+
+    def _announce_outcomes(self) -> None:
+        for event in self._find("RoundSettled"):
+            self._announce("round_settled", "settled", event, last=event.args["result"].last)
+        for event in self._find("RoundFailed"):
+            self._announce("round_failed", "ended without a result", event)
+        for event in self._find("Slashed", role=Role.VALIDATOR, operator=self._me):
+            faulted = self._find("AppealDecided", review=Review.FAULTED)
+            cause = "backing a false result" if faulted else "missing a vote that failed; stay online until jobs end"
+            self._announce("slashed", f"lost {format_hydra(event.args['amount'])} of stake for {cause}")
+
+    def _announce(self, kind: str, text: str, about: Event | None = None, **fields: object) -> None:
+        """Report something once."""
+        if (key := f"{about and about.args['round']} {text}") not in self._announced:
+            self._announced.add(key)
+            self._report(kind, text, about, **fields)
+
+    def _report(self, kind: str, text: str, about: Event | None = None, **fields: object) -> None:
+        if about is not None:
+            text, fields["round"] = f"round {about.args['round']}: {text}", about.args["round"]
+        self._judge.services.report(kind, f"job {self._job_id}: {text}", {"job": self._job_id, **fields})

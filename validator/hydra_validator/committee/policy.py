@@ -1,0 +1,49 @@
+"""A validator's economic decisions: which jobs to accept and how much to spend on appeals."""
+
+from dataclasses import dataclass
+
+from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.enums import Review
+from hydra_node.chain.events.store import EventStore
+from hydra_validator.committee.judge import UnsuitableJobError
+
+YEAR_SECONDS = 365 * 86_400
+BUDGET_SECONDS = 30 * 86_400
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """The least that a job must pay, and the most that appeals may cost.
+
+    Attributes:
+        hourly_fee: Wei per hour of computation.
+        annual_return: Percent of the allocated stake per year.
+        appeal_budget: Wei per 30 days for appeals that prove no fault; None for half of the stake.
+    """
+
+    hourly_fee: int = 10**17
+    annual_return: float = 5.0
+    appeal_budget: int | None = None
+
+    def check_fee(self, fee: int, allocation: int, duration: int, compute_seconds: float = 0.0) -> None:
+        """Raise UnsuitableJobError unless `fee` wei pay for the work and the allocation over `duration` seconds."""
+        # A job in which nobody takes part pays only half of its fee.
+        rent = 2 * allocation * self.annual_return / 100 * duration / YEAR_SECONDS
+        if fee < (price := int(rent + self.hourly_fee * compute_seconds / 3600)):
+            raise UnsuitableJobError(
+                f"this validator's share of the fee is {format_hydra(fee)}",
+                expected=f"at least {format_hydra(price)}",
+                remedy="raise --validator-fee",
+            )
+
+    def remaining_budget(self, history: EventStore, address: str, stake: int, now: int) -> int:
+        """Return the wei left for appeals. It derives from the chain, so a restart does not reset it."""
+        spent: int = sum(
+            event.args["fee"]
+            for event in history.find("Appealed", challenger=address)
+            if event.timestamp > now - BUDGET_SECONDS
+            and not history.find(
+                "AppealDecided", jobId=event.args["jobId"], round=event.args["round"], review=Review.FAULTED
+            )
+        )
+        return max(0, (stake // 2 if self.appeal_budget is None else self.appeal_budget) - spent)

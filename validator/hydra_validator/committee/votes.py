@@ -1,0 +1,61 @@
+"""Votes and proposals as recorded by events, and ballots as stored between commit and reveal."""
+
+from dataclasses import dataclass, replace
+
+import msgspec
+from eth_hash.auto import keccak
+
+from hydra_node.chain.abi.codec import encode_values
+from hydra_node.chain.bindings.structs import Ballot, Result, Vote
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_validator.committee.judge import Inputs, Proposal
+
+ABSTENTION = Ballot(Result(bytes(32), 0, 0, last=False, rollback=False, penalties=[], evidence_cid=""), 0, fault=False)
+
+
+@dataclass(frozen=True, slots=True)
+class SealedBallot:
+    """A ballot and the salt of its commitment."""
+
+    ballot: Ballot
+    salt: bytes
+
+    @classmethod
+    def load(cls, secrets: SecretStore, key: str) -> "SealedBallot | None":
+        record = secrets.get(key)
+        return None if record is None else msgspec.json.decode(str(record["json"]), type=cls)
+
+    def save(self, secrets: SecretStore, key: str) -> None:
+        secrets.put(key, {"json": msgspec.json.encode(self).decode()})
+
+    def commitment(self, client: ChainClient, vote_id: int) -> bytes:
+        """Return `Voting.commitmentOf` without disclosing the ballot to the RPC provider."""
+        values = (client.deployment.chain_id, client.voting.address, vote_id, client.address, self.ballot, self.salt)
+        return keccak(encode_values(("uint256", "address"), "Voting", "commitmentOf", values))
+
+
+def schedule(history: EventStore, opened: Event) -> Vote:
+    """Return the vote of a `VoteOpened` event with its current deadlines."""
+    vote: Vote = opened.args["vote"]
+    for event in history.find("VoteRescheduled", voteId=opened.args["voteId"])[-1:]:
+        ends = event.args
+        vote = replace(vote, report_end=ends["reportEnd"], commit_end=ends["commitEnd"], reveal_end=ends["revealEnd"])
+    return vote
+
+
+def inputs_of(history: EventStore, vote_id: int) -> Inputs:
+    """Return the reports of a vote so far."""
+    (vote,) = history.find("VoteOpened", voteId=vote_id)
+    (opened,) = history.find("RoundOpened", jobId=vote.args["jobId"], round=vote.args["round"])
+    reports = ((event.args["weight"], event.args["holdings"]) for event in history.find("Reported", voteId=vote_id))
+    return Inputs(opened, vote_id, vote.args["vote"].quorum, tuple(each for each in reports if each[1]))
+
+
+def proposal_of(history: EventStore, event: Event) -> Proposal:
+    """Return the result of a `ResultProposed` or `RoundSettled` event with its inputs and latest challenger."""
+    appeals = history.find("Appealed", jobId=event.args["jobId"], round=event.args["round"])
+    challenger = appeals[-1].args["challenger"].lower() if appeals else ""
+    return Proposal(inputs_of(history, event.args["voteId"]), event.args["result"], challenger)
