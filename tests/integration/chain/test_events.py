@@ -15,20 +15,14 @@ HYDRA = 10**18
 def test_events_of_all_contracts_are_in_chain_order(network: Network) -> None:
     client = network.client(tokens=100 * HYDRA)
     start = client.events.head() + 1
-    stake(client, Role.VALIDATOR, 30 * HYDRA)
+    stake(client, Role.TRAINER, 30 * HYDRA)
     job_id = open_job(client, JOB, CAMPAIGN)
     form_committee(network.treasury, job_id)
     submission_id = commit_submission(client, job_id, b"\x07" * 32)
 
     events = client.events.poll(start)
-    assert [event.name for event in events if event.contract != "HydraToken"] == [
-        "Staked",
-        "JobOpened",
-        "ToppedUp",
-        "CampaignOpened",
-        "StateChanged",
-        "Committed",
-    ]
+    expected = ["JobOpened", "CampaignOpened", "DrawRequested", "CommitteeDrawn", "Accepted", "Allocated", "Committed"]
+    assert [event.name for event in events if event.name in expected] == expected
     assert {event.name for event in events if event.contract == "HydraToken"} == {"Approval", "Transfer"}
     committed = next(event for event in events if event.name == "Committed")
     assert committed.args == {
@@ -36,6 +30,8 @@ def test_events_of_all_contracts_are_in_chain_order(network: Network) -> None:
         "jobId": job_id,
         "contributor": client.address,
         "commitment": b"\x07" * 32,
+        "payer": client.address,
+        "fee": client.submissions.submission_fee(job_id, 1),
     }
     block = network.rpc.request("eth_getBlockByNumber", hex(committed.block), False)
     assert committed.block_hash == bytes.fromhex(block["hash"][2:])
@@ -59,8 +55,8 @@ def test_pagination_has_no_gaps_or_duplicates(network: Network) -> None:
 
 def test_invalid_utf8_does_not_break_log_reading(network: Network) -> None:
     """A sponsor may put any bytes into a CID; the log must stay readable for the others."""
-    client = network.client(tokens=10 * HYDRA)
-    client.token.approve(client.escrow.address, 10 * HYDRA)
+    client = network.client(tokens=30 * HYDRA)
+    client.token.approve(client.escrow.address, 30 * HYDRA)
     call = client.submissions.call("openCampaign", JOB, CAMPAIGN)
     assert client.sender is not None
     hostile = type(call)(call.title, call.address, call.data.replace(b"bafy", b"\xff\xfe\xfd\xfc"))

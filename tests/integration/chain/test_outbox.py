@@ -48,12 +48,14 @@ def test_idempotency_key_is_scoped_to_the_contract(network: Network) -> None:
 
 
 def test_repeated_commitment_posts_one_bond(network: Network) -> None:
-    sponsor, contributor = network.client(tokens=20 * HYDRA), network.client(tokens=20 * HYDRA)
+    sponsor, contributor = network.client(tokens=30 * HYDRA), network.client(tokens=20 * HYDRA)
     campaign = open_job(sponsor, JOB, CAMPAIGN)
     form_committee(network.treasury, campaign)
     numbers = [commit_submission(contributor, campaign, b"\x07" * 32) for _ in range(2)]
     assert len(set(numbers)) == 1
-    assert contributor.token.balance_of(contributor.address) == 19 * HYDRA
+    assert contributor.token.balance_of(contributor.address) == 19 * HYDRA - sponsor.submissions.submission_fee(
+        campaign, 1
+    )
 
 
 def test_reverted_call_can_be_retried(network: Network, tmp_path: Path) -> None:

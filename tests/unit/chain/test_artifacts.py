@@ -39,10 +39,11 @@ def test_artifacts_match_the_compiled_sources(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("step", PLAN["deployments"], ids=lambda step: step["contract"])
 def test_the_plan_gives_every_constructor_its_arguments(step: dict[str, Any]) -> None:
-    constructor = next(entry for entry in artifact(step["contract"])["abi"] if entry["type"] == "constructor")
-    kinds = [parameter["type"] == "address" for parameter in constructor["inputs"]]
+    constructors = (entry for entry in artifact(step["contract"])["abi"] if entry["type"] == "constructor")
+    kinds = [parameter["type"] == "address" for entry in constructors for parameter in entry["inputs"]]
     addresses = [
-        "address" in argument or argument["parameter"] in {"admin", "guardian", "treasury"} for argument in step["args"]
+        "address" in argument or argument.get("parameter") in {"admin", "guardian", "treasury"}
+        for argument in step["args"]
     ]
     assert addresses == kinds
 
@@ -58,5 +59,5 @@ def test_plan_references_resolve_in_order() -> None:
         names = {entry.get("name") for entry in artifact(grant["contract"])["abi"]}
         assert grant["role"] in names
         assert grant["to"] in deployed
-    ownerless = {"HydraToken", "DisputeManager", "ViewArbiter"}
+    ownerless = {"HydraToken", "BlockhashBeacon", "Settlements", "ViewArbiter"}
     assert set(PLAN["renounce"]) == set(deployed) - ownerless

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import math
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator
@@ -87,7 +86,8 @@ class EventStore:
         self._lock = threading.Lock()
         self._db = self._open()
         self._events: list[Event] = []
-        self._by_name: dict[str, list[Event]] = {}  # replaced as a whole, so that queries never wait for a refresh
+        # Events by name, and the last final block. Replaced as a whole, so that queries never wait for a refresh.
+        self._index: tuple[dict[str, list[Event]], int] = ({}, -1)
         self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
         self._tip: tuple[int, str] | None = None
         self._head = -1
@@ -112,11 +112,11 @@ class EventStore:
             final: Whether to return only finalized events.
             **args: Required values of event arguments.
         """
-        last = self._head - self._finality if final and self._finality else math.inf
+        by_name, last = self._index
         return [
             event
-            for event in self._by_name.get(name, ())
-            if event.block <= last
+            for event in by_name.get(name, ())
+            if (not final or event.block <= last)
             and (not contract or event.contract == contract)
             and all(event.args[key] == value for key, value in args.items())
         ]
@@ -225,7 +225,7 @@ class EventStore:
         by_name: dict[str, list[Event]] = {}
         for event in self._events:
             by_name.setdefault(event.name, []).append(event)
-        self._by_name = by_name
+        self._index = by_name, self._head - self._finality
         self._loaded = (progress.generation, progress.anchor if progress.anchor_hash else self._log.first - 1)
 
     def _event(self, raw: str, timestamp: int, known: dict[tuple[bytes, int], Event]) -> Event:

@@ -6,7 +6,7 @@ from eth_utils.abi import event_abi_to_log_topic, get_abi_input_types
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.chain.abi.artifacts import UnknownContractError, UnknownFunctionError, load, type_name
+from hydra_node.chain.abi.artifacts import UnknownContractError, UnknownFunctionError, load, names, type_name
 from hydra_node.chain.abi.codec import InvalidArgumentError, encode_call, from_abi, offline_web3, to_abi
 from hydra_node.chain.bindings.hydra_token import HydraToken
 from hydra_node.chain.bindings.structs import CampaignTerms
@@ -14,11 +14,11 @@ from hydra_node.chain.contracts.base import InvalidReturnDataError
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import ENUMS, Kind, Role, State
 from hydra_node.chain.events.logs import LogDecoder, LogRecord, UndecodableLogError
+from tests.support.chain.committee import JOB
 from tests.support.chain.rpc import InterceptedRpc
 
 ACCOUNT = "0x2c7536E3605D9C16a7a3D7b1898e529396a65c23"
 uint32 = st.integers(0, 2**32 - 1)
-uint256 = st.integers(0, 2**256 - 1)
 
 
 def round_trip(contract: str, function: str, args: list[Any]) -> list[Any]:
@@ -38,7 +38,7 @@ def token_returning(data: bytes) -> HydraToken:
 @settings(deadline=None)  # the first example imports web3.py
 @given(st.builds(CampaignTerms, uint32, uint32, st.integers(0, 2**16 - 1), st.integers(0, 2**96 - 1)))
 def test_struct_round_trip(terms: CampaignTerms) -> None:
-    assert round_trip("SubmissionRegistry", "openCampaign", [7, terms]) == [7, terms]
+    assert round_trip("SubmissionRegistry", "openCampaign", [JOB, terms]) == [JOB, terms]
 
 
 def test_selectors_match_erc20() -> None:
@@ -109,7 +109,7 @@ def test_the_enums_are_complete() -> None:
     """Every enum in an ABI has its Python counterpart."""
     used = {
         type_name(param)
-        for name in ("StakeManager", "JobEscrow", "SubmissionRegistry", "QualityRounds", "TrainingRegistry")
+        for name in names()
         for function in load(name).entries("function")
         for each in (*function["inputs"], *function["outputs"])
         for param in (each, *each.get("components", ()))
