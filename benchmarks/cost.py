@@ -41,7 +41,7 @@ def prices(members: int, job: Job, validators: int = VALIDATORS) -> Prices:
     one = gas.settlement(members, validators)
     return Prices(
         MILLION * TERMS.rate_per_sample / HYDRA,
-        rounds * validators * TERMS.audit_fee / HYDRA,
+        steps / TERMS.steps * TERMS.training_fee / HYDRA,
         gas.ChainUsage(round(rounds * one.transactions), round(rounds * one.gas)),
         steps * validators * audited(members) * job.size / 1e9,
     )

@@ -8,6 +8,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from hydra_node.console.confirm import confirm
+from hydra_node.console.jobs import cancel_job
+from hydra_node.console.options import YesOption
 from hydra_node.commands.job_create import create
 from hydra_node.console import session
 from hydra_node.console.jobs import (
@@ -42,8 +45,6 @@ from hydra_node.errors import HydraError
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.storage.kubo.client import IpfsClient
-
-    pass
 
 app = typer.Typer(no_args_is_help=True, help="Create and manage training jobs.")
 
@@ -98,7 +99,7 @@ def refund(
     password_file: PasswordFileOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Refund the unspent escrow of a finished job.
+    """End an overdue job, which refunds its unspent escrow. Validators normally do this.
 
     Example: hydra-node job refund 2
     """
@@ -106,6 +107,54 @@ def refund(
 
     client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     refund_job(client, number, Kind.TRAINING, as_json)
+
+
+@app.command()
+def cancel(
+    number: NumberArgument,
+    wallet: WalletOption = "me",
+    rpc: RpcOption = "",
+    deployment: DeploymentOption = None,
+    keystore: KeystoreOption = None,
+    password_file: PasswordFileOption = None,
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Cancel your job. It ends at once if training has not begun, and otherwise after a paid notice period.
+
+    Example: hydra-node job cancel 2
+    """
+    from hydra_node.chain.enums import Kind
+
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+    cancel_job(client, number, Kind.TRAINING, yes=yes, as_json=as_json)
+
+
+@app.command()
+def leave(
+    number: NumberArgument,
+    wallet: WalletOption = "me",
+    rpc: RpcOption = "",
+    deployment: DeploymentOption = None,
+    keystore: KeystoreOption = None,
+    password_file: PasswordFileOption = None,
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Leave a job as a trainer, to free your stake before the job ends.
+
+    Example: hydra-node job leave 2
+    """
+    from hydra_node.chain.enums import Kind
+
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+    require_job(client, number, Kind.TRAINING)
+    question = f"Leave job {number}? If training has begun, you cannot rejoin or post further work."
+    confirm(question, yes=yes, as_json=as_json)
+    client.training.leave(number)
+    allocated = client.training.trainer(number, client.address).allocation
+    when = "after a later audit; keep serving your evidence until then to be paid" if allocated else "now"
+    Output(as_json).event("left", f"left job {number}; you can unstake {when}", job=number, allocated_wei=allocated)
 
 
 @app.command("list")
@@ -141,19 +190,14 @@ def show(
     client = session.open_chain(rpc, deployment)
     fields = require_job(client, number, Kind.TRAINING)
     terms = client.training.terms(number)
-    known = {
+    joined = dict.fromkeys(event.args["trainer"] for event in client.history.find("TrainerJoined", jobId=number))
+    fields |= {
         "rate_per_sample_wei": terms.rate_per_sample,
-        "min_stake_wei": terms.min_stake,
-        "penalty_wei": terms.penalty,
-        "audit_fee_wei": terms.audit_fee,
+        "min_stake_wei": terms.stake,
         "steps": terms.steps,
         "round_steps": terms.round_steps,
-    }
-    # The terms are set by a second transaction after the escrow opens, so they may be missing.
-    fields |= known if terms.steps else dict.fromkeys(known)
-    fields |= {
-        "settled_rounds": client.training.settled_rounds(number),
-        "trainers": list(client.training.trainers(number)),
+        "settled_rounds": len(client.history.find("RoundSettled", jobId=number)),
+        "trainers": [account for account in joined if any(client.training.trainer(number, account).peer_key)],
     }
 
     async def main() -> None:
@@ -172,7 +216,7 @@ def show(
                     min_trainers=spec.min_trainers,
                     audit_rate=spec.audit_rate,
                 )
-            pay = await asyncio.to_thread(_pay, client, host.ipfs, number)
+            pay = await asyncio.to_thread(_pay, client, host.ipfs, number, fields["trainers"])
         output = Output(as_json)
         output.details("job", fields | ({"pay": pay} if as_json else {}))
         for each in () if as_json else pay:
@@ -181,17 +225,18 @@ def show(
     session.run(main())
 
 
-def _pay(client: ChainClient, ipfs: IpfsClient, number: int) -> list[dict[str, object]]:
+def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]) -> list[dict[str, object]]:
     """Return each trainer's pay in the latest settlement, with the reasons for unpaid work."""
     from hydra_node import settlements
 
     if not (rounds := settlements.settled_rounds(client.history, number)):
         return []
     try:
-        document = settlements.read(client.history, ipfs, rounds[-1], FETCH_TIMEOUT)
+        document = settlements.read(ipfs, rounds[-1], FETCH_TIMEOUT)
     except HydraError as error:
-        return [{"account": account.lower(), "explanation": str(error)} for account in client.training.trainers(number)]
-    return [each.summary() | {"explanation": each.explain(last=rounds[-1].args["last"])} for each in document.trainers]
+        return [{"account": account.lower(), "explanation": str(error)} for account in trainers]
+    last = rounds[-1].args["result"].last
+    return [each.summary() | {"explanation": each.explain(last=last)} for each in document.trainers]
 
 
 @app.command()

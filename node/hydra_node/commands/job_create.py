@@ -43,6 +43,7 @@ from hydra_node.console.progress import waiting_for
 if TYPE_CHECKING:
     from hydra_node.chain.bindings.structs import TrainingTerms
     from hydra_node.chain.contracts.client import ChainClient
+    from hydra_node.campaigns.terms import Offer
     from hydra_node.jobs.planning.estimate import Estimate
     from hydra_node.jobs.planning.planner import Plan
     from hydra_node.storage.kubo.client import IpfsClient
@@ -51,7 +52,8 @@ if TYPE_CHECKING:
 _READ_OPTIONS = ("label", "text", "image", "prompt", "completion", "messages", "drop", "split", "encoding", "scale")
 _MODEL_OPTIONS = ("model", "data", "task", "lora", "head_only", "epochs", "lr", "max_length", "image_size")
 _PRESET_OPTIONS = ("steps", "batch", "round_steps", "seed", "audit_rate", "min_trainers")
-_FIXED_RATE, _FIXED_FEE = "0.015 HYDRA", "5 HYDRA"
+_FIXED_RATE = "0.015 HYDRA"
+_JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
 
 
 def _training(name: str, text: str, **more: Any) -> Any:
@@ -103,13 +105,11 @@ def create(
     rate: Annotated[
         str, _payment("--rate", f"Pay per verified sample. Default: from --reward with --model, else {_FIXED_RATE}.")
     ] = "",
-    audit_fee: Annotated[
-        str,
-        _payment("--audit-fee", f"Per validator and round. Default: from --reward with --model, else {_FIXED_FEE}."),
-    ] = "",
+    validator_fee: Annotated[str, _payment("--validator-fee", "The validators' part of --reward. Default: 5%.")] = "",
+    window: Annotated[int | None, _payment("--window", "Seconds per phase of a vote. Default: by size.", min=1)] = None,
+    duration: Annotated[int | None, _payment("--duration", "Time limit in seconds. Default: by size.", min=1)] = None,
     audit_rate: Annotated[float | None, _payment("--audit-rate", "Fraction of work to audit.", min=0, max=1)] = None,
-    min_stake: Annotated[str, _payment("--min-stake", "Minimum stake per trainer.")] = "100 HYDRA",
-    penalty: Annotated[str, _payment("--penalty", "Stake slashed for failing an audit.")] = "100 HYDRA",
+    min_stake: Annotated[str, _payment("--min-stake", "Stake per trainer, lost for cheating.")] = "100 HYDRA",
     round_steps: Annotated[int | None, _payment("--round-steps", "Steps per on-chain post.", min=1, max=1000)] = None,
     post_seconds: Annotated[int, _payment("--post-seconds", "Grace period for posting a round.", min=1)] = 60,
     timeout: SettledTimeout = None,
@@ -129,33 +129,33 @@ def create(
     """Create a training job and escrow its reward.
 
     Infers the task and hyperparameters that you leave out, and shows time, traffic, disk and cost before it asks to
-    escrow. Serves the model and data, which become public, until the job is settled, then refunds unspent escrow.
+    escrow. Serves the model and data, which become public, until the job is settled and the unspent reward refunded.
 
     Example: hydra-node job create --model distilbert/distilgpt2 --lora 8 --data chat.jsonl --reward "500 HYDRA"
     """
     from hydra_node.campaigns.sponsor import Sponsor
+    from hydra_node.campaigns.terms import default_fee, validator_stake
 
     _check_options(context)
     node = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
     )
     given = _read_spec(node, spec) if spec else _preset(context.params) if dataset else None
-    if given:
-        rate, audit_fee = rate or _FIXED_RATE, audit_fee or _FIXED_FEE
-    offer = _Offer(
-        positive_amount(reward),
-        positive_amount(rate) if rate else None,
-        positive_amount(audit_fee) if audit_fee else None,
+    client, output, total = node.client(), Output(as_json), positive_amount(reward)
+    payment = _Payment(
+        total,
+        positive_amount(rate or _FIXED_RATE) if rate or given else None,
+        positive_amount(validator_fee) if validator_fee else default_fee(client, total),
         positive_amount(min_stake),
-        positive_amount(penalty),
         post_seconds,
+        window,
+        duration,
         choose_audit_rate=given is None and audit_rate is None,
     )
-    client, output = node.client(), Output(as_json)
-    if given:
-        offer.apply(client, given)  # fail before fetching anything
     if not dry_run:
-        require_tokens(client, offer.reward)
+        require_tokens(client, total + client.escrow.opening_fee(total))
+    if given:
+        payment.apply(client, given)  # fail before fetching anything
 
     async def prepare() -> tuple[Plan, TrainingTerms]:
         from hydra_node.jobs.planning import planner
@@ -163,7 +163,7 @@ def create(
         async with node.host(client) as host:
             drafted = given or await _draft(context, client, host.ipfs, output, provisional)
             provisional.update((drafted.dataset, drafted.weights))
-            drafted, terms = await asyncio.to_thread(offer.apply, client, drafted)
+            drafted, terms = await asyncio.to_thread(payment.apply, client, drafted)
             with waiting_for("the dataset and the calibration of the audit"):
                 return await asyncio.to_thread(planner.finalize, host.ipfs, drafted), terms
 
@@ -171,7 +171,8 @@ def create(
         plan, terms = session.run(prepare())
         release_freed_memory()
         provisional.add(plan.spec.weights)
-        needs = _show_plan(output, client, plan, terms)
+        offer, needs = payment.schedule(client, plan.spec, terms, plan.samples_per_s, plan.input_bytes)
+        _show_plan(output, client, plan, offer, terms, needs)
         if dry_run:
             return
         confirm(f"Escrow {format_hydra(offer.reward)} for {pluralize(terms.steps, 'step')}?", yes=yes, as_json=as_json)
@@ -179,56 +180,61 @@ def create(
 
     async def open_job(job: TrainingSpec) -> None:
         async with node.host(client) as host:
-            sponsor, seconds = Sponsor(host, client, output.reporter()), needs.slow_link_seconds
-            number = await sponsor.open_job(
-                job.canonical_bytes(), job.digest(), offer.reward, terms, job.global_batch, expected_seconds=seconds
-            )
+            sponsor = Sponsor(host, client, output.reporter())
+            number = await sponsor.open_job(job.canonical_bytes(), job.digest(), offer, terms, job.global_batch)
             if wait:
                 await serve_until_settled(sponsor, output, number, wallet, timeout)
             else:
-                hint = "the job is unavailable while this node is offline; to serve it until it is settled, run"
+                if await asyncio.to_thread(validator_stake, client):
+                    await sponsor.wait_for_committee(number)
+                hint = "the job may be unavailable while this node is offline; to serve it until it is settled, run"
                 output.event("not_serving", f"{hint}: hydra-node job wait {number} --wallet {wallet}", job=number)
 
     session.run(open_job(plan.spec))
 
 
 @dataclass(frozen=True, slots=True)
-class _Offer:
-    """The sponsor's amounts in wei. Those that are None follow from the reward."""
+class _Payment:
+    """The sponsor's amounts in wei and periods in seconds. Those that are None follow from the job's size."""
 
     reward: int
     rate: int | None
-    audit_fee: int | None
-    min_stake: int
-    penalty: int
+    validator_fee: int
+    stake: int
     post_seconds: int
+    window: int | None
+    duration: int | None
     choose_audit_rate: bool
 
     def apply(self, client: ChainClient, spec: TrainingSpec) -> tuple[TrainingSpec, TrainingTerms]:
         """Return the spec with its final audit rate, and its checked on-chain terms."""
-        from hydra_node.campaigns.terms import check_training
         from hydra_node.chain.bindings.structs import TrainingTerms
-        from hydra_node.jobs.planning.estimate import split_reward
+        from hydra_node.jobs.planning.estimate import sample_rate
         from hydra_node.training.config import deterrence
 
-        rate, fee = split_reward(spec, self.reward, _validators(client) or 1, self.audit_fee)
-        terms = TrainingTerms(
-            rate_per_sample=self.rate or rate,
-            min_stake=self.min_stake,
-            penalty=self.penalty,
-            audit_fee=fee,
-            steps=spec.steps,
-            round_steps=spec.round_steps,
-            post_seconds=self.post_seconds,
-        )
+        if not (rate := self.rate or sample_rate(spec, self.reward - self.validator_fee)):
+            raise InvalidOptionError("the reward leaves no pay for trainers", remedy="lower --validator-fee")
         if self.choose_audit_rate:
-            needed = deterrence.required_rate(terms.rate_per_sample * spec.global_batch, self.penalty)
+            needed = deterrence.required_rate(rate * spec.global_batch, self.stake)
             spec = spec.model_copy(update={"audit_rate": max(spec.audit_rate, math.ceil(100 * needed) / 100)})
-        if not terms.rate_per_sample:
-            raise InvalidOptionError("the reward leaves no pay for trainers", remedy="raise it, or lower --audit-fee")
-        check_training(client, terms, self.reward, spec.steps * spec.global_batch)
-        deterrence.check(terms.rate_per_sample, spec.global_batch, terms.penalty, spec.audit_rate)
+        terms = TrainingTerms(rate, self.stake, spec.steps, spec.round_steps, self.post_seconds, spec.min_trainers)
+        self.schedule(client, spec, terms, math.inf, 0)
+        deterrence.check(rate, spec.global_batch, self.stake, spec.audit_rate)
         return spec, terms
+
+    def schedule(
+        self, client: ChainClient, spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, input_bytes: int
+    ) -> tuple[Offer, Estimate]:
+        """Return the checked offer and the estimate behind it, given this machine's throughput."""
+        from hydra_node.campaigns.terms import Offer, check_training, default_window
+        from hydra_node.jobs.planning.estimate import audit_window, estimate, with_margin
+
+        limits, needs = client.escrow.limits(), estimate(spec, samples_per_s, input_bytes, _auditors(client) or 1)
+        window = default_window(client, with_margin(audit_window(spec, samples_per_s, input_bytes), limits.max_window))
+        duration = _JOIN_SECONDS + with_margin(needs.slow_link_seconds, limits.max_duration - _JOIN_SECONDS)
+        offer = Offer(self.reward, self.validator_fee, self.duration or duration, self.window or window)
+        check_training(client, offer, terms, spec.steps * spec.global_batch)
+        return offer, needs
 
 
 def _check_options(context: typer.Context) -> None:
@@ -316,24 +322,26 @@ def _provisional_pins(node: NodeOptions) -> Iterator[set[str]]:
             store.discard(*unused)
 
 
-def _validators(client: ChainClient) -> int:
-    from hydra_node.chain.enums import Role
+def _auditors(client: ChainClient) -> int:
+    """Return the largest possible number of validators in a drawn committee."""
+    from hydra_node.chain.rpc.clock import chain_time
 
-    return len(client.stakes.operators(Role.VALIDATOR))
+    weights = client.stakes.validators_at(chain_time(client.rpc)).weights
+    return min(sum(weight > 0 for weight in weights), client.committees.tickets())
 
 
-def _show_plan(output: Output, client: ChainClient, plan: Plan, terms: TrainingTerms) -> Estimate:
+def _show_plan(
+    output: Output, client: ChainClient, plan: Plan, offer: Offer, terms: TrainingTerms, needs: Estimate
+) -> None:
     from rich.filesize import decimal
 
     from hydra_node.console import pixel_scale
-    from hydra_node.jobs.planning.estimate import audit_fees, estimate
     from hydra_node.training.config.spec import describe_model
     from hydra_node.training.engine.profiler import state_bytes
 
-    spec, validators = plan.spec, _validators(client)
-    needs = estimate(spec, plan.samples_per_s, plan.input_bytes, validators or 1)
+    spec, opening_fee = plan.spec, client.escrow.opening_fee(offer.reward)
     samples, pretrained = spec.steps * spec.global_batch, spec.model.family == "pretrained"
-    pay, fees = samples * terms.rate_per_sample, audit_fees(spec, validators or 1) * terms.audit_fee
+    pay, fees = samples * terms.rate_per_sample, offer.validator_fee
     tolerance = f"paid within a relative error of {spec.tolerance.accept:g}, slashed beyond {spec.tolerance.reject:g}"
     lines = {
         "model": describe_model(spec),
@@ -347,8 +355,9 @@ def _show_plan(output: Output, client: ChainClient, plan: Plan, terms: TrainingT
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",
         "memory": f"{decimal(state_bytes(spec))} per trainer, plus PyTorch and activations",
-        "cost": f"{format_hydra(pay)} for trainers ({format_hydra(terms.rate_per_sample)} per sample) and up to "
-        f"{format_hydra(fees)} for audits; the rest is refunded",
+        "cost": f"{format_hydra(pay)} for trainers ({format_hydra(terms.rate_per_sample)} per sample) and "
+        f"{format_hydra(fees)} for audits; the rest is refunded. Opening burns another {format_hydra(opening_fee)}",
+        "limits": f"{timedelta(seconds=offer.duration)} to train, {timedelta(seconds=offer.window)} per phase of a vote",
     }
     if pretrained and not getattr(spec.model, "frozen", 0) and needs.slow_link_seconds > 10 * needs.lan_seconds:
         lines["hint"] = "for trainers on home links, --lora 8 needs a small fraction of this traffic and disk"
@@ -360,13 +369,14 @@ def _show_plan(output: Output, client: ChainClient, plan: Plan, terms: TrainingT
         validation_samples=plan.validation,
         samples_per_s=plan.samples_per_s,
         rate_wei=terms.rate_per_sample,
-        cost_wei=pay + fees,
+        cost_wei=pay + fees + opening_fee,
+        window_seconds=offer.window,
+        duration_seconds=offer.duration,
         **needs._asdict(),
     )
     if not pretrained and (warning := pixel_scale.check_range(plan.examples.features)):
         hint = 'pass --scale with --data, or set "scale" in a --spec file; see docs/reference/training.md'
         output.event("unusual_scale", f"{warning}: {hint}", scale=spec.scale)
-    if not validators:
-        hint = "training can start, but the job cannot settle until it is audited"
+    if not _auditors(client):
+        hint = "training starts once they accept the job; see: hydra-validator run --help"
         output.event("no_validators", f"this chain has no validators yet: {hint}")
-    return needs

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -26,7 +27,7 @@ from hydra_node.console.options import (
     require_tokens,
     wallet_address,
 )
-from hydra_node.console.output import Output
+from hydra_node.console.output import Output, format_value
 from hydra_node.console.progress import waiting_for
 from hydra_node.errors import HydraError
 
@@ -94,9 +95,8 @@ def unstake(
     output = Output(as_json)
     if wei:
         with waiting_for("the chain"):
-            event = client.stakes.request_withdraw(chosen, wei).event("WithdrawRequested")
-        # An open job or round can lock the stake beyond the unbonding period.
-        ready = max(int(event.args["readyAt"]), client.stakes.locked_until(chosen, client.address))
+            _require_unallocated(client, chosen, wei)
+            ready = int(client.stakes.request_withdraw(chosen, wei).event("WithdrawRequested").args["readyAt"])
         then = f"hydra-node unstake --role {role} --wallet {wallet}"
         text = f"{format_hydra(wei)} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
         output.event("unstaking", text, role=role, amount_wei=wei, ready_at=ready)
@@ -104,6 +104,24 @@ def unstake(
     with waiting_for("the chain"):
         paid = int(client.stakes.withdraw(chosen).event("Withdrawn").args["amount"])
     output.event("withdrawn", f"{format_hydra(paid)} withdrawn", role=role, amount_wei=paid)
+
+
+def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
+    """Release the stake of finished jobs. Raises InvalidOptionError if less than `wei` is then free."""
+    from hydra_node.chain.contracts.lifecycle import advance
+
+    client.history.refresh()
+    for job in {event.args["jobId"] for event in client.history.find("Allocated", role=role, operator=client.address)}:
+        advance(client, job)
+        if client.training.is_releasable(job, client.address):
+            client.training.release(job, client.address)
+    account = client.stakes.account_of(role, client.address)
+    if wei > (free := account.active - account.allocated):
+        raise InvalidOptionError(
+            f"of {format_hydra(account.active)} staked, {format_hydra(account.allocated)} is allocated to running jobs",
+            expected=f"at most {format_hydra(free)} to unbond",
+            remedy="wait until they end, or as a trainer, see: hydra-node job leave --help" if account.allocated else "",
+        )
 
 
 def transfer(
@@ -151,22 +169,19 @@ def balance(
     client = session.open_chain(rpc, deployment)
     fields: dict[str, Any] = {"address": address, "tokens_wei": client.token.balance_of(address)}
     fields["gas_wei"] = int(client.rpc.request("eth_getBalance", address, "latest"), 16)
-    fields["stake_wei"] = {role.name.lower(): client.stakes.stake_of(role, address) for role in Role}
-    thawing = {role.name.lower(): client.stakes.thawing_of(role, address) for role in Role}
-    locked = {role.name.lower(): client.stakes.locked_until(role, address) for role in Role}
-    fields["thawing_wei"] = {role: amount for role, (amount, _ready_at) in thawing.items()}
+    stakes = {role.name.lower(): client.stakes.account_of(role, address) for role in Role}
+    for name, part in (("stake_wei", "active"), ("allocated_wei", "allocated"), ("thawing_wei", "thawing")):
+        fields[name] = {role: getattr(each, part) for role, each in stakes.items()}
     lines = [f"{address}: {format_hydra(fields['tokens_wei'])}, and {format_coin(fields['gas_wei'])} for gas"]
-    lines += [f"{format_hydra(amount)} staked as {role}" for role, amount in fields["stake_wei"].items() if amount]
-    now = chain_time(client.rpc)
-    lines += [
-        format_withdrawal(role, wallet, amount, max(ready_at, locked[role]), now)
-        for role, (amount, ready_at) in thawing.items()
-        if amount
-    ]
-
-    history = client.history
-    history.refresh()
-    documents = latest_evidence(history)
+    for role, each in stakes.items():
+        if each.active:
+            lines.append(f"{format_hydra(each.active)} staked as {role}, {format_hydra(each.allocated)} of it in jobs")
+        if each.thawing:
+            lines.append(format_withdrawal(role, wallet, each.thawing, each.ready_at, chain_time(client.rpc)))
+    client.history.refresh()
+    documents = latest_evidence(client.history)
+    fields["pending"] = _pending_results(client, address)
+    lines += [each["message"] for each in fields["pending"]]
 
     async def main() -> None:
         found = Rewards({}, ())
@@ -202,7 +217,7 @@ def claim(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Claim your rewards from all campaigns and jobs.
+    """Claim your rewards from all campaigns and jobs, and the bonds of ended campaigns.
 
     Example: hydra-node claim --wallet me
     """
@@ -219,14 +234,28 @@ def claim(
         for job, amount in paid.amounts.items():
             text = f"{display_name(client.escrow.job(job).kind, job)}: {format_hydra(amount)}"
             Output(as_json).event("claimed", text, job=job, amount_wei=amount)
-        if paid.inactive:
-            raise paid.inactive[0]
+        for each in await asyncio.to_thread(_pending_results, client, client.address):
+            Output(as_json).event("pending", each["message"], **each)
         if paid.unreadable:
             raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
         if not paid.amounts:
             Output(as_json).event("nothing_to_claim", "nothing to claim")
 
     session.run(main())
+
+
+def _pending_results(client: ChainClient, address: str) -> list[dict[str, Any]]:
+    """Describe the results that are not final yet, in the jobs that an account worked on."""
+    from hydra_node.chain.contracts.phases import display_name
+
+    work = client.history.find("TrainerJoined", trainer=address) + client.history.find("Committed", contributor=address)
+    pending = []
+    for job in sorted({event.args["jobId"] for event in work}):
+        if end := client.settlements.round(job).appeal_end:
+            name = display_name(client.escrow.job(job).kind, job)
+            message = f"{name}: a result becomes claimable at {format_value('final_at', end)}, or when its appeals end"
+            pending.append({"job": job, "final_at": end, "message": message})
+    return pending
 
 
 def _fetch_failure(client: ChainClient, jobs: Sequence[int]) -> str:

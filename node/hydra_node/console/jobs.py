@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from hydra_node.console.confirm import confirm
 from hydra_node.console import session
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.output import Labeled, Output
@@ -46,36 +47,42 @@ def list_jobs(client: ChainClient, kind: Kind) -> dict[int, tuple[Any, ...]]:
 
     def row(number: int) -> tuple[Any, ...]:
         job, phase = projection.jobs[number], phase_of(client.history, projection, now, number)
-        return (Labeled(job.state.name.lower(), str(phase)), job.deposited, job.paid, job.refunded, job.sponsor)
+        ledger, state = client.escrow.ledger(number), Labeled(job.state.name.lower(), str(phase))
+        return state, job.reward, ledger.total + ledger.fee_spent, ledger.refunded, job.sponsor
 
     return {number: row(number) for number, job in projection.jobs.items() if job.kind == kind}
 
 
 def require_job(client: ChainClient, number: int, kind: Kind) -> dict[str, Any]:
     """Return a job's escrow fields for display. Raises NoSuchJobError."""
+    from hydra_node.chain.contracts.lifecycle import opening
     from hydra_node.chain.contracts.phases import current_phase
 
     noun = NOUN[kind.name]
     job = client.escrow.job(number) if 1 <= number <= client.escrow.job_count() else None
     if job is None or job.kind != kind:
         raise NoSuchJobError(f"{noun} {number} not found on this chain", remedy=f"see: hydra-node {noun} list")
+    phase, ledger = current_phase(client, number), client.escrow.ledger(number)
     return {
         "number": number,
-        "state": Labeled(job.state.name.lower(), str(current_phase(client, number))),
+        "state": Labeled(job.state.name.lower(), str(phase)),
         "sponsor": job.sponsor,
-        "deposited_wei": job.deposited,
-        "reserved_wei": job.reserved,
-        "paid_wei": job.paid,
-        "refunded_wei": job.refunded,
-        "refundable_at": job.exit_time,
-        "spec_hash": job.spec_hash.hex(),
+        "deposited_wei": job.reward,
+        "validator_fee_wei": job.validator_fee,
+        "paid_wei": ledger.total + ledger.fee_spent,
+        "refunded_wei": ledger.refunded,
+        "window_seconds": job.window,
+        "refundable_at": job.ended_at or job.expiry,
+        "committee": list(client.committees.members(number)),
+        "declined": sorted({repr(e.args["reason"]) for e in client.history.find("Declined", jobId=number)}) or None,
+        "spec_hash": opening(client.history, number).args["terms"].spec_hash.hex(),
     }
 
 
 async def serve_until_settled(
     sponsor: Sponsor, output: Output, number: int, wallet: str, timeout: float | None
 ) -> None:
-    """Wait for a training job's settlement, then refund its unspent escrow."""
+    """Wait for a training job's committee and settlement, and report the refund."""
     text = f"keep this running until the job is settled; for progress, run: hydra-node job show {number}"
     output.event("keep_running", text, job=number)
     with output.if_interrupted(f"resume with: hydra-node job wait {number} --wallet {wallet}", job=number):
@@ -94,6 +101,20 @@ def refund_job(client: ChainClient, number: int, kind: Kind, as_json: bool) -> N
         Output(as_json).event("refunded", format_refund(kind, number, amount), job=number, amount_wei=amount)
 
     session.run(main())
+
+
+def cancel_job(client: ChainClient, number: int, kind: Kind, *, yes: bool, as_json: bool) -> None:
+    """Cancel a job as its sponsor, after confirmation. Raises NoSuchJobError, RevertedError."""
+    from hydra_node.chain.rpc.clock import format_timestamp
+
+    require_job(client, number, kind)
+    confirm(f"Cancel {NOUN[kind.name]} {number}? Work that has begun is still paid.", yes=yes, as_json=as_json)
+    client.settlements.cancel(number)
+    if (job := client.escrow.job(number)).ended_at:
+        refund_job(client, number, kind, as_json)
+    else:
+        text = f"canceled; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded"
+        Output(as_json).event("canceled", text, job=number, work_end_at=job.work_end)
 
 
 @contextlib.asynccontextmanager

@@ -12,43 +12,56 @@ from typing import Any
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import Event
 
-ESCROW, STAKES, BONDS, DISPUTES = "JobEscrow", "StakeManager", "SubmissionRegistry", "DisputeManager"
+ESCROW, STAKES, BONDS = "JobEscrow", "StakeManager", "SubmissionRegistry"
 ZERO_ADDRESS = "0x" + "0" * 40
 
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """An escrow, stake or bond, in wei: deposited = paid + refunded + slashed + remaining."""
+    """An escrow, stake or bond, in wei: deposited = paid + refunded + slashed + burned + remaining.
+
+    A job's escrow also receives its opening, round and appeal fees, and the stake that is slashed in it.
+    """
 
     contract: str
     deposited: int = 0
     paid: int = 0
     refunded: int = 0
     slashed: int = 0
+    burned: int = 0
 
     @property
     def remaining(self) -> int:
-        return self.deposited - self.paid - self.refunded - self.slashed
+        return self.deposited - self.paid - self.refunded - self.slashed - self.burned
 
-    def plus(self, column: str, amount: int) -> Account:
-        return replace(self, **{column: getattr(self, column) + amount})
+    def plus(self, amounts: Mapping[str, int]) -> Account:
+        return replace(self, **{column: getattr(self, column) + amount for column, amount in amounts.items()})
 
     def to_report(self) -> dict[str, Any]:
         return {**asdict(self), "remaining": self.remaining, "balanced": self.remaining >= 0}
-
-
-Entry = tuple[str, str, str, int]  # account name, contract, column, wei
 
 
 def accounts(events: Iterable[Event], name_of: Callable[[str], str]) -> dict[str, Account]:
     """Fold events into accounts, keyed by name. `name_of` maps an address to a participant's name."""
     by_name: dict[str, Account] = {}
     bonds: dict[int, int] = {}
+
+    def post(name: str, contract: str, amounts: Mapping[str, int]) -> None:
+        by_name[name] = by_name.get(name, Account(contract)).plus(amounts)
+
     for event in events:
+        args, job = event.args, event.args.get("jobId", 0)
         if event.name == "CampaignOpened":
-            bonds[event.args["jobId"]] = _bond(event.args["terms"])
-        for name, contract, column, amount in _entries(event, name_of, bonds):
-            by_name[name] = by_name.get(name, Account(contract)).plus(column, amount)
+            bonds[job] = args["terms"].bond
+        elif event.name == "Committed":
+            post(f"bonds of campaign {job}", BONDS, {"deposited": bonds[job] + args["fee"], "burned": args["fee"]})
+        elif (event.contract, event.name) == (BONDS, "BondSettled"):
+            post(f"bonds of campaign {job}", BONDS, {"refunded" if args["returned"] else "burned": args["bond"]})
+        elif column := _STAKE_COLUMNS.get(event.name):
+            owner = f"{Role(args['role']).name.lower()} stake of {name_of(args['operator'])}"
+            post(owner, STAKES, {column: args["amount"]})
+        if amounts := _ESCROW_AMOUNTS.get(event.name):
+            post(f"escrow of job {job}", ESCROW, amounts(args))
     return by_name
 
 
@@ -82,37 +95,20 @@ def to_report(
     return {
         "accounts": {name: account.to_report() for name, account in sorted(by_name.items())},
         "contracts": contracts,
+        "burned_wei": sum(account.burned for account in by_name.values()),
         "supply_wei": supply,
         "supply_matches_transfers": supply_matches,
         "balanced": balanced,
     }
 
 
-def _entries(event: Event, name_of: Callable[[str], str], bonds: Mapping[int, int]) -> list[Entry]:
-    args = event.args
-    if event.contract == ESCROW and event.name in _ESCROW_COLUMNS:
-        return [(f"escrow of job {args['jobId']}", ESCROW, _ESCROW_COLUMNS[event.name], int(args["amount"]))]
-    if event.contract == STAKES and event.name in _STAKE_COLUMNS:
-        name = f"{Role(args['role']).name.lower()} stake of {name_of(args['operator'])}"
-        return [(name, STAKES, _STAKE_COLUMNS[event.name], int(args["amount"]))]
-    if event.contract == BONDS and event.name in _BOND_COLUMNS:
-        name = f"bonds of campaign {args['jobId']}"
-        return [(name, BONDS, _BOND_COLUMNS[event.name], bonds[args["jobId"]])]
-    if event.contract == DISPUTES and event.name in _DISPUTE_COLUMNS:
-        column, amount = _DISPUTE_COLUMNS[event.name]
-        return [(f"bonds of dispute {args['disputeId']}", DISPUTES, column, int(args[amount]))]
-    return []
-
-
-_ESCROW_COLUMNS = {"JobOpened": "deposited", "ToppedUp": "deposited", "Paid": "paid", "Refunded": "refunded"}
 _STAKE_COLUMNS = {"Staked": "deposited", "Withdrawn": "refunded", "Slashed": "slashed"}
-_BOND_COLUMNS = {"Committed": "deposited", "Revealed": "refunded", "Forfeited": "paid"}
-_DISPUTE_COLUMNS = {
-    "Challenged": ("deposited", "bond"),
-    "Defended": ("deposited", "bond"),
-    "BondPaid": ("paid", "amount"),
+_ESCROW_AMOUNTS: Mapping[str, Callable[[Mapping[str, Any]], dict[str, int]]] = {
+    "JobOpened": lambda args: {"deposited": args["terms"].reward + args["openingFee"], "burned": args["openingFee"]},
+    "RoundOpened": lambda args: {"deposited": args["fee"], "burned": args["fee"]},
+    "Appealed": lambda args: {"deposited": args["fee"]},
+    "Slashed": lambda args: {"deposited": args["amount"]},
+    "Claimed": lambda args: {"paid": args["amount"]},
+    "FeePaid": lambda args: {"burned" if args["account"] == ZERO_ADDRESS else "paid": args["amount"]},
+    "JobEnded": lambda args: {"refunded": args["refund"], "burned": args["burned"]},
 }
-
-
-def _bond(terms: Any) -> int:
-    return int(terms["bond"] if isinstance(terms, Mapping) else terms.bond)

@@ -46,9 +46,9 @@ def _checks(report: Report) -> Sequence[NamedCheck]:
             for name, participant in _of_kind(report, "contributor")
         ],
         ("accepted contributors are paid, fully rejected ones are not", _contributors_paid),
-        ("the scoring round passed with two thirds of the committee's stake", _scoring_round),
+        ("the scoring round passed with two thirds of the committee's tickets", _scoring_round),
         *[
-            (f"validator {name}: a copied commitment cannot be revealed and costs stake", _copied_commitment(name))
+            (f"validator {name}: a copied commitment cannot be revealed and earns no fee", _copied_commitment(name))
             for name, participant in _of_kind(report, "validator")
             if participant["adversary"]
         ],
@@ -135,15 +135,15 @@ def _contributors_paid(report: Report) -> Result:
 
 def _scoring_round(report: Report) -> Result:
     scoring = report["scoring"]
-    passed = scoring["state"] == "Tallied" and scoring["backing"] * 3 >= scoring["committee_stake"] * 2
-    return passed, f"state {scoring['state']}, backing {scoring['backing']} of {scoring['committee_stake']} wei"
+    passed = scoring["decided_by"] == "committee" and scoring["backing"] * 3 >= scoring["total"] * 2
+    return passed, f"decided by the {scoring['decided_by']}, {scoring['backing']} of {scoring['total']}"
 
 
 def _copied_commitment(name: str) -> Callable[[Report], Result]:
     def check(report: Report) -> Result:
         facts = report["validators"][name]
-        passed = facts["commits"] == 1 and facts["reveals"] == 0 and facts["slashed_wei"] > 0
-        return passed, f"commits {facts['commits']}, reveals {facts['reveals']}, slashed {facts['slashed_wei']} wei"
+        passed = facts["commits"] > 0 and facts["reveals"] == 0 and facts["paid_wei"] == 0
+        return passed, f"commits {facts['commits']}, reveals {facts['reveals']}, paid {facts['paid_wei']} wei"
 
     return check
 
@@ -151,7 +151,7 @@ def _copied_commitment(name: str) -> Callable[[Report], Result]:
 def _validators_paid(report: Report) -> Result:
     honest = [name for name, participant in _of_kind(report, "validator") if not participant["adversary"]]
     facts = [report["validators"][name] for name in honest]
-    passed = bool(facts) and all(f["reveals"] == 1 and f["paid_wei"] > 0 and f["slashed_wei"] == 0 for f in facts)
+    passed = bool(facts) and all(f["reveals"] > 0 and f["paid_wei"] > 0 and f["slashed_wei"] == 0 for f in facts)
     return passed, ", ".join(f"{name} {f['paid_wei']} wei" for name, f in zip(honest, facts, strict=True))
 
 

@@ -64,7 +64,7 @@ class Account:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """A settled job: its committed steps in order, and accounts by name. Validators do not claim their fees."""
+    """A settled job: its committed steps in order, and accounts by name."""
 
     job: int
     steps: list[StepRecord]
@@ -142,7 +142,7 @@ class Cluster:
             await self._spawn(node, VALIDATOR, "run", *STAKE)
         for node in self.validators:
             await self.event(node.name, "staked")
-        # The default split of the reward depends on the number of validators.
+        # The draw counts only earlier stake.
         await self._spawn(Node(SPONSOR), NODE, "job", "create", *arguments, "--yes")
         for node in self.trainers:
             await self._spawn(node, NODE, "stake-and-train", *STAKE)

@@ -11,7 +11,6 @@ from typing import Any
 
 import numpy as np
 
-from hydra_node.campaigns.claims import evidence_of
 from hydra_node.campaigns.scores import read_scores
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
@@ -67,18 +66,20 @@ class Sources:
             if participant["kind"] == kind
         ]
 
-    def latest_evidence(self, event_name: str, job: int) -> Any:
-        """Return the evidence document of a job's latest tally or settlement. Raises MissingDataError."""
-        found = self.history.find(event_name, jobId=job)
-        if not found:
-            raise MissingDataError(f"job {job} has no {event_name} on chain")
-        latest = found[-1]
-        cid = evidence_of(self.history, latest) if event_name == "Tallied" else str(latest.args["evidenceCid"])
-        return self.ipfs.get_node(Cid.parse(cid))
+    def settlement(self, job: int) -> Event:
+        """Return a job's latest `RoundSettled` event. Raises MissingDataError."""
+        if not (found := self.history.find("RoundSettled", jobId=job)):
+            raise MissingDataError(f"job {job} has no final result on chain")
+        return found[-1]
+
+    def latest_evidence(self, job: int) -> Any:
+        """Return the evidence document of a job's latest final result. Raises MissingDataError."""
+        return self.ipfs.get_node(Cid.parse(self.settlement(job).args["result"].evidence_cid))
 
     def paid(self, address: str) -> int:
-        """Return the total paid to an address from escrow, in wei."""
-        return sum(int(e.args["amount"]) for e in self.history.find("Paid") if _same(e.args["to"], address))
+        """Return the rewards and fees paid to an address, in wei."""
+        payments = self.history.find("Claimed") + self.history.find("FeePaid")
+        return sum(int(e.args["amount"]) for e in payments if _same(e.args["account"], address))
 
     def slashed(self, role: Role, address: str) -> int:
         """Return the total slashed from an address's stake in a role, in wei."""
@@ -107,26 +108,21 @@ def chain_facts(rpc: Rpc, addresses: Mapping[str, str], last: int) -> dict[str, 
 
 
 def scoring_facts(sources: Sources) -> dict[str, Any]:
-    """Return the scoring round's outcome and the stake backing it, in wei."""
-    campaign = sources.job(Kind.CAMPAIGN)
-    opened = sources.history.find("RoundOpened", jobId=campaign)
-    if not opened:
-        raise MissingDataError("no scoring round was opened")
-    round_id, committee = int(opened[-1].args["roundId"]), opened[-1].args["committee"]
-    tallied = sources.history.find("Tallied", roundId=round_id)
-    weights = [sources.client.quality.ballot(round_id, member).weight for member in committee]
+    """Return who decided the campaign's final result, and the weight that backed it."""
+    settled = sources.settlement(sources.job(Kind.CAMPAIGN)).args
+    vote = sources.client.voting.vote(settled["voteId"])
+    ballots = sources.history.find("BallotRevealed", voteId=settled["voteId"])
     return {
-        "round": round_id,
-        "state": "Tallied" if tallied else "Failed",
-        "backing": int(tallied[-1].args["backing"]) if tallied else 0,
-        "committee_stake": sum(weights),
+        "decided_by": "jury" if vote.snapshot else "committee",
+        "backing": sum(e.args["weight"] for e in ballots if e.args["ballot"].result.root == settled["result"].root),
+        "total": vote.total,
     }
 
 
 def contributor_facts(sources: Sources) -> dict[str, Any]:
     """Return each contributor's submitted and accepted items, mean score in [0, 1] and payment."""
     campaign = sources.job(Kind.CAMPAIGN)
-    scores = read_scores(sources.latest_evidence("Tallied", campaign))
+    scores = read_scores(sources.latest_evidence(campaign))
     facts = {}
     for name, address in sources.of_kind("contributor"):
         entries = [entry for entry in scores.submissions if _same(entry.contributor, address)]
@@ -146,13 +142,12 @@ def validator_facts(sources: Sources) -> dict[str, Any]:
     """Return each validator's commits, reveals, payment and slashed stake."""
 
     def count(name: str, address: str) -> int:
-        return sum(_same(e.args["validator"], address) for e in sources.history.find(name, "QualityRounds"))
+        return sum(_same(e.args["validator"], address) for e in sources.history.find(name))
 
     return {
         name: {
-            "commits": count("Committed", address),
-            "reveals": count("Revealed", address),
-            "attestations": sum(_same(e.args["validator"], address) for e in sources.history.find("Attested")),
+            "commits": count("BallotCommitted", address),
+            "reveals": count("BallotRevealed", address),
             "paid_wei": sources.paid(address),
             "slashed_wei": sources.slashed(Role.VALIDATOR, address),
         }
@@ -167,11 +162,8 @@ def dataset_facts(sources: Sources, dataset: str) -> dict[str, Any]:
 
 def claim_facts(sources: Sources) -> dict[str, Any]:
     """Return published and claimed rewards by job, in wei."""
-    jobs = sorted({int(event.args["jobId"]) for event in sources.history.find("RootPublished")})
-    rewards = sources.client.rewards
-    return {
-        str(job): {"published_wei": rewards.current(job)[1], "claimed_wei": rewards.claimed_total(job)} for job in jobs
-    }
+    ledgers = {job: sources.client.escrow.ledger(job) for job in range(1, sources.client.escrow.job_count() + 1)}
+    return {str(job): {"published_wei": e.total, "claimed_wei": e.claimed} for job, e in ledgers.items() if e.total}
 
 
 def posted_segments(sources: Sources, job: int) -> dict[str, list[SegmentDocument]]:
@@ -202,7 +194,7 @@ def step_records(segments: Mapping[str, Sequence[SegmentDocument]]) -> dict[int,
 def trainer_facts(sources: Sources, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
     """Return each trainer's work, restarts, local batch sizes over time, payment and slashed stake."""
     job = sources.job(Kind.TRAINING)
-    settled = {entry["account"]: entry for entry in sources.latest_evidence("RoundSettled", job)["trainers"]}
+    settled = {entry["account"]: entry for entry in sources.latest_evidence(job)["trainers"]}
     peers = {str(e.args["trainer"]).lower(): bytes(e.args["peerKey"]) for e in sources.history.find("TrainerJoined")}
     facts = {}
     for name, address in sources.of_kind("trainer"):
@@ -214,7 +206,7 @@ def trainer_facts(sources: Sources, steps: Mapping[int, StepRecord]) -> dict[str
             "verdicts": dict(work.get("verdicts", {})),
             "paid_wei": sources.paid(address),
             "slashed_wei": sources.slashed(Role.TRAINER, address),
-            "banned": sources.client.training.is_banned(job, address),
+            "banned": sources.client.training.trainer(job, address).banned,
         }
     return facts
 
@@ -277,8 +269,3 @@ def _has_code(rpc: Rpc, address: str) -> bool:
 
 def _same(one: object, other: object) -> bool:
     return str(one).lower() == str(other).lower()
-
-
-def spec_event(sources: Sources, job: int) -> Event:
-    """Return the `JobOpened` event, which holds the spec's CID and hash."""
-    return sources.history.find("JobOpened", jobId=job)[0]

@@ -29,6 +29,7 @@ CONTRIBUTORS = (
     Role("copier", "contributor", 10 * HYDRA, adversary="copies"),
 )
 
+# Equal stakes give each validator exactly 6 of the 18 tickets, so the honest ones always have a quorum.
 VALIDATORS = (
     Role("validator-a", "validator", 400 * HYDRA),
     Role("validator-b", "validator", 400 * HYDRA),
@@ -67,16 +68,13 @@ class Terms:
     campaign_reward: int = 1_000 * HYDRA
     commit_seconds: int = 90
     reveal_seconds: int = 30
-    score_commit_seconds: int = 60
-    score_reveal_seconds: int = 30
+    window: int = 120
     bond: int = 2 * HYDRA
-    validator_fee: int = 10 * HYDRA
-    validator_penalty: int = 40 * HYDRA
+    campaign_fee: int = 30 * HYDRA
     training_reward: int = 2_000 * HYDRA
     rate_per_sample: int = HYDRA // 100
     trainer_min_stake: int = 100 * HYDRA
-    trainer_penalty: int = 60 * HYDRA
-    audit_fee: int = 5 * HYDRA
+    training_fee: int = 90 * HYDRA
     # Higher than deterrence requires, so that the cheater is caught within this short job.
     audit_rate: float = 0.1
     steps: int = 180

@@ -17,6 +17,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind
@@ -101,8 +102,9 @@ class _ReportBuilder:
         sources = self._sources
         events = sources.history.all()
         client = sources.client
-        custodians = (client.escrow, client.stakes, client.submissions, client.disputes)
+        custodians = (client.escrow, client.stakes, client.submissions, client.settlements)
         held = {contract.NAME: client.token.balance_of(contract.address) for contract in custodians}
+        held[accounting.ESCROW] += held.pop(client.settlements.NAME)
         by_name = accounting.accounts(events, sources.name_of)
         return accounting.to_report(by_name, held, client.token.total_supply(), events)
 
@@ -111,9 +113,9 @@ class _ReportBuilder:
 
         sources = self._sources
         job = sources.job(Kind.TRAINING)
-        opened = facts.spec_event(sources, job)
-        document = sources.ipfs.cat(Cid.parse(str(opened.args["specCid"])), 1 << 20)
-        spec = parse_published(document, bytes(opened.args["specHash"]))
+        opened = opening(sources.history, job).args["terms"]
+        document = sources.ipfs.cat(Cid.parse(opened.spec_cid), 1 << 20)
+        spec = parse_published(document, opened.spec_hash)
         self.add("dataset", lambda: facts.dataset_facts(sources, spec.dataset))
         segments = facts.posted_segments(sources, job)
         steps = facts.step_records(segments)

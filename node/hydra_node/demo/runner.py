@@ -33,7 +33,7 @@ from hydra_node.errors import HydraError
 NODE, VALIDATOR = "hydra_node", "hydra_validator"
 ETHER = 10**18
 LICENSE = "CC0-1.0"
-PARAMETERS = Parameters(thaw_seconds=30, activation_seconds=2)
+PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=4)
 PORT_ATTEMPTS = 3
 TRAINING_SECONDS = 240
 
@@ -198,9 +198,8 @@ class Demo:
         grants = {self.addresses[role.name]: Funds(ether=10 * ETHER, tokens=role.tokens) for role in everyone}
         await asyncio.to_thread(fund, sender, deployment, grants)
         self._remove_contracts(deployment, path)
-        honest = [role for role in self._enabled(self._participants.validators) if not role.adversary]
         contributors = len(self._enabled(self._participants.contributors))
-        time_warp = TimeWarp(ChainClient(rpc, deployment), contributors, len(honest))
+        time_warp = TimeWarp(ChainClient(rpc, deployment), contributors)
         self.time_warp = asyncio.create_task(time_warp.run(), name="time-warp")
         return Network(chain.rpc_url, path, await self._start_bootstrap_peer())
 
@@ -227,10 +226,10 @@ class Demo:
 
     async def _campaign(self) -> None:
         self.stage("validators stake; the sponsor opens a campaign for labeled digits")
-        for role in self._enabled(self._participants.validators):
-            await self._start(
-                role, VALIDATOR, "run", "--stake", f"{TERMS.validator_stake} wei", "--yes", *_adversary(role)
-            )
+        stake = ("--stake", f"{TERMS.validator_stake} wei", "--yes")
+        roles = self._enabled(self._participants.validators)
+        validators = [await self._start(role, VALIDATOR, "run", *stake, *_adversary(role)) for role in roles]
+        await self._wait_all(validators, "staked", 60)  # the draw counts only earlier stake
         sponsor = await self._start(SPONSOR, NODE, *self._campaign_arguments())
         campaign = str((await sponsor.wait_for(_is("campaign_created"), "an open campaign", 60))["campaign"])
         self.stage("honest and dishonest contributors commit to their data")
@@ -278,17 +277,12 @@ class Demo:
         paid = (*self._participants.contributors, *self._participants.trainers)
         running = [started[role.name] for role in paid if role.name in started]
         await asyncio.gather(*(self._wait_or_stop(participant) for participant in running))
-        claims = [await self._claim(role) for role in self._enabled(self._participants.validators)]
-        await asyncio.gather(*(self._wait_or_stop(participant) for participant in (*claims, baseline)))
+        await self._wait_or_stop(baseline)
 
     async def _start_baseline(self) -> Participant:
         files = ("--data-dir", str(self._folder("baseline")), "--test", str(self._test), "--out", str(self._baseline))
         arguments = [*self._network_arguments(), *files]
         return await self.supervisor.start("baseline", _python("hydra_node.demo.baseline", *arguments))
-
-    async def _claim(self, role: Role) -> Participant:
-        command = _python(NODE, "claim", *self._network_arguments(), *self._wallet(role), "--json")
-        return await self.supervisor.start(f"{role.name}-claim", command)
 
     async def _wait_or_stop(self, participant: Participant) -> None:
         try:
@@ -361,10 +355,7 @@ class Demo:
             *("--title", "handwritten digits", "--classes", "10", "--scale", "16", "--licence", LICENSE),
             *("--reward", f"{TERMS.campaign_reward} wei", "--bond", f"{TERMS.bond} wei"),
             *("--commit-seconds", str(TERMS.commit_seconds), "--reveal-seconds", str(TERMS.reveal_seconds)),
-            *("--score-commit-seconds", str(TERMS.score_commit_seconds)),
-            *("--score-reveal-seconds", str(TERMS.score_reveal_seconds)),
-            *("--validator-fee", f"{TERMS.validator_fee} wei"),
-            *("--validator-penalty", f"{TERMS.validator_penalty} wei", "--yes"),
+            *("--window", str(TERMS.window), "--validator-fee", f"{TERMS.campaign_fee} wei", "--yes"),
         ]
 
     def _job_arguments(self, dataset: str) -> list[str]:
@@ -374,9 +365,9 @@ class Demo:
             *("--batch", str(TERMS.global_batch), "--round-steps", str(TERMS.round_steps)),
             *("--audit-rate", str(TERMS.audit_rate)),
             *("--seed", str(self.options.seed)),
-            *("--min-stake", f"{TERMS.trainer_min_stake} wei", "--penalty", f"{TERMS.trainer_penalty} wei"),
+            *("--min-stake", f"{TERMS.trainer_min_stake} wei", "--window", str(TERMS.window)),
             *("--min-trainers", str(len(self._enabled(self._participants.trainers)))),
-            *("--audit-fee", f"{TERMS.audit_fee} wei", "--post-seconds", str(TERMS.post_seconds)),
+            *("--validator-fee", f"{TERMS.training_fee} wei", "--post-seconds", str(TERMS.post_seconds)),
             *("--timeout", f"{TRAINING_SECONDS * self.supervisor.timeout_scale:.0f}", "--yes"),
         ]
 

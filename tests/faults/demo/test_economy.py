@@ -12,6 +12,7 @@ import contextlib
 import os
 import random
 import signal
+import sys
 import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -47,8 +48,7 @@ TERMS = replace(
     DEMO_TERMS,
     commit_seconds=LONG,
     reveal_seconds=LONG,
-    score_commit_seconds=LONG,
-    score_reveal_seconds=LONG,
+    window=LONG,
     post_seconds=15,
 )
 """Long enough for repeated restarts. `TimeWarp` ends the windows early."""
@@ -139,6 +139,10 @@ class ChaosDemo(Demo):
         claims = [await self._claim(role) for role in roles]
         await asyncio.gather(*(self._wait_or_stop(claim) for claim in claims))
         await super()._claims()
+
+    async def _claim(self, role: Role) -> Participant:
+        command = [sys.executable, "-m", demos.NODE, "claim", *self._network_arguments(), *self._wallet(role), "--json"]
+        return await self.supervisor.start(f"{role.name}-claim", command)
 
     async def stop_faults(self) -> None:
         """Stop injecting faults and restarting participants."""

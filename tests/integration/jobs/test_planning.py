@@ -302,11 +302,15 @@ def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path)
         estimate.check_disk(spec, 10**18, tmp_path)
 
 
-@pytest.mark.parametrize("validators", [1, 7])
-def test_default_terms_spend_almost_the_whole_reward(draft, validators):
-    spec, reward = draft("mlp", TABLE), 500 * 10**18
-    rate, fee = estimate.split_reward(spec, reward, validators, None)
-    assert 0.98 * reward < rate * spec.steps * spec.global_batch + fee * estimate.audit_fees(spec, validators) <= reward
+def test_default_rate_spends_almost_the_whole_budget(draft):
+    spec, budget = draft("mlp", TABLE), 475 * 10**18
+    assert 0.99 * budget < estimate.sample_rate(spec, budget) * spec.steps * spec.global_batch <= budget
+
+
+def test_audit_window_covers_slow_machines_and_large_inputs(draft):
+    spec = draft("mlp", TABLE)
+    assert estimate.audit_window(spec, 0.01) >= spec.audit_rate * spec.steps * spec.global_batch / 0.01
+    assert estimate.audit_window(spec, 1e9, 10**10) >= 10**10 / spec.min_link_speed
 
 
 def plugin(settings, shape, classes):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
 from hydra_node.chain.events.logs import Event
 from hydra_node.demo import accounting
 
@@ -16,19 +17,22 @@ def event(contract: str, name: str, **args: Any) -> Event:
 
 
 def sample_events() -> list[Event]:
-    terms = {"bond": 7}
+    terms = CampaignTerms(1, 1, 64, bond=7)
     return [
         event("HydraToken", "Transfer", **{"from": accounting.ZERO_ADDRESS, "to": SPONSOR, "value": 1000}),
         event("HydraToken", "Transfer", **{"from": SPONSOR, "to": ESCROW, "value": 500}),
-        event("JobEscrow", "JobOpened", jobId=1, amount=500),
+        event("JobEscrow", "JobOpened", jobId=1, terms=JobTerms(b"", "", 500, 30, 2, 1), openingFee=2),
         event("SubmissionRegistry", "CampaignOpened", jobId=1, terms=terms),
-        event("SubmissionRegistry", "Committed", jobId=1, submissionId=1),
-        event("SubmissionRegistry", "Committed", jobId=1, submissionId=2),
-        event("SubmissionRegistry", "Revealed", jobId=1, submissionId=1),
-        event("JobEscrow", "Paid", jobId=1, to=WORKER, amount=120),
-        event("JobEscrow", "Refunded", jobId=1, sponsor=SPONSOR, amount=380),
+        event("SubmissionRegistry", "Committed", jobId=1, fee=1, submissionId=1),
+        event("SubmissionRegistry", "Committed", jobId=1, fee=1, submissionId=2),
+        event("SubmissionRegistry", "BondSettled", jobId=1, bond=7, returned=True),
+        event("JobEscrow", "Claimed", jobId=1, account=WORKER, amount=120),
+        event("JobEscrow", "JobEnded", jobId=1, refund=350, burned=30),
+        event("Settlements", "Appealed", jobId=1, fee=60),
+        event("Settlements", "FeePaid", jobId=1, account=WORKER, amount=80),
+        event("Settlements", "FeePaid", jobId=1, account=accounting.ZERO_ADDRESS, amount=10),
         event("StakeManager", "Staked", role=1, operator=WORKER, amount=90),
-        event("StakeManager", "Slashed", role=1, operator=WORKER, amount=30),
+        event("StakeManager", "Slashed", jobId=1, role=1, operator=WORKER, amount=30),
         event("StakeManager", "Withdrawn", role=1, operator=WORKER, amount=20),
     ]
 
@@ -45,6 +49,7 @@ def test_every_wei_is_accounted_for() -> None:
     assert accounts["escrow of job 1"].remaining == 0
     assert accounts["trainer stake of worker"] == accounting.Account("StakeManager", 90, 0, 20, 30)
     assert accounts["bonds of campaign 1"].remaining == 7
+    assert report(sample_events(), HELD)["burned_wei"] == 2 + 2 * 1 + 30 + 10
     assert report(sample_events(), HELD)["balanced"]
 
 
@@ -58,7 +63,7 @@ def test_missing_contract_is_unbalanced() -> None:
 
 
 def test_overpayment_is_unbalanced() -> None:
-    events = [*sample_events(), event("JobEscrow", "Paid", jobId=1, to=WORKER, amount=1)]
+    events = [*sample_events(), event("JobEscrow", "Claimed", jobId=1, account=WORKER, amount=1)]
     assert not report(events, {**HELD, "JobEscrow": -1})["balanced"]
 
 

@@ -11,7 +11,7 @@ from hydra_node.training.config.spec import TrainingSpec, parameter_count
 
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
-WINDOW_MARGIN = 4  # validators may be this much slower than the sponsor
+TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
 _WIRE_BYTES = {"fp32": 4, "bf16": 2, "int8": 1}
 _BACKLOG_STEPS = 20  # by which posting and deletion typically lag behind training
 _STATE_VECTORS = 8  # the resumable state and the pinned checkpoints
@@ -61,6 +61,11 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
     replay = _drawn(spec) * spec.global_batch / samples_per_s + spec.steps * size / PARAMETERS_PER_SECOND
     download = (input_bytes + (_backlog(spec) + _STATE_VECTORS) * 4 * size) / spec.min_link_speed
     return math.ceil(max(replay, download))
+
+
+def with_margin(seconds: int, limit: int) -> int:
+    """Return the time to allow for an estimate. The margin, but not the estimate, is cut to fit `limit`."""
+    return max(seconds, min(TIME_MARGIN * seconds, limit))
 
 
 def check_disk(spec: TrainingSpec, input_bytes: int, folder: Path) -> None:
