@@ -212,11 +212,10 @@ def limit_rows(seed: int) -> list[result.Row]:
     limits = {
         "one group agrees on a step": find_max(commits, MAX_GROUP_SIZE),
         "usual setting of max_members": Options().max_members,
-        "seats of staked trainers, all jobs together": gas.bound("StakeManager", "MAX_OPERATORS"),
         "members that the DHT keeps under a swarm's key": MAX_PUBLISHERS,
         "a decision fits into a message": find_max(lambda count: fits_limits(decision(count)), 1000),
         "a plan is accepted": find_max(lambda count: fits_limits(plan(count)), 1000),
-        "trainers of a job": gas.bound("TrainingRegistry", "MAX_TRAINERS"),
+        "members of an anchored view": gas.bound("TrainingRegistry", "MAX_MEMBERS"),
         "signs of life leave room on 9 of 10 links": find_max(
             lambda count: heartbeat_rate(count) < links[100], 100_000
         ),

@@ -7,10 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.chain.contracts.client import connect
+from hydra_node.chain.contracts.actions import stake
+from hydra_node.chain.contracts.client import ChainClient, connect
+from hydra_node.chain.enums import Role
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.devnet import network_file
-from tests.support.commands import TITLE, Command, run_in, save, started, until
+from tests.support.chain.committee import form_committee
+from tests.support.commands import TITLE, Command, client_of, run_in, save, started, until
 
 Balances = Callable[[], tuple[int, int]]
 
@@ -45,12 +48,24 @@ def balances(home: Path) -> Balances:
     return lambda: (client.token.balance_of(address), int(client.rpc.request("eth_getBalance", address, "latest"), 16))
 
 
+@pytest.fixture(scope="module")
+def committee_member(home: Path) -> ChainClient:
+    """A funded account for `form_committee`."""
+    assert run_in(home, "wallet", "new", "member").returncode == 0
+    assert run_in(home, "devnet", "fund", "member").returncode == 0
+    client = client_of(home, "member")
+    stake(client, Role.VALIDATOR, 900 * 10**18)
+    return client
+
+
 @pytest.fixture
-def campaign(home: Path, hydra: Command, tmp_path: Path) -> Iterator[str]:
+def campaign(home: Path, hydra: Command, committee_member: ChainClient, tmp_path: Path) -> Iterator[str]:
     """An open campaign with a long commit phase, served by its sponsor."""
     hydra("wallet", "new", "sponsor")
     hydra("devnet", "fund", "sponsor")
     reference = save(tmp_path / "reference.npz", 0, 100)
     arguments = ("campaign", "create", "--wallet", "sponsor", "--reference", reference, "--reward", "100 HYDRA")
     with started(home, *arguments, "--commit-seconds", "900", "--scale", "16", "--title", TITLE) as sponsor:
-        yield str(until(sponsor.stdout, "campaign_created")[-1]["campaign"])
+        number = until(sponsor.stdout, "campaign_created")[-1]["campaign"]
+        form_committee(committee_member, number)
+        yield str(number)

@@ -15,8 +15,11 @@ from typing import IO, Any
 import numpy as np
 from sklearn.datasets import load_digits
 
+from hydra_node.chain.contracts.client import ChainClient, connect
+from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.datasets import items
 from hydra_node.datasets.dataset import Entry, Manifest
+from hydra_node.devnet import network_file
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld import dag, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
@@ -46,6 +49,14 @@ def run_in(
     )
 
 
+def client_of(home: Path, wallet: str) -> ChainClient:
+    """Connect a wallet in `home` to its devnet."""
+    known = network_file.read(home / "devnet")
+    assert known is not None
+    key = WalletStore(home / "keystore").load(wallet, PASSWORD)
+    return connect(known.rpc, home / "devnet" / "deployment.json", key, home / "accounts")
+
+
 def node(store: BlockStore, value: Any) -> Cid:
     """Store and pin a DAG-CBOR node."""
     data = dag.encode(value)
@@ -70,9 +81,9 @@ def entry_of(payload: Cid, submission: int, accepted: tuple[int, ...]) -> Entry:
 
 
 @contextlib.contextmanager
-def started(home: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
-    """Run `hydra-node` in the background and kill it on exit."""
-    command = [sys.executable, "-m", "hydra_node", *arguments, "--json", "--yes"]
+def started(home: Path, *arguments: str, module: str = "hydra_node") -> Iterator[subprocess.Popen[str]]:
+    """Run a command in the background and kill it on exit."""
+    command = [sys.executable, "-m", module, *arguments, "--json", "--yes"]
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as run:
         try:

@@ -126,9 +126,11 @@ class Sponsor:
 
         Raises:
             NotSeenOnChainError: The optional `timeout`, in seconds, passed first.
+            JobEndedError: No committee formed.
         """
         try:
             async with asyncio.timeout(timeout):
+                await self.wait_for_committee(job)
                 ended = await lifecycle.wait_for(
                     self._client, job, lambda now: now if now.ended_at else None, "its end"
                 )

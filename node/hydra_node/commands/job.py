@@ -8,16 +8,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.console.confirm import confirm
-from hydra_node.console.jobs import cancel_job
-from hydra_node.console.options import YesOption
 from hydra_node.commands.job_create import create
 from hydra_node.console import session
+from hydra_node.console.confirm import confirm
 from hydra_node.console.jobs import (
     ESCROW_COLUMNS,
     FETCH_TIMEOUT,
     UNAVAILABLE,
     SettledTimeout,
+    cancel_job,
     ephemeral_host,
     list_jobs,
     refund_job,
@@ -37,6 +36,7 @@ from hydra_node.console.options import (
     RpcOption,
     UploadLimitOption,
     WalletOption,
+    YesOption,
 )
 from hydra_node.console.output import Output
 from hydra_node.console.progress import waiting_for

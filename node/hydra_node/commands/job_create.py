@@ -41,9 +41,9 @@ from hydra_node.console.output import Output
 from hydra_node.console.progress import waiting_for
 
 if TYPE_CHECKING:
+    from hydra_node.campaigns.terms import Offer
     from hydra_node.chain.bindings.structs import TrainingTerms
     from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.campaigns.terms import Offer
     from hydra_node.jobs.planning.estimate import Estimate
     from hydra_node.jobs.planning.planner import Plan
     from hydra_node.storage.kubo.client import IpfsClient
@@ -357,7 +357,7 @@ def _show_plan(
         "memory": f"{decimal(state_bytes(spec))} per trainer, plus PyTorch and activations",
         "cost": f"{format_hydra(pay)} for trainers ({format_hydra(terms.rate_per_sample)} per sample) and "
         f"{format_hydra(fees)} for audits; the rest is refunded. Opening burns another {format_hydra(opening_fee)}",
-        "limits": f"{timedelta(seconds=offer.duration)} to train, {timedelta(seconds=offer.window)} per phase of a vote",
+        "limits": f"{timedelta(seconds=offer.duration)} to train, {timedelta(seconds=offer.window)} per voting phase",
     }
     if pretrained and not getattr(spec.model, "frozen", 0) and needs.slow_link_seconds > 10 * needs.lan_seconds:
         lines["hint"] = "for trainers on home links, --lora 8 needs a small fraction of this traffic and disk"

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from hydra_node.console.confirm import confirm
 from hydra_node.console import session
+from hydra_node.console.confirm import confirm
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.output import Labeled, Output
 from hydra_node.errors import HydraError

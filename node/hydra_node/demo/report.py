@@ -17,8 +17,8 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.client import Rpc

@@ -2,36 +2,39 @@
 
 from __future__ import annotations
 
-from hydra_node.chain.bindings.structs import CampaignTerms
-from hydra_node.chain.contracts.actions import commit_submission, open_job, stake, top_up
-from hydra_node.chain.contracts.projection import project_events
-from hydra_node.chain.enums import Kind, Role
-from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.bindings.structs import Result, TrainingTerms
+from hydra_node.chain.contracts.actions import commit_submission, open_job, stake
+from hydra_node.chain.contracts.lifecycle import advance
+from hydra_node.chain.contracts.phases import current_phase
+from hydra_node.chain.enums import Role
+from tests.support.chain.committee import CAMPAIGN, JOB, decide, form_committee, skip_time
 from tests.support.chain.network import Network
 from tests.support.chain.projection_check import assert_projection_matches_contracts
 
 HYDRA = 10**18
 
 
-def test_money_stakes_and_submissions(network: Network) -> None:
-    sponsor, contributor = network.client(tokens=100 * HYDRA), network.client(tokens=100 * HYDRA)
-    stake(contributor, Role.VALIDATOR, 30 * HYDRA)
-    stake(contributor, Role.TRAINER, 5 * HYDRA)
-    contributor.stakes.request_withdraw(Role.VALIDATOR, 20 * HYDRA)
-    exit_time = chain_time(network.rpc) + 100_000
-    terms = {"spec_hash": bytes(32), "spec_cid": "bafy", "amount": 20 * HYDRA, "exit_time": exit_time}
-    campaign = open_job(sponsor, Kind.CAMPAIGN, **terms)
-    training = open_job(sponsor, Kind.TRAINING, **terms)
-    top_up(contributor, training, HYDRA)
-    sponsor.submissions.open_campaign(campaign, CampaignTerms(600, 60, 60, 60, HYDRA, 10, HYDRA, HYDRA, 0, 0))
-    kept = commit_submission(contributor, campaign, b"\x07" * 32)
-    revoked = commit_submission(contributor, campaign, b"\x08" * 32)
-    contributor.submissions.revoke(revoked)
+def test_projection_and_phase_follow_a_campaign(network: Network) -> None:
+    client = network.client(tokens=200 * HYDRA)
+    stake(client, Role.TRAINER, 5 * HYDRA)
+    client.stakes.request_withdraw(Role.TRAINER, 2 * HYDRA)
+    campaign, training = open_job(client, JOB, CAMPAIGN), open_job(client, JOB, TrainingTerms(1, HYDRA, 1, 1, 1, 1))
+    client.settlements.cancel(training)
+    assert current_phase(client, training).label == "canceled"
+    assert current_phase(client, campaign).label == "waiting for validators to accept"
 
-    sponsor.history.refresh()
-    held = project_events(sponsor.history.all())
-    assert {campaign, training} <= held.jobs.keys()
-    assert {kept, revoked} <= held.submissions.keys()
-    assert held.stake(Role.VALIDATOR, contributor.address).thawing == 20 * HYDRA
-    assert held.stake(Role.TRAINER, sponsor.address).active == 0
-    assert_projection_matches_contracts(sponsor)
+    form_committee(client, campaign)
+    commit_submission(client, campaign, b"\x07" * 32)
+    client.submissions.revoke(commit_submission(client, campaign, b"\x08" * 32))
+    assert current_phase(client, campaign).label == "accepting data"
+
+    skip_time(client, JOB.duration)
+    advance(client, campaign)
+    assert current_phase(client, campaign).label == "being scored"
+    assert_projection_matches_contracts(client)
+
+    decide(client, campaign, Result(b"r" * 32, HYDRA, 0, last=True, rollback=False, penalties=[], evidence_cid="bafy"))
+    skip_time(client, client.escrow.job(campaign).appeal_seconds)
+    advance(client, campaign)
+    assert current_phase(client, campaign).label == "settled"
+    assert_projection_matches_contracts(client)

@@ -14,14 +14,12 @@ import pytest
 from sklearn.datasets import load_digits
 
 from hydra_node.chain.abi.artifacts import names
+from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.actions import open_job
-from hydra_node.chain.contracts.client import connect
-from hydra_node.chain.enums import Kind
-from hydra_node.chain.rpc.clock import chain_time, format_timestamp
-from hydra_node.chain.wallet.keystore import WalletStore
-from hydra_node.devnet import network_file
+from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.training.config.presets import digits_spec
-from tests.support.commands import PASSWORD, Command, run_in, stored_digits
+from tests.support.chain.committee import JOB, skip_time
+from tests.support.commands import Command, client_of, run_in, stored_digits
 
 Balances = Callable[[], tuple[int, int]]
 DATASET = "bafyreiepcdjchzpfvsajpm4jiw5f6arhth52ojpxj2onzyzsqttzbqu5t4"
@@ -51,6 +49,7 @@ def test_status_lists_every_contract(hydra: Command) -> None:
     assert set(status["contracts"]) == set(names())
 
 
+@pytest.mark.slow
 def test_devnet_up_is_idempotent(hydra: Command) -> None:
     first = last_line(hydra("devnet", "status", "--json").stdout)
     again = hydra("devnet", "up", "--port", "0", "--json")
@@ -198,7 +197,7 @@ def test_account_index_requires_recovery_phrase(tmp_path: Path) -> None:
 
 def test_help_is_not_truncated_on_narrow_terminal(home: Path) -> None:
     shown = run_in(home, "campaign", "create", "--help", columns=80).stdout
-    assert {"--score-commit-seconds", "--validator-penalty", "--password-file"} <= set(shown.split())
+    assert {"--commit-seconds", "--validator-fee", "--password-file"} <= set(shown.split())
 
 
 def test_version() -> None:
@@ -224,7 +223,9 @@ SPENDING = {
 }
 
 
-@pytest.mark.parametrize("kind", SPENDING)
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=() if kind == "stake" else pytest.mark.slow) for kind in SPENDING]
+)
 @pytest.mark.parametrize("json_too", [[], ["--json"]], ids=["asked", "json"])
 def test_spending_requires_confirmation(
     home: Path, hydra: Command, balances: Balances, tmp_path: Path, kind: str, json_too: list[str]
@@ -270,7 +271,7 @@ def test_spec_dataset_mismatch_fails_before_prompt(
 BAD_CAMPAIGNS = {
     "window overflows uint32": ["--commit-seconds", "4294967296"],
     "windows of centuries": ["--commit-seconds", "4000000000"],
-    "a reward below one fee": ["--reward", "10 HYDRA"],
+    "a fee that takes the whole reward": ["--validator-fee", "50 HYDRA"],
     "zero scale": ["--scale", "0"],
     "NaN scale": ["--scale", "nan"],
     "more items than a submission holds": ["--max-items", "1000000000"],
@@ -293,8 +294,11 @@ def test_invalid_campaign_is_rejected_before_escrow(
 BAD_JOBS: dict[str, tuple[list[str], str]] = {
     "invalid dataset CID": (["--dataset", "bafyfoo"], "bafyfoo"),
     "window overflows uint32": (["--dataset", DATASET, "--post-seconds", "4294967296"], "post"),
-    "a penalty above the stake": (["--dataset", DATASET, "--penalty", "101 HYDRA"], "--penalty"),
-    "a reward that does not pay for the samples": (["--dataset", DATASET, "--reward", "1 HYDRA"], "at least 576 HYDRA"),
+    "a fee above the cap": (["--dataset", DATASET, "--validator-fee", "200 HYDRA"], "fee"),
+    "a reward that does not pay for the samples": (
+        ["--dataset", DATASET, "--reward", "1 HYDRA"],
+        "at least 576.05 HYDRA",
+    ),
 }
 
 
@@ -311,6 +315,7 @@ def test_invalid_job_is_rejected_before_escrow(hydra: Command, balances: Balance
     ("options", "named"),
     [(["--job", "99"], "job 99 not found"), (["--device", "gpu"], "device 'gpu' is not available")],
 )
+@pytest.mark.slow
 def test_nothing_is_staked_if_training_cannot_start(
     hydra: Command, balances: Balances, options: list[str], named: str
 ) -> None:
@@ -328,37 +333,15 @@ def test_job_with_unavailable_dataset_is_rejected(hydra: Command, balances: Bala
     assert balances() == before
 
 
-def open_escrow(home: Path, kind: Kind) -> str:
-    """Open an escrow without setting its terms, and return the job ID."""
-    known = network_file.read(home / "devnet")
-    assert known is not None
-    wallet = WalletStore(home / "keystore").load("me", PASSWORD)
-    client = connect(known.rpc, home / "devnet" / "deployment.json", wallet, home / "accounts")
-    terms: Any = {"spec_hash": bytes(32), "spec_cid": DATASET, "amount": 10**18}
-    return str(open_job(client, kind, **terms, exit_time=chain_time(client.rpc) + 1000))
-
-
+@pytest.mark.slow
 def test_export_does_not_overwrite_a_file(home: Path, hydra: Command, tmp_path: Path) -> None:
     (tmp_path / "model").write_text("mine")
-    assert_error(
-        hydra("job", "export", open_escrow(home, Kind.TRAINING), "--out", str(tmp_path / "model")), "model exists"
-    )
-
-
-@pytest.mark.parametrize(("noun", "kind"), [("campaign", Kind.CAMPAIGN), ("job", Kind.TRAINING)])
-@pytest.mark.slow
-def test_unset_terms_are_not_shown_as_zeros(home: Path, hydra: Command, noun: str, kind: Kind) -> None:
-    number = open_escrow(home, kind)
-    shown = hydra(noun, "show", number).stdout
-    assert "state: being prepared" in shown and "deposited: 1 HYDRA" in shown
-    assert not {"bond", "steps", "audit fee", "validator fee"} & {line.partition(":")[0] for line in shown.splitlines()}
-    output = last_line(hydra(noun, "show", number, "--json").stdout)
-    assert output["state"] == "open"
-    assert {output.get("bond_wei"), output.get("steps")} == {None}
+    number = open_job(client_of(home, "me"), JOB, TrainingTerms(1, 10**18, 1, 1, 1, 1))
+    assert_error(hydra("job", "export", str(number), "--out", str(tmp_path / "model")), "model exists")
 
 
 @pytest.mark.slow
-def test_campaign_show_list_wait_and_early_refund(hydra: Command, tmp_path: Path) -> None:
+def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tmp_path: Path) -> None:
     windows = [part for name in ("commit", "reveal") for part in (f"--{name}-seconds", "1")]
     created = hydra(
         *("campaign", "create", "--reference", reference(tmp_path), "--reward", "50 HYDRA", "--title", "my digits"),
@@ -369,20 +352,22 @@ def test_campaign_show_list_wait_and_early_refund(hydra: Command, tmp_path: Path
     assert [event["event"] for event in events] == ["campaign_created", "not_serving"]
     number = str(events[0]["campaign"])
     fields = last_line(hydra("campaign", "show", number, "--json").stdout)
-    assert fields["deposited_wei"] == 50 * 10**18 and fields["state"] == "collecting"
+    assert fields["deposited_wei"] == 50 * 10**18 and fields["state"] == "forming"
     assert "unavailable" in fields["policy"]
     shown = hydra("campaign", "show", number).stdout
     refundable = format_timestamp(fields["refundable_at"])
-    assert "deposited: 50 HYDRA" in shown and refundable in shown and "validator fee: 10 HYDRA" in shown
-    assert "state: collecting" not in shown
+    assert "deposited: 50 HYDRA" in shown and refundable in shown and "validator fee: 2.5 HYDRA" in shown
+    assert "state: forming" not in shown
     assert_error(hydra("campaign", "refund", number), f"campaign {number} has not ended yet", refundable)
     assert_error(hydra("job", "refund", number), "job list")
     listed = last_line(hydra("campaign", "list", "--json").stdout)["items"]
     known = {"campaign": int(number), "title": "unavailable (no provider)", "deposited_wei": 50 * 10**18}
     assert known.items() <= listed[-1].items()
+    skip_time(client_of(home, "me"), 8 * fields["window_seconds"])
     waited = hydra("campaign", "wait", number)
     assert waited.returncode == 2 and f"hydra-node campaign show {number}" in waited.stdout
-    assert "no data was submitted" in waited.stderr and f"campaign refund {number}" in waited.stderr
+    assert "too few validators accepted it" in waited.stderr
+    assert "50 HYDRA refunded" in hydra("campaign", "refund", number).stdout
 
 
 @pytest.mark.slow

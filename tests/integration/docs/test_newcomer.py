@@ -15,6 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.chain.contracts.client import ChainClient
+from tests.support.chain.committee import form_committee
 from tests.support.commands import PASSWORD, TITLE, Command, run_in, save, started, until
 from tests.support.paths import ROOT
 
@@ -98,13 +100,14 @@ def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
     assert count + 3 <= MAX_SUBMIT_COMMANDS
 
 
-def test_first_training_job(home: Path, newcomer: tuple[Path, int]) -> None:
+def test_first_training_job(home: Path, committee_member: ChainClient, newcomer: tuple[Path, int]) -> None:
     folder, count = newcomer
     (training,) = documented_commands("how-to/run-a-trainer.md", "Start training")[:1]
     made = run_in(home, "dataset", "create", save(folder / "own.npz", 0, 200), "--scale", "16", "--json", password=None)
     job = ("job", "create", "--dataset", json.loads(made.stdout)["cid"], "--reward", "20 HYDRA")
     with started(home, *job, "--steps", "4", "--round-steps", "2", "--min-trainers", "1") as sponsor:
         number = until(sponsor.stdout, "job_created")[-1]["job"]
+        form_committee(committee_member, number)
         with run_confirmed(folder, training) as lines:
             assert_prints(
                 lines, "Stake up to 100 HYDRA", "staked 100 HYDRA", f"joined job {number}", "steps 0 to 1 posted"

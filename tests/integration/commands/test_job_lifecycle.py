@@ -1,0 +1,75 @@
+"""A training job's life cycle from the command line, on a devnet with one validator of 300 HYDRA."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from hydra_node.chain.contracts.actions import stake
+from hydra_node.chain.enums import Role
+from tests.support.commands import Command, client_of, run_in, started, stored_digits, until
+
+HYDRA = 10**18
+VALIDATOR = ("run", "--wallet", "vera", "--stake", "300 HYDRA")
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def create(home: Path) -> tuple[str, ...]:
+    """The arguments that create a short job with the default reward, fee and window."""
+    for name in ("vera", "tom"):
+        assert run_in(home, "wallet", "new", name).returncode == 0
+    for name in ("me", "vera", "tom"):
+        assert run_in(home, "devnet", "fund", name, "--amount", "9000 HYDRA").returncode == 0
+    dataset = stored_digits(home / "nodes" / "me", scale=16)
+    return "job", "create", "--dataset", dataset, "--steps", "4", "--round-steps", "2", "--min-trainers", "1"
+
+
+@pytest.fixture
+def validator(home: Path, create: tuple[str, ...]) -> Iterator[None]:
+    client = client_of(home, "vera")
+    if not client.stakes.stake_of(Role.VALIDATOR, client.address):
+        stake(client, Role.VALIDATOR, 300 * HYDRA)
+    with started(home, *VALIDATOR, module="hydra_validator"):
+        yield
+
+
+def test_job_settles_if_the_validator_starts_last(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
+    training = ("stake-and-train", "--wallet", "tom", "--stake", "100 HYDRA")
+    with started(home, *create) as sponsor, started(home, *training) as trainer:
+        plan = until(sponsor.stdout, "plan")[-1]
+        number = until(sponsor.stdout, "waiting_for_committee")[-1]["job"]
+        with started(home, *VALIDATOR, module="hydra_validator"):
+            refund = until(sponsor.stdout, "refunded")[-1]["amount_wei"]
+            assert trainer.wait(60) == 0
+            shown = json.loads(hydra("job", "show", str(number), "--json").stdout)
+    assert 2010 * HYDRA - refund == plan["cost_wei"]
+    assert shown["state"] == "settled" and shown["pay"][0]["samples_paid"] == 4 * plan["spec"]["global_batch"]
+    assert hydra("unstake", "100 HYDRA", "--wallet", "tom").returncode == 0
+
+
+@pytest.mark.usefixtures("validator")
+def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
+    job = json.loads(hydra(*create, "--no-wait", "--yes", "--json").stdout.splitlines()[-1])["job"]
+    for name in ("me", "vera"):
+        client = client_of(home, name)
+        stake(client, Role.TRAINER, 100 * HYDRA)
+        client.training.bind_peer(name.encode().ljust(32), bytes(64))
+        client.training.join(job)
+    assert "100 HYDRA is allocated to running jobs" in hydra("unstake", "1 HYDRA").stderr
+    assert "you can unstake now" in hydra("job", "leave", str(job), "--yes").stdout
+    assert hydra("unstake", "100 HYDRA").returncode == 0
+
+    assert hydra("job", "cancel", str(job), "--yes", "--wallet", "tom").returncode == 2
+    assert json.loads(hydra("job", "cancel", str(job), "--yes", "--json").stdout)["amount_wei"] > 1999 * HYDRA
+    assert "canceled" in hydra("job", "list").stdout
+    assert hydra("unstake", "100 HYDRA", "--wallet", "vera").returncode == 0
+
+
+@pytest.mark.usefixtures("validator")
+def test_sponsor_learns_why_validators_declined(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
+    done = hydra(*create, "--steps", "1000000", "--rate", "1 wei", "--window", "60", "--yes", timeout=180)
+    assert done.returncode == 2 and "too few validators accepted it" in done.stderr and "window" in done.stderr
+    escrow = client_of(home, "me").escrow
+    assert escrow.ledger(escrow.job_count()).refunded == 2000 * HYDRA
