@@ -7,8 +7,8 @@ import {vm} from "./Vm.sol";
 
 contract HydraTokenTest is World {
     function test_the_supply_is_minted_once() public {
-        vm.assertEq(token.totalSupply(), system.SUPPLY());
-        vm.assertEq(token.cap(), system.SUPPLY());
+        vm.assertEq(token.totalSupply(), system.parameter("supply"));
+        vm.assertEq(token.cap(), system.parameter("supply"));
         vm.assertEq(keccak256(bytes(token.symbol())), keccak256("HYDRA"));
         vm.assertEq(token.decimals(), 18);
         uint256 limit = type(uint96).max;
@@ -17,10 +17,10 @@ contract HydraTokenTest is World {
         new HydraToken(TREASURY, limit + 1);
     }
 
-    function test_what_is_burned_is_gone() public {
+    function test_burning_reduces_the_supply() public {
         vm.prank(SPONSOR);
         token.burn(1 ether);
-        vm.assertEq(token.totalSupply(), system.SUPPLY() - 1 ether);
-        vm.assertEq(balance(SPONSOR), 9_999 ether);
+        vm.assertEq(token.totalSupply(), system.parameter("supply") - 1 ether);
+        vm.assertEq(balance(SPONSOR), FUNDS - 1 ether);
     }
 }

@@ -1,63 +1,75 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {HydraToken} from "../../contracts/HydraToken.sol";
-import {StakeManager} from "../../contracts/StakeManager.sol";
-import {JobEscrow} from "../../contracts/JobEscrow.sol";
-import {RewardsDistributor} from "../../contracts/RewardsDistributor.sol";
-import {SubmissionRegistry} from "../../contracts/SubmissionRegistry.sol";
-import {QualityRounds} from "../../contracts/QualityRounds.sol";
-import {TrainingRegistry} from "../../contracts/TrainingRegistry.sol";
-import {DisputeManager} from "../../contracts/DisputeManager.sol";
-import {ViewArbiter} from "../../contracts/ViewArbiter.sol";
+import {Controlled} from "../../contracts/base/Controlled.sol";
+import {vm} from "./Vm.sol";
 
-/// @notice All contracts, wired as the deployment plan says.
+/// @notice Executes the deployment plan with its public parameters.
 contract System {
-    uint256 public constant SUPPLY = 1_000_000 ether;
-    uint256 public constant BOND = 50 ether;
-    uint40 public constant THAW = 300;
-    uint40 public constant ACTIVATION = 60;
-    uint40 public constant ANSWER = 100;
+    string private constant ARTIFACTS = "node/hydra_node/chain/artifacts/";
 
-    HydraToken public token;
-    StakeManager public stakes;
-    JobEscrow public escrow;
-    RewardsDistributor public rewards;
-    SubmissionRegistry public submissions;
-    QualityRounds public quality;
-    TrainingRegistry public training;
-    DisputeManager public disputes;
-    ViewArbiter public arbiter;
+    mapping(string name => address) public addressOf;
 
-    constructor(address treasury, address guardian) {
-        token = new HydraToken(treasury, SUPPLY);
-        stakes = new StakeManager(token, THAW, address(this), guardian);
-        escrow = new JobEscrow(token, address(this), guardian);
-        rewards = new RewardsDistributor(escrow, address(this), ACTIVATION);
-        submissions = new SubmissionRegistry(token, escrow, address(this), guardian);
-        quality = new QualityRounds(stakes, escrow, submissions, rewards, address(this));
-        training = new TrainingRegistry(stakes, escrow, rewards, address(this), guardian);
-        disputes = new DisputeManager(token, stakes, escrow, rewards, quality, training, BOND, ANSWER);
-        arbiter = new ViewArbiter(token, escrow, training, BOND, ANSWER);
-        _wire();
+    /// @param packaged Whether to deploy the packaged, optimized bytecode instead of Forge's build.
+    function deploy(address treasury, address guardian, bool packaged) external {
+        (addressOf["treasury"], addressOf["guardian"], addressOf["admin"]) = (treasury, guardian, address(this));
+        string memory plan = _read("plan");
+        for (uint256 i = 0; vm.keyExistsJson(plan, _key(".deployments", i, "")); ++i) {
+            string memory name = vm.parseJsonString(plan, _key(".deployments", i, ".contract"));
+            bytes memory code = bytes.concat(_code(name, packaged), _arguments(plan, _key(".deployments", i, ".args")));
+            address deployed;
+            assembly {
+                deployed := create(0, add(code, 32), mload(code))
+            }
+            require(deployed != address(0), name);
+            addressOf[name] = deployed;
+        }
+        for (uint256 i = 0; vm.keyExistsJson(plan, _key(".grants", i, "")); ++i) {
+            bytes32 role = keccak256(bytes(vm.parseJsonString(plan, _key(".grants", i, ".role"))));
+            address to = _address(plan, _key(".grants", i, ".to"));
+            Controlled(_address(plan, _key(".grants", i, ".contract"))).grantRole(role, to);
+        }
+        for (uint256 i = 0; vm.keyExistsJson(plan, _key(".renounce", i, "")); ++i) {
+            Controlled(_address(plan, _key(".renounce", i, ""))).renounceRole(0, address(this));
+        }
     }
 
-    function _wire() private {
-        address[3] memory judging = [address(quality), address(training), address(disputes)];
-        for (uint256 i = 0; i < judging.length; ++i) {
-            stakes.grantRole(stakes.SLASHER_ROLE(), judging[i]);
-            stakes.grantRole(stakes.LOCKER_ROLE(), judging[i]);
+    function parameter(string memory name) public view returns (uint256) {
+        if (addressOf[name] != address(0)) return uint160(addressOf[name]);
+        return vm.parseJsonUint(_read("plan"), string.concat(".parameters.", name, ".public"));
+    }
+
+    /// @dev scripts/planted_bugs.py passes a mutant in the environment, so that no test has to be recompiled.
+    function _code(string memory name, bool packaged) private view returns (bytes memory code) {
+        if (packaged) return vm.parseJsonBytes(_read(name), ".bytecode");
+        code = vm.envOr(string.concat("PLANTED_", name), code);
+        if (code.length == 0) code = vm.getCode(string.concat(name, ".sol:", name));
+    }
+
+    /// @dev All constructor arguments have static types, so their encoding is a sequence of words.
+    function _arguments(string memory plan, string memory list) private view returns (bytes memory encoded) {
+        for (uint256 i = 0; vm.keyExistsJson(plan, _key(list, i, "")); ++i) {
+            string[] memory names = new string[](1);
+            if (vm.keyExistsJson(plan, _key(list, i, ".struct"))) {
+                names = vm.parseJsonStringArray(plan, _key(list, i, ".struct"));
+            } else {
+                names[0] = vm.parseJsonString(plan, _key(list, i, ".*"));
+            }
+            for (uint256 j = 0; j < names.length; ++j) {
+                encoded = abi.encodePacked(encoded, parameter(names[j]));
+            }
         }
-        escrow.grantRole(escrow.CONTROLLER_ROLE(), address(submissions));
-        escrow.grantRole(escrow.CONTROLLER_ROLE(), address(quality));
-        escrow.grantRole(escrow.CONTROLLER_ROLE(), address(training));
-        escrow.grantRole(escrow.PAYER_ROLE(), address(submissions));
-        escrow.grantRole(escrow.PAYER_ROLE(), address(quality));
-        escrow.grantRole(escrow.PAYER_ROLE(), address(rewards));
-        rewards.grantRole(rewards.PUBLISHER_ROLE(), address(quality));
-        rewards.grantRole(rewards.PUBLISHER_ROLE(), address(training));
-        rewards.grantRole(rewards.DISPUTES_ROLE(), address(disputes));
-        quality.grantRole(quality.DISPUTES_ROLE(), address(disputes));
-        training.grantRole(training.DISPUTES_ROLE(), address(disputes));
+    }
+
+    function _address(string memory plan, string memory key) private view returns (address) {
+        return addressOf[vm.parseJsonString(plan, key)];
+    }
+
+    function _read(string memory name) private view returns (string memory) {
+        return vm.readFile(string.concat(ARTIFACTS, name, ".json"));
+    }
+
+    function _key(string memory list, uint256 index, string memory field) private pure returns (string memory) {
+        return string.concat(list, "[", vm.toString(index), "]", field);
     }
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-/// @notice The few of Forge's cheat codes that these tests use.
+/// @notice The Forge cheat codes that these tests use.
 interface Vm {
     struct Log {
         bytes32[] topics;
@@ -18,6 +18,19 @@ interface Vm {
     function addr(uint256 key) external pure returns (address);
     function etch(address target, bytes calldata code) external;
     function expectRevert(bytes calldata data) external;
+    function expectPartialRevert(bytes4 selector) external;
+    function setBlockhash(uint256 number, bytes32 hash) external;
+    function snapshotState() external returns (uint256);
+    function revertToState(uint256 snapshot) external returns (bool);
+    function getCode(string calldata artifact) external view returns (bytes memory);
+    function envOr(string calldata name, bytes calldata otherwise) external view returns (bytes memory);
+    function readFile(string calldata path) external view returns (string memory);
+    function keyExistsJson(string calldata json, string calldata key) external view returns (bool);
+    function parseJsonUint(string calldata json, string calldata key) external pure returns (uint256);
+    function parseJsonBytes(string calldata json, string calldata key) external pure returns (bytes memory);
+    function parseJsonString(string calldata json, string calldata key) external pure returns (string memory);
+    function parseJsonStringArray(string calldata json, string calldata key) external pure returns (string[] memory);
+    function toString(uint256 value) external pure returns (string memory);
     function expectEmit(address emitter) external;
     function recordLogs() external;
     function getRecordedLogs() external returns (Log[] memory);
@@ -26,6 +39,8 @@ interface Vm {
     function assertEq(address left, address right) external pure;
     function assertEq(bytes32 left, bytes32 right) external pure;
     function assertEq(address[] calldata left, address[] calldata right) external pure;
+    function assertLe(uint256 left, uint256 right, string calldata what) external pure;
+    function assertApproxEqAbs(uint256 left, uint256 right, uint256 delta) external pure;
     function assertTrue(bool condition) external pure;
     function assertFalse(bool condition) external pure;
 }

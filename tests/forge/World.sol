@@ -1,280 +1,403 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {Kind, State, IJobEscrow} from "../../contracts/interfaces/IJobEscrow.sol";
-import {Permit} from "../../contracts/interfaces/Permit.sol";
-import {Role} from "../../contracts/interfaces/IStakeManager.sol";
-import {CampaignTerms} from "../../contracts/interfaces/ISubmissionRegistry.sol";
-import {TrainingTerms} from "../../contracts/interfaces/ITrainingRegistry.sol";
+// Tests import this file as a whole, which gives them these names too.
+import {Bounds} from "../../contracts/base/Bounds.sol";
+import {BlockhashBeacon} from "../../contracts/BlockhashBeacon.sol";
+import {Committee, Committees, Seat} from "../../contracts/Committees.sol";
 import {HydraToken} from "../../contracts/HydraToken.sol";
-import {StakeManager} from "../../contracts/StakeManager.sol";
-import {JobEscrow} from "../../contracts/JobEscrow.sol";
-import {RewardsDistributor} from "../../contracts/RewardsDistributor.sol";
-import {SubmissionRegistry} from "../../contracts/SubmissionRegistry.sol";
-import {QualityRounds} from "../../contracts/QualityRounds.sol";
-import {TrainingRegistry} from "../../contracts/TrainingRegistry.sol";
-import {DisputeManager} from "../../contracts/DisputeManager.sol";
+import {Job, JobEscrow, JobTerms, Kind, Ledger, State} from "../../contracts/JobEscrow.sol";
+import {Review, Round, Settlements, Stage} from "../../contracts/Settlements.sol";
+import {Role, StakeManager} from "../../contracts/StakeManager.sol";
+import {CampaignTerms, SubmissionRegistry, SubmissionState} from "../../contracts/SubmissionRegistry.sol";
+import {TrainingRegistry, TrainingTerms} from "../../contracts/TrainingRegistry.sol";
 import {ViewArbiter} from "../../contracts/ViewArbiter.sol";
+import {Ballot, Result, Vote, Voter, Voting} from "../../contracts/Voting.sol";
 import {System} from "./System.sol";
 import {Vm, vm} from "./Vm.sol";
 
-/// @notice The contracts as they are deployed, the people of the story, and the moves that they make. Everybody has 10,000
-/// HYDRA and has allowed every contract that pulls.
+/// @notice A public deployment, funded accounts, and the steps of the protocol.
 abstract contract World {
     string internal constant CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy";
-    bytes32 internal constant SPEC = "spec";
-    bytes32 internal constant ITEMS = "items";
-    bytes32 internal constant LICENCE = "licence";
-    bytes32 internal constant CONSENT = "consent";
     bytes32 internal constant SALT = "salt";
-    bytes32 internal constant EVIDENCE = "evidence";
     uint256 internal constant START = 1_700_000_000;
-    uint256 internal constant REWARD = 1_000 ether;
-    uint256 internal constant FEE = 5 ether;
-    uint256 internal constant PENALTY = 40 ether;
-    uint256 internal constant COMMITMENT_BOND = 2 ether;
+    uint256 internal constant KEYS = 0xBEEF00;
+    uint96 internal constant FUNDS = 500_000 ether;
+    uint96 internal constant STAKE = 30_000 ether;
+    uint96 internal constant REWARD = 12_000 ether;
+    uint96 internal constant OPENING_FEE = 60 ether;
+    uint96 internal constant FEE = 720 ether;
+    uint96 internal constant PAY = REWARD - FEE;
+    uint96 internal constant TRAINER_STAKE = 100 ether;
+    uint96 internal constant SUBMISSION_BOND = 2 ether;
+    uint32 internal constant WINDOW = 1 hours;
+    uint32 internal constant DURATION = 10 days;
 
     address internal constant TREASURY = address(0x7EA);
     address internal constant GUARDIAN = address(0xDEAD);
     address internal constant SPONSOR = address(0x5B0);
     address internal constant STRANGER = address(0x57A);
-    uint256 internal constant KEYS = 0xBEEF00;
+    address internal constant WORKER = address(0x30B);
 
     System internal system;
     HydraToken internal token;
     StakeManager internal stakes;
     JobEscrow internal escrow;
-    RewardsDistributor internal rewards;
+    Committees internal committees;
+    Voting internal voting;
+    Settlements internal settlements;
     SubmissionRegistry internal submissions;
-    QualityRounds internal quality;
     TrainingRegistry internal training;
-    DisputeManager internal disputes;
     ViewArbiter internal arbiter;
 
+    /// @dev The number of validators, and the terms of the next job.
+    uint256 internal validators;
+    JobTerms internal offer = JobTerms("spec", CID, REWARD, FEE, DURATION, WINDOW);
+    CampaignTerms internal campaignTerms = CampaignTerms(WINDOW, 1000, 64, SUBMISSION_BOND);
+    TrainingTerms internal trainingTerms = TrainingTerms(0.01 ether, TRAINER_STAKE, 100, 20, 60, 1);
+
+    /// @notice Six equal validators, so that every draw gives each three tickets and any four are a quorum.
     function setUp() public virtual {
-        vm.warp(START);
-        vm.roll(1_000);
-        system = new System(TREASURY, GUARDIAN);
-        (token, stakes, escrow) = (system.token(), system.stakes(), system.escrow());
-        (rewards, submissions, quality) = (system.rewards(), system.submissions(), system.quality());
-        (training, disputes, arbiter) = (system.training(), system.disputes(), system.arbiter());
-        supply(SPONSOR);
-        supply(STRANGER);
+        deploy(false);
+        addValidators(6, STAKE);
+        mature();
         for (uint256 i = 0; i < 12; ++i) {
             supply(person(i));
         }
     }
 
-    // --- people ------------------------------------------------------------------------------------------------------
-
-    /// @notice People with known keys: 0 to 3 contribute, 4 to 7 validate, 8 to 11 train.
-    function person(uint256 i) internal pure returns (address) {
-        return vm.addr(KEYS + i);
+    function deploy(bool packaged) internal {
+        vm.warp(START);
+        vm.roll(1000);
+        system = new System();
+        system.deploy(TREASURY, GUARDIAN, packaged);
+        token = HydraToken(system.addressOf("HydraToken"));
+        stakes = StakeManager(system.addressOf("StakeManager"));
+        escrow = JobEscrow(system.addressOf("JobEscrow"));
+        committees = Committees(system.addressOf("Committees"));
+        voting = Voting(system.addressOf("Voting"));
+        settlements = Settlements(system.addressOf("Settlements"));
+        submissions = SubmissionRegistry(system.addressOf("SubmissionRegistry"));
+        training = TrainingRegistry(system.addressOf("TrainingRegistry"));
+        arbiter = ViewArbiter(system.addressOf("ViewArbiter"));
+        supply(SPONSOR);
+        supply(STRANGER);
+        supply(WORKER);
     }
 
-    function validator(uint256 i) internal pure returns (address) {
-        return person(4 + i);
+    // Accounts
+
+    /// @notice An account with a known key.
+    function person(uint256 i) internal pure returns (address) {
+        return vm.addr(KEYS + i);
     }
 
     function trainer(uint256 i) internal pure returns (address) {
         return person(8 + i);
     }
 
+    function validator(uint256 i) internal pure returns (address) {
+        return address(uint160(0xA0000 + i));
+    }
+
     function supply(address who) internal {
-        vm.prank(TREASURY);
-        token.transfer(who, 10_000 ether);
-        vm.startPrank(who);
-        token.approve(address(stakes), type(uint256).max);
-        token.approve(address(escrow), type(uint256).max);
-        token.approve(address(submissions), type(uint256).max);
-        token.approve(address(disputes), type(uint256).max);
-        token.approve(address(arbiter), type(uint256).max);
-        vm.stopPrank();
-    }
-
-    function stake(Role role, address who, uint256 amount) internal {
-        vm.prank(who);
-        stakes.stake(role, amount);
-    }
-
-    /// @notice `number` validators stake 100 HYDRA each.
-    function stakeValidators(uint256 number) internal {
-        for (uint256 i = 0; i < number; ++i) {
-            stake(Role.Validator, validator(i), 100 ether);
+        by(TREASURY);
+        token.transfer(who, FUNDS);
+        address[5] memory spenders =
+            [address(stakes), address(escrow), address(submissions), address(settlements), address(arbiter)];
+        for (uint256 i = 0; i < spenders.length; ++i) {
+            by(who);
+            token.approve(spenders[i], type(uint256).max);
         }
     }
 
-    /// @notice Let the test itself act as one of the system's contracts.
-    function grant(address target, bytes32 role) internal {
-        vm.prank(address(system));
-        StakeManager(target).grantRole(role, address(this));
+    function stake(Role role, address who, uint96 amount) internal {
+        by(who);
+        stakes.stake(role, amount);
+    }
+
+    function unstake(Role role, address who, uint96 amount) internal {
+        by(who);
+        stakes.requestWithdraw(role, amount);
+    }
+
+    function addValidators(uint256 count, uint96 amount) internal {
+        for (uint256 i = 0; i < count; ++i) {
+            supply(validator(validators));
+            stake(Role.Validator, validator(validators++), amount);
+        }
+    }
+
+    function mature() internal {
+        skip(stakes.maturitySeconds() + 1);
     }
 
     function balance(address who) internal view returns (uint256) {
         return token.balanceOf(who);
     }
 
-    /// @notice An allowance by signature from one of the people.
-    function permit(uint256 who, address spender, uint256 value) internal view returns (Permit memory) {
-        bytes32 content = keccak256(
-            abi.encode(
-                keccak256("Permit(address owner,address spender,uint256 value,uint256 nonce,uint256 deadline)"),
-                person(who),
-                spender,
-                value,
-                token.nonces(person(who)),
-                block.timestamp
-            )
-        );
-        bytes32 digest = keccak256(abi.encodePacked("\x19\x01", token.DOMAIN_SEPARATOR(), content));
-        (uint8 v, bytes32 r, bytes32 s) = vm.sign(KEYS + who, digest);
-        return Permit(value, block.timestamp, v, r, s);
+    /// @notice Active and thawing stake in both roles.
+    function staked(address who) internal view returns (uint256 total) {
+        for (uint8 role = 0; role < 2; ++role) {
+            StakeManager.Account memory account = stakes.accountOf(Role(role), who);
+            total += account.active + account.thawing;
+        }
     }
 
-    /// @notice A signature in one of the system's EIP-712 domains.
+    function allocated(Role role, address who) internal view returns (uint256) {
+        return stakes.accountOf(role, who).allocated;
+    }
+
+    function wealth(address who) internal view returns (uint256) {
+        return balance(who) + staked(who);
+    }
+
+    /// @notice The EIP-712 signature of `person(who)`.
     function signature(uint256 who, string memory name, address target, bytes32 content)
         internal
         view
         returns (bytes memory)
     {
-        bytes32 domain = keccak256(
-            abi.encode(
-                keccak256("EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"),
-                keccak256(bytes(name)),
-                keccak256("1"),
-                block.chainid,
-                target
-            )
-        );
+        bytes32 domain = keccak256("EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)");
+        domain = keccak256(abi.encode(domain, keccak256(bytes(name)), keccak256("1"), block.chainid, target));
         (uint8 v, bytes32 r, bytes32 s) = vm.sign(KEYS + who, keccak256(abi.encodePacked("\x19\x01", domain, content)));
         return abi.encodePacked(r, s, v);
     }
 
-    // --- campaigns ---------------------------------------------------------------------------------------------------
+    // Jobs
 
-    function terms() internal pure returns (CampaignTerms memory) {
-        return CampaignTerms(100, 110, 120, 130, COMMITMENT_BOND, 1_000, FEE, PENALTY, 1 ether, 3 ether);
+    function open(Kind kind, address sponsor) internal returns (uint256) {
+        by(sponsor);
+        if (kind == Kind.Campaign) return submissions.openCampaign(offer, campaignTerms);
+        return training.openTraining(offer, trainingTerms);
     }
 
-    function openJob(Kind kind) internal returns (uint256) {
-        vm.prank(SPONSOR);
-        return escrow.open(kind, SPEC, CID, REWARD, uint40(block.timestamp + 10_000));
+    /// @notice Open a training job whose committee has formed.
+    function openTraining() internal returns (uint256) {
+        return form(open(Kind.Training, SPONSOR));
     }
 
-    function openCampaign(CampaignTerms memory agreed) internal returns (uint256 jobId) {
-        jobId = openJob(Kind.Campaign);
-        vm.prank(SPONSOR);
-        submissions.openCampaign(jobId, agreed);
+    function openCampaign() internal returns (uint256) {
+        return form(open(Kind.Campaign, SPONSOR));
     }
 
-    function commitmentBy(uint256 jobId, address who) internal view returns (bytes32) {
-        return submissions.commitmentOf(jobId, who, ITEMS, 10, CID, LICENCE, CONSENT, SALT);
+    /// @notice Produce the block that answers a seed request of the current block.
+    function mine(bytes32 seed) internal {
+        vm.roll(block.number + 2);
+        vm.setBlockhash(block.number - 1, seed);
     }
 
-    function commit(uint256 jobId, uint256 who) internal returns (uint256) {
-        bytes32 commitment = commitmentBy(jobId, person(who));
-        vm.prank(person(who));
-        return submissions.commit(jobId, commitment);
+    function draw(uint256 id, bytes32 seed) internal {
+        advance(id);
+        mine(seed);
+        advance(id);
     }
 
-    function reveal(uint256 id) internal {
-        submissions.reveal(id, ITEMS, 10, CID, LICENCE, CONSENT, SALT);
-    }
-
-    /// @notice A campaign with one revealed submission, ready to be scored.
-    function submitted(CampaignTerms memory agreed) internal returns (uint256 jobId) {
-        jobId = openCampaign(agreed);
-        uint256 id = commit(jobId, 0);
-        vm.warp(submissions.campaign(jobId).commitEnd);
-        reveal(id);
-        vm.warp(submissions.campaign(jobId).revealEnd);
-    }
-
-    // --- scoring -----------------------------------------------------------------------------------------------------
-
-    /// @notice Fix the draw and draw.
-    function openRound(uint256 jobId) internal returns (uint256) {
-        quality.openRound(jobId);
-        vm.roll(block.number + 3);
-        return quality.openRound(jobId);
-    }
-
-    function voteFor(uint256 roundId, address who, bytes32 root, uint256 total) internal {
-        bytes32 commitment = quality.commitmentOf(roundId, who, root, total, CID, SALT);
-        vm.prank(who);
-        quality.commit(roundId, commitment);
-    }
-
-    function show(uint256 roundId, address who, bytes32 root, uint256 total) internal {
-        vm.prank(who);
-        quality.reveal(roundId, root, total, CID, SALT);
-    }
-
-    /// @notice A tree of one leaf, which proves itself.
-    function leaf(uint256 jobId, address account, uint256 amount) internal pure returns (bytes32) {
-        return keccak256(bytes.concat(keccak256(abi.encode(jobId, account, amount, EVIDENCE))));
-    }
-
-    /// @notice All of the committee agree that the first contributor gets `total`; not tallied yet.
-    function agree(uint256 jobId, uint256 roundId, uint256 total) internal {
-        address[] memory members = quality.committee(roundId);
-        bytes32 root = leaf(jobId, person(0), total);
-        for (uint256 i = 0; i < members.length; ++i) {
-            voteFor(roundId, members[i], root, total);
+    /// @notice Let both draws time out, so that all validators are invited.
+    function invite(uint256 id) internal {
+        for (uint256 i = 0; i < 2; ++i) {
+            draw(id, SALT);
+            skip(offer.window);
         }
-        for (uint256 i = 0; i < members.length; ++i) {
-            show(roundId, members[i], root, total);
+        advance(id);
+    }
+
+    /// @notice The drawn validators in the range [from, to) accept.
+    function accept(uint256 id, uint256 from, uint256 to) internal {
+        uint8 number = committees.committee(id).draw;
+        for (uint256 i = from; i < to; ++i) {
+            if (committees.seat(id, validator(i)).weight == 0) continue;
+            by(validator(i));
+            committees.accept(id, number);
         }
     }
 
-    function claim(uint256 jobId, address account, uint256 total) internal returns (uint256) {
-        return rewards.claim(jobId, account, total, EVIDENCE, new bytes32[](0));
+    function form(uint256 id) internal returns (uint256) {
+        draw(id, SALT);
+        accept(id, 0, validators);
+        skip(1);
+        return id;
     }
 
-    // --- training ----------------------------------------------------------------------------------------------------
-
-    function trainingTerms() internal pure returns (TrainingTerms memory) {
-        return TrainingTerms(0.01 ether, 50 ether, 30 ether, 1 ether, 100, 20, 10);
+    function commitmentBy(uint256 id, address who) internal view returns (bytes32) {
+        bytes32 content = keccak256(abi.encode(SALT, 1, keccak256(bytes(CID)), SALT, SALT));
+        return keccak256(abi.encode(block.chainid, submissions, id, who, content, SALT));
     }
 
-    function openTraining() internal returns (uint256 jobId) {
-        jobId = openJob(Kind.Training);
-        vm.prank(SPONSOR);
-        training.openTraining(jobId, trainingTerms());
+    function submit(uint256 id, address who) internal returns (uint256) {
+        by(who);
+        return submissions.commit(id, commitmentBy(id, who), type(uint256).max);
+    }
+
+    function show(uint256 submissionId) internal {
+        submissions.reveal(submissionId, SALT, 1, CID, SALT, SALT, SALT);
     }
 
     function peerKey(address who) internal pure returns (bytes32) {
-        return bytes32(uint256(uint160(who)));
+        return keccak256(abi.encode(who));
     }
 
-    /// @notice The trainer stakes 100 HYDRA, binds a peer and joins.
-    function join(uint256 jobId, address who) internal {
-        stake(Role.Trainer, who, 100 ether);
-        vm.startPrank(who);
+    function join(uint256 id, address who) internal {
+        stake(Role.Trainer, who, training.terms(id).stake);
+        by(who);
         training.bindPeer(peerKey(who), new bytes(64));
-        training.join(jobId);
-        vm.stopPrank();
+        by(who);
+        training.join(id);
     }
 
-    function attest(address who, uint256 jobId, uint256 round, uint256 total, address[] memory cheats, bool last) internal {
-        vm.prank(who);
-        training.attest(jobId, round, leaf(jobId, trainer(0), total), total, cheats, last, CID);
+    /// @notice WORKER joins a training job, and work begins as if a view had been anchored.
+    function work(uint256 id) internal returns (uint256) {
+        join(id, WORKER);
+        by(address(arbiter));
+        escrow.recordWork(id);
+        return id;
     }
 
-    // --- what happened -------------------------------------------------------------------------------------------------
-
-    /// @notice How often a contract emitted an event since `vm.recordLogs`.
-    function emitted(address emitter, bytes32 topic) internal returns (uint256 times) {
-        return count(vm.getRecordedLogs(), emitter, topic);
+    function cancel(uint256 id, address who) internal {
+        by(who);
+        settlements.cancel(id);
     }
 
-    function count(Vm.Log[] memory logs, address emitter, bytes32 topic) internal pure returns (uint256 times) {
-        for (uint256 i = 0; i < logs.length; ++i) {
-            if (logs[i].emitter == emitter && logs[i].topics[0] == topic) ++times;
+    function claim(uint256 id, address who, uint256 total) internal returns (uint256) {
+        return escrow.claim(id, who, total, SALT, new bytes32[](0));
+    }
+
+    function jobOf(uint256 id) internal view returns (Job memory) {
+        return escrow.job(id);
+    }
+
+    // Rounds
+
+    function roundOf(uint256 id) internal view returns (Round memory) {
+        return settlements.round(id);
+    }
+
+    function voteOf(uint256 id) internal view returns (Vote memory) {
+        return voting.vote(roundOf(id).voteId);
+    }
+
+    function advance(uint256 id) internal {
+        settlements.advance(id);
+    }
+
+    /// @notice Wait for an active job's next transition, and make it.
+    function next(uint256 id) internal {
+        Round memory round = roundOf(id);
+        if (round.stage == Stage.Voting) reach(voteOf(id).revealEnd);
+        else reach(round.stage == Stage.Idle ? jobOf(id).workEnd : round.appealEnd);
+        advance(id);
+    }
+
+    function openRound(uint256 id, address who) internal {
+        Round memory round = roundOf(id);
+        reach(round.openedAt + jobOf(id).appealSeconds);
+        by(who);
+        settlements.openRound(id, round.number + 1);
+    }
+
+    function appeal(uint256 id, address who) internal {
+        uint32 number = roundOf(id).number;
+        by(who);
+        settlements.appeal(id, number);
+    }
+
+    function leaf(uint256 id, address who, uint256 total) internal pure returns (bytes32) {
+        return keccak256(bytes.concat(keccak256(abi.encode(id, who, total, SALT))));
+    }
+
+    /// @notice A ballot that awards everything to one account.
+    function paying(uint256 id, address who, uint96 total) internal pure returns (Ballot memory ballot) {
+        (ballot.result.root, ballot.result.total, ballot.result.evidenceCid) = (leaf(id, who, total), total, CID);
+    }
+
+    function accusing(Ballot memory ballot, address who) internal pure returns (Ballot memory) {
+        ballot.result.penalties = new uint256[](1);
+        ballot.result.penalties[0] = uint160(who);
+        return ballot;
+    }
+
+    function faulting(Ballot memory ballot) internal pure returns (Ballot memory) {
+        ballot.fault = true;
+        return ballot;
+    }
+
+    function abstention() internal pure returns (Ballot memory ballot) {}
+
+    /// @notice The voters in the range [from, to) commit as soon as they can.
+    function commit(uint256 id, uint256 from, uint256 to, Ballot memory ballot) internal {
+        uint256 voteId = roundOf(id).voteId;
+        reach(voteOf(id).reportEnd);
+        for (uint256 i = from; i < to; ++i) {
+            if (voting.weightOf(voteId, validator(i)) == 0) continue;
+            bytes32 commitment = voting.commitmentOf(voteId, validator(i), ballot, SALT);
+            by(validator(i));
+            voting.commit(voteId, commitment);
         }
     }
 
-    function none() internal pure returns (address[] memory) {
-        return new address[](0);
+    function reveal(uint256 id, uint256 from, uint256 to, Ballot memory ballot) internal {
+        uint256 voteId = roundOf(id).voteId;
+        reach(voteOf(id).commitEnd);
+        for (uint256 i = from; i < to; ++i) {
+            if (voting.weightOf(voteId, validator(i)) == 0) continue;
+            by(validator(i));
+            voting.reveal(voteId, ballot, SALT);
+        }
     }
+
+    /// @notice The first `count` validators vote, the others are silent, and the vote is tallied.
+    function decide(uint256 id, uint256 count, Ballot memory ballot) internal {
+        commit(id, 0, count, ballot);
+        reveal(id, 0, count, ballot);
+        next(id);
+    }
+
+    /// @notice As above, but the others vote for `other`.
+    function decide(uint256 id, uint256 count, Ballot memory ballot, Ballot memory other) internal {
+        commit(id, count, validators, other);
+        commit(id, 0, count, ballot);
+        reveal(id, count, validators, other);
+        reveal(id, 0, count, ballot);
+        next(id);
+    }
+
+    /// @notice Make a ballot's result final in an interim round of a training job.
+    function settle(uint256 id, Ballot memory ballot) internal {
+        openRound(id, validator(0));
+        decide(id, validators, ballot);
+        if (roundOf(id).stage == Stage.Appealable) next(id);
+    }
+
+    // Cheat codes, wrapped because each external call site adds to the compile time
+
+    function by(address sender) internal {
+        vm.prank(sender);
+    }
+
+    function skip(uint256 duration) internal {
+        vm.warp(block.timestamp + duration);
+    }
+
+    function reach(uint256 time) internal {
+        if (time > block.timestamp) vm.warp(time);
+    }
+
+    function fails(bytes4 selector) internal {
+        vm.expectPartialRevert(selector);
+    }
+
+    function fails(bytes4 selector, address sender) internal {
+        fails(selector);
+        by(sender);
+    }
+
+    function outOfRange() internal {
+        fails(Bounds.OutOfRange.selector);
+    }
+
+    function eq(uint256 left, uint256 right) internal pure {
+        vm.assertEq(left, right);
+    }
+
+    function none() internal pure returns (address[] memory) {}
 }
