@@ -136,14 +136,14 @@ def explain(
 ) -> None:
     """Explain an item's score, once the campaign's scores are final.
 
-    Example: hydra-validator explain 1 3 17 --file my-digits.npz
+    Example: hydra-validator explain 1 4294967299 17 --file my-digits.npz
     """
     from hydra_node.console import session
     from hydra_node.console.jobs import ephemeral_host
     from hydra_node.console.output import Output
     from hydra_node.datasets.readers import ReadOptions
-    from hydra_validator import published
-    from hydra_validator.explanation import measures, verdict
+    from hydra_validator.campaign import published
+    from hydra_validator.campaign.explanation import measures, verdict
 
     client = session.open_chain(rpc, deployment)
 
@@ -175,7 +175,7 @@ def report(
     """
     from hydra_node.console import session
     from hydra_node.console.jobs import ephemeral_host
-    from hydra_validator import published
+    from hydra_validator.campaign import published
     from hydra_validator.scoring.page import page, summary
 
     client = session.open_chain(rpc, deployment)

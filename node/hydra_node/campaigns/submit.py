@@ -288,7 +288,9 @@ class Submitter:
             kind = "resumed"
             await self._require_revealable(submission)
         fields = {"submission": submission, "cid": cid, "items": prepared.item_count}
-        self._report(kind, f"submission {submission} {kind}: {prepared.item_count} items", fields)
+        fee = await asyncio.to_thread(self._client.submissions.submission_fee, self._campaign, submission % 2**32)
+        text = f"submission {submission} {kind}: {prepared.item_count} items, fee {format_hydra(fee)}"
+        self._report(kind, text, {**fields, "fee_wei": fee})
         if not self._history.find("Revealed", submissionId=submission):
             await self._reveal(submission, prepared, cid, salt)
         return submission
@@ -350,8 +352,10 @@ class Submitter:
         except (StorageError, InvalidScoresError) as error:
             text = f"unreadable ({error})"
         end, command = proposed.args["appealEnd"], self._client.command(f"campaign appeal {self._campaign}")
-        text = f"provisional result: {text}; to contest it before {format_timestamp(end)}, keep this running and run: {command}"
-        self._report("proposed", text, {"submission": submission, "appeal_until_at": end})
+        remedy = f"to contest it before {format_timestamp(end)}, keep this running and run: {command}"
+        self._report(
+            "proposed", f"provisional result: {text}; {remedy}", {"submission": submission, "appeal_until_at": end}
+        )
 
     async def _read(self, submission: int, result: Result | None) -> tuple[SubmissionResult, str]:
         """Return a submission's part of a result, and its description."""

@@ -28,6 +28,7 @@ from hydra_node.console.jobs import (
     ESCROW_COLUMNS,
     FETCH_TIMEOUT,
     UNAVAILABLE,
+    cancel_job,
     ephemeral_host,
     list_jobs,
     refund_job,
@@ -89,7 +90,14 @@ def create(
     consent: Annotated[
         str, typer.Option("--consent", help="Consent statement that contributors must accept.")
     ] = "I have the right to share this data, and everyone who appears in it has consented.",
-    max_items: Annotated[int, typer.Option("--max-items", min=12, help="Maximum items per submission.")] = 10_000,
+    max_items: Annotated[
+        int | None,
+        typer.Option("--max-items", min=12, help="Maximum items per submission. Default: from their size, up to 2000."),
+    ] = None,
+    max_submissions: Annotated[
+        int,
+        typer.Option("--max-submissions", min=64, max=4096, help="Capacity. Submission fees rise steeply toward it."),
+    ] = 64,
     max_items_each: Annotated[
         int | None, typer.Option("--max-items-each", min=1, help="Maximum paid items per contributor.")
     ] = None,
@@ -97,23 +105,16 @@ def create(
     weight: Annotated[
         list[str], typer.Option("--weight", help="Reward weight as CLASS=PERCENT, such as cat=50. Repeatable.")
     ] = [],
-    bond: Annotated[str, typer.Option("--bond", help="Deposit per submission, returned on reveal.")] = "2 HYDRA",
+    bond: Annotated[str, typer.Option("--bond", help="Deposit per submission, lost if it is not served.")] = "2 HYDRA",
     commit_seconds: Annotated[int, typer.Option("--commit-seconds", min=1, help="Length of the commit phase.")] = 3600,
     reveal_seconds: Annotated[int, typer.Option("--reveal-seconds", min=1, help="Length of the reveal phase.")] = 3600,
-    score_commit_seconds: Annotated[
-        int, typer.Option("--score-commit-seconds", min=1, help="Length of the validators' commit phase.")
-    ] = 3600,
-    score_reveal_seconds: Annotated[
-        int, typer.Option("--score-reveal-seconds", min=1, help="Length of the validators' reveal phase.")
-    ] = 3600,
-    validator_fee: Annotated[str, typer.Option("--validator-fee", help="Fee per honest validator.")] = "10 HYDRA",
-    validator_penalty: Annotated[
-        str, typer.Option("--validator-penalty", help="Stake slashed from a dishonest or unresponsive validator.")
-    ] = "40 HYDRA",
-    relay_fee: Annotated[
-        str, typer.Option("--relay-fee", help="Maximum fee paid for relaying a contributor's signed commitment.")
-    ] = "0 HYDRA",
-    gas_pool: Annotated[str, typer.Option("--gas-pool", help="Total budget for relay fees.")] = "0 HYDRA",
+    window: Annotated[
+        int | None,
+        typer.Option("--window", min=1, help="Seconds allowed per phase of a vote. Default: from the capacity."),
+    ] = None,
+    validator_fee: Annotated[
+        str, typer.Option("--validator-fee", help="Part of the reward that pays the validators. Default: 5%.")
+    ] = "",
     civil: Annotated[bool, typer.Option("--civil", help="Reject hateful or offensive text.")] = False,
     sealed: Annotated[
         bool, typer.Option("--sealed", help="Encrypt submissions for the selected validators and, once paid, for you.")
@@ -137,29 +138,18 @@ def create(
 
     Example: hydra-node campaign create --reference clean.npz --reward "1000 HYDRA" --title "handwritten digits"
     """
+    from hydra_node.campaigns.capacity import Capacity, default_max_items
     from hydra_node.campaigns.policy import CampaignPolicy
     from hydra_node.campaigns.reading import infer_schema, to_items
     from hydra_node.campaigns.sponsor import Sponsor
-    from hydra_node.campaigns.terms import check_campaign
+    from hydra_node.campaigns.terms import Offer, check_campaign, default_fee, default_window, validator_stake
     from hydra_node.chain.bindings.structs import CampaignTerms
     from hydra_node.console import pixel_scale
     from hydra_node.datasets import items
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.datasets.readers.table import open_table
 
-    wei = positive_amount(reward)
-    terms = CampaignTerms(
-        commit_seconds=commit_seconds,
-        reveal_seconds=reveal_seconds,
-        score_commit_seconds=score_commit_seconds,
-        score_reveal_seconds=score_reveal_seconds,
-        bond=parse_hydra(bond),
-        max_items=max_items,
-        validator_fee=parse_hydra(validator_fee),
-        validator_penalty=parse_hydra(validator_penalty),
-        relay_fee=parse_hydra(relay_fee),
-        gas_pool=parse_hydra(gas_pool),
-    )
+    wei, bond_wei = positive_amount(reward), parse_hydra(bond)
     output = Output(as_json)
     read_options = ReadOptions(label, text, image, drop=tuple(drop), split=split, scale=scale, classes=classes)
     with open_table(reference, read_options, output.note) as table:
@@ -170,7 +160,7 @@ def create(
             reference="",
             licences=tuple(licence),
             consent=consent,
-            max_items=max_items,
+            max_items=max_items or items.MAX_ITEMS,
             max_items_each=max_items_each,
             price_wei=positive_amount(price) if price else None,
             weights=_parse_weights(weight, schema["columns"][-1].get("names", [])),
@@ -183,19 +173,32 @@ def create(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
     )
     client = options.client()
-    # Sponsor repeats these checks; running them here makes the command fail before the prompt.
-    check_campaign(client, terms, wei)
-    require_tokens(client, wei)
+    max_items = max_items or default_max_items(policy.item_schema, len(found), max_submissions, window)
+    capacity = Capacity(policy.item_schema, len(found), max_submissions, max_items)
+    fee = parse_hydra(validator_fee) if validator_fee else default_fee(client, wei)
+    offer = Offer(wei, fee, commit_seconds + reveal_seconds, window or default_window(client, capacity.window))
+    terms = CampaignTerms(reveal_seconds, max_items, max_submissions, bond_wei)
+    capacity.check(offer.window)
+    require_tokens(client, wei + (opening_fee := client.escrow.opening_fee(wei)))
+    # Sponsor repeats this check; running it here makes the command fail before the prompt.
+    check_campaign(client, offer, terms)
+    output.note(f"capacity: {max_submissions} submissions of up to {max_items:,} items")
     pixel_scale.warn(output, items.to_arrays(policy.item_schema, found[: pixel_scale.SAMPLE_ROWS])[0])
-    confirm(f"Escrow {format_hydra(wei)} for '{title}'?", yes=yes, as_json=as_json)
+    fees = f"{format_hydra(fee)} of it for validators, and pay an opening fee of {format_hydra(opening_fee)}"
+    confirm(f"Escrow {format_hydra(wei)} for '{title}', {fees}?", yes=yes, as_json=as_json)
 
     async def main() -> None:
         async with options.host(client) as host:
             sponsor = Sponsor(host, client, output.reporter())
-            reference_cid = str(await sponsor.add(packed))
-            campaign = await sponsor.open_campaign(policy.model_copy(update={"reference": reference_cid}), wei, terms)
+            update = {"reference": str(await sponsor.add(packed)), "max_items": max_items}
+            campaign = await sponsor.open_campaign(policy.model_copy(update=update), offer, terms)
             if wait:
                 await _finish(sponsor, output, campaign, wallet)
+            elif await asyncio.to_thread(validator_stake, client):
+                with output.if_interrupted(_OFFLINE_HINT.format(campaign, wallet), campaign=campaign):
+                    await sponsor.wait_for_committee(campaign)
+                text = f"validators accepted; to build the dataset, run: {client.command(f'campaign wait {campaign}')}"
+                output.event("not_serving", text, campaign=campaign)
             else:
                 output.event("not_serving", _OFFLINE_HINT.format(campaign, wallet), campaign=campaign)
 
@@ -216,7 +219,7 @@ def _parse_weights(options: list[str], classes: list[str]) -> dict[int, int]:
 
 
 _OFFLINE_HINT = (
-    "the reference set is unavailable while this node is offline; to serve it and build the dataset, run: "
+    "validators decline a campaign whose reference set is offline; to serve it and build the dataset, run: "
     "hydra-node campaign wait {} --wallet {}"
 )
 
@@ -225,6 +228,7 @@ async def _finish(sponsor: Sponsor, output: Output, number: int, wallet: str) ->
     text = f"keep this running until the campaign is scored; for deadlines, run: hydra-node campaign show {number}"
     output.event("keep_running", text, campaign=number)
     with output.if_interrupted(f"resume with: hydra-node campaign wait {number} --wallet {wallet}", campaign=number):
+        await sponsor.wait_for_committee(number)
         await sponsor.build_dataset(number)
         await sponsor.refund(number)
 
@@ -286,6 +290,53 @@ def refund(
     refund_job(client, number, Kind.CAMPAIGN, as_json)
 
 
+@app.command()
+def cancel(
+    number: NumberArgument,
+    wallet: WalletOption = "me",
+    rpc: RpcOption = "",
+    deployment: DeploymentOption = None,
+    keystore: KeystoreOption = None,
+    password_file: PasswordFileOption = None,
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Cancel a campaign. Submissions that were already committed are still scored and paid.
+
+    Example: hydra-node campaign cancel 1
+    """
+    from hydra_node.chain.enums import Kind
+
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+    cancel_job(client, number, Kind.CAMPAIGN, yes=yes, as_json=as_json)
+
+
+@app.command()
+def appeal(
+    number: NumberArgument,
+    wallet: WalletOption = "me",
+    rpc: RpcOption = "",
+    deployment: DeploymentOption = None,
+    keystore: KeystoreOption = None,
+    password_file: PasswordFileOption = None,
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Pay all validators to score a campaign again. Keep serving your data meanwhile.
+
+    Example: hydra-node campaign appeal 1
+    """
+    from hydra_node.chain.contracts import actions
+    from hydra_node.chain.enums import Kind
+
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+    require_job(client, number, Kind.CAMPAIGN)
+    require_tokens(client, fee := client.settlements.appeal_fee(number))
+    confirm(f"Appeal for {format_hydra(fee)}, which you lose if the result stands?", yes=yes, as_json=as_json)
+    actions.appeal(client, number, client.settlements.round(number).number)
+    Output(as_json).event("appealed", f"campaign {number}: appealed", campaign=number, fee_wei=fee)
+
+
 @app.command("list")
 def list_campaigns(
     rpc: RpcOption = "",
@@ -343,24 +394,16 @@ def show(
 
     client = session.open_chain(rpc, deployment)
     fields = require_job(client, number, Kind.CAMPAIGN)
-    campaign = client.submissions.campaign(number)
-    terms = campaign.terms
-    known = {
-        "commit_until_at": campaign.commit_end,
-        "reveal_until_at": campaign.reveal_end,
-        "score_commit_seconds": terms.score_commit_seconds,
-        "score_reveal_seconds": terms.score_reveal_seconds,
-        "bond_wei": terms.bond,
-        "validator_fee_wei": terms.validator_fee,
-        "validator_penalty_wei": terms.validator_penalty,
-        "relay_fee_wei": terms.relay_fee,
-        "gas_pool_wei": terms.gas_pool,
-    }
-    # The terms are set by a second transaction after the escrow opens, so they may be missing.
-    fields |= known if campaign.commit_end else dict.fromkeys(known)
+    terms, (commit_end, reveal_end) = client.submissions.terms(number), client.submissions.deadlines(number)
+    count = client.submissions.submission_count(number)
     fields |= {
-        "submissions": len(client.submissions.submissions_of(number)),
-        "revealed": client.submissions.revealed_count(number),
+        "commit_until_at": commit_end,
+        "reveal_until_at": reveal_end,
+        "bond_wei": terms.bond,
+        "submission_fee_wei": client.submissions.submission_fee(number, min(count + 1, terms.max_submissions)),
+        "max_submissions": terms.max_submissions,
+        "submissions": count,
+        "revealed": len(client.history.find("Revealed", jobId=number)),
     }
 
     async def main() -> None:

@@ -73,11 +73,12 @@ def submit(
     """Submit data to a campaign.
 
     Commits to the data, reveals it in the reveal phase, serves it until it is scored, and claims the reward. If
-    interrupted, rerun the same command to resume. The bond is forfeited if the data is not revealed in time.
+    interrupted, rerun the same command to resume. The bond is forfeited if the data is not revealed and served.
 
     Example: hydra-node data submit --campaign 1 --file my-digits.npz --licence CC0-1.0
     """
     from hydra_node.campaigns.submit import Submitter, prepare_table
+    from hydra_node.chain.contracts.actions import max_submission_fee
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.datasets.readers.table import open_table
 
@@ -93,14 +94,16 @@ def submit(
             policy = await submitter.policy()
             prepared = await asyncio.to_thread(prepare_table, policy, table, licence)
             extracted.close()
-            bond = client.submissions.campaign(campaign).terms.bond
-            sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
-            question = (
-                f"Submit {pluralize(prepared.item_count, 'item')}{sealed} under {licence} to '{policy.title}', "
-                f"bond {format_hydra(bond)}? You agree: {policy.consent}"
-            )
             if not await submitter.is_committed(prepared):
-                require_tokens(client, bond)
+                bond, most = client.submissions.terms(campaign).bond, max_submission_fee(client, campaign)
+                fee = client.submissions.submission_fee(campaign, client.submissions.submission_count(campaign) + 1)
+                sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
+                question = (
+                    f"Submit {pluralize(prepared.item_count, 'item')}{sealed} under {licence} to '{policy.title}', "
+                    f"bond {format_hydra(bond)}, fee {format_hydra(fee)} (up to {format_hydra(most)} if others "
+                    f"commit first)? You agree: {policy.consent}"
+                )
+                require_tokens(client, bond + fee)
                 with session.default_signals():
                     confirm(question, yes=yes, as_json=as_json)
             submission = await submitter.submit(prepared)
@@ -136,10 +139,11 @@ def forget(
     """Revoke a submission, delete its keys and stop serving it.
 
     The on-chain revocation asks other key holders to delete their keys too, which Hydra nodes do. It cannot erase
-    copies of public or already decrypted data. Revoking before scoring forfeits the reward; revoking afterward removes
-    your items from the next version of the dataset.
+    copies of public or already decrypted data. Revoking in the commit phase returns the bond, and in the reveal phase
+    forfeits it. After that, the data is still scored and delivered: others delete their keys one notice period after
+    the campaign ends, and the next version of the dataset omits your items.
 
-    Example: hydra-node data forget 3
+    Example: hydra-node data forget 4294967299
     """
     from hydra_node.campaigns.revocation import forget_submission
 
@@ -151,7 +155,7 @@ def forget(
     Output(as_json).event("forgotten", text, submission=submission, keys=count)
 
 
-_OFFLINE_HINT = "your data is unavailable while this node is offline; to serve it until it is scored, rerun with --wait"
+_OFFLINE_HINT = "the bond and reward are lost unless validators can fetch your data; to serve it, rerun with --wait"
 
 
 @app.command()
@@ -186,16 +190,15 @@ def status(
 
 def submission_status(projection: Projection, submission: int, now: int) -> str:
     """Return a submission's one-word status at chain time `now`."""
-    from hydra_node.chain.enums import RoundState, SubmissionState
+    from hydra_node.campaigns.scores import submission_bit
+    from hydra_node.chain.enums import SubmissionState
 
     found = projection.submissions[submission]
-    if found.state is SubmissionState.EXPIRED:
-        return "missed"
     if found.state is SubmissionState.COMMITTED and now >= projection.campaigns[found.job_id].reveal_end:
         return "missed"
-    rounds = [each.state for each in projection.rounds.values() if each.job_id == found.job_id]
-    if found.state is SubmissionState.REVEALED and rounds and rounds[-1] is RoundState.TALLIED:
-        return "scored"
+    if found.state is SubmissionState.REVEALED and (result := projection.rewards.get(found.job_id)):
+        unavailable = sum(word << 256 * index for index, word in enumerate(result.penalties))
+        return "unavailable" if unavailable & submission_bit(submission) else "scored"
     return found.state.name.lower()
 
 

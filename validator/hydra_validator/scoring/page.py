@@ -38,8 +38,6 @@ def summary(report: Report) -> dict[str, Any]:
     return {
         "campaign": report.job,
         "rule": report.rule,
-        "versions": report.versions,
-        "score_id": report.score_id.hex(),
         "items": dict(reasons.most_common()),
         "scores": {
             f"{low}-{low + _STEP - 1}": sum(low <= bucket < low + _STEP for bucket in buckets)

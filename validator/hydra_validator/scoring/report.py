@@ -1,15 +1,16 @@
 """The report behind a scoring root: a dag-cbor document from which anybody can recompute root and total.
 
+Voters must agree on its CID, so it holds nothing that depends on the validator or the vote.
+
 Amounts are decimal strings, since dag-cbor integers end at 64 bits. `buckets` and `reasons` have one byte an item;
 a reason is its place in the document's `reasons`, whose first is "" for an accepted item.
 """
 
 from __future__ import annotations
 
-import hashlib
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from importlib.metadata import version
+from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Any
 
@@ -46,7 +47,6 @@ REASONS = (
     TOO_FEW,
     OVER_LIMIT,
 )
-LIBRARIES = ("datasketch", "numpy", "scikit-learn")  # whose releases may measure differently
 Document = dict[str, Any]
 
 
@@ -73,6 +73,14 @@ class Payload:
 
     items_root: bytes
     cid: str
+
+
+@dataclass(frozen=True, slots=True)
+class Appeal:
+    """The wei paid to each account after a jury has reimbursed `challenger`."""
+
+    challenger: str
+    paid: Mapping[str, int]
 
 
 class Entry(BaseModel):
@@ -111,31 +119,43 @@ class Report(BaseModel):
     version: int = Field(ge=1, le=1)
     kind: str = Field(pattern="^quality$")
     chain: int
-    job: int
+    job: int = Field(ge=0)
     round: int
     budget: str = Field(pattern="^(0|[1-9][0-9]{0,38})$")
     price: str = Field(pattern="^([1-9][0-9]{0,38})?$")
     rule: str = Field(max_length=64)
-    versions: dict[str, str] = Field(max_length=16)
-    score_id: bytes = Field(min_length=32, max_length=32)
+    challenger: str = Field(pattern="^(0x[0-9a-f]{40})?$")
     seed: bytes = Field(min_length=32, max_length=32)
     reference: str = Field(max_length=128)
     reasons: tuple[str, ...]
     submissions: tuple[Entry, ...] = Field(max_length=4096)
     groups: tuple[Group, ...] = Field(max_length=MAX_CLASSES)
-    leaves: tuple[_Leaf, ...] = Field(max_length=4096)
+    leaves: tuple[_Leaf, ...] = Field(max_length=4097)
     total: str = Field(pattern="^(0|[1-9][0-9]{0,38})$")
 
 
-def build(about: Round, payloads: Mapping[int, Payload], score: CampaignScore) -> tuple[Document, RewardTree]:
-    """The report of `score` and the tree of its rewards. `payloads` by submission id, of every submission."""
-    amounts = _amounts(about.budget, about.price, [entry.score for entry in score.submissions])
+def amounts(about: Round, score: CampaignScore) -> list[int]:
+    """Return the wei that each submission earns."""
+    return _amounts(about.budget, about.price, [entry.score for entry in score.submissions])
+
+
+def earnings(about: Round, score: CampaignScore) -> dict[str, int]:
+    """Return the wei that each contributor earns, by lowercase address."""
+    earned: Counter[str] = Counter()
+    for entry, amount in zip(score.submissions, amounts(about, score), strict=True):
+        earned[entry.contributor.lower()] += amount
+    return dict(earned)
+
+
+def build(
+    about: Round, payloads: Mapping[int, Payload], score: CampaignScore, appeal: Appeal | None = None
+) -> tuple[Document, RewardTree]:
+    """Return the report of `score` and its reward tree. `payloads` holds every submission, by ID."""
     entries = [
         _entry(entry, payloads[entry.submission_id], amount)
-        for entry, amount in zip(score.submissions, amounts, strict=True)
+        for entry, amount in zip(score.submissions, amounts(about, score), strict=True)
     ]
-    tree = RewardTree(about.job_id, _rewards(entries))
-    versions = {name: version(name) for name in LIBRARIES}
+    tree = RewardTree(about.job_id, _rewards(entries, appeal))
     document: Document = {
         "version": 1,
         "kind": "quality",
@@ -145,8 +165,7 @@ def build(about: Round, payloads: Mapping[int, Payload], score: CampaignScore) -
         "budget": str(about.budget),
         "price": "" if about.price is None else str(about.price),
         "rule": RULE.name,
-        "versions": versions,
-        "score_id": score_id(RULE.name, versions, about.reference, about.seed),
+        "challenger": appeal.challenger if appeal else "",
         "seed": about.seed,
         "reference": about.reference,
         "reasons": list(REASONS),
@@ -158,11 +177,6 @@ def build(about: Round, payloads: Mapping[int, Payload], score: CampaignScore) -
     return document, tree
 
 
-def score_id(rule: str, versions: Mapping[str, str], reference: str, seed: bytes) -> bytes:
-    """What a score depends on beside the items: validators who differ see here whether they measured alike."""
-    return hashlib.sha256(dag.encode([rule, dict(versions), reference, seed])).digest()
-
-
 def verify(document: object, root: bytes, total: int) -> Report:
     """Recompute amounts, evidence, root and total from the buckets; the report, if all agree.
 
@@ -170,18 +184,19 @@ def verify(document: object, root: bytes, total: int) -> Report:
     scoring can tell.
     """
     report = read(document)
-    if report.score_id != score_id(report.rule, report.versions, report.reference, report.seed):
-        raise InvalidReportError("the report's score id does not follow from its rule, versions, reference and seed")
     for entry in report.submissions:
         _check_entry(entry, len(report.reasons))
     price = int(report.price) if report.price else None
-    amounts = _amounts(int(report.budget), price, [entry.score for entry in report.submissions])
-    for entry, amount in zip(report.submissions, amounts, strict=True):
+    earned = _amounts(int(report.budget), price, [entry.score for entry in report.submissions])
+    for entry, amount in zip(report.submissions, earned, strict=True):
         if int(entry.amount) != amount:
             raise InvalidReportError(
                 f"submission {entry.id} is given {entry.amount} wei", expected=f"{amount} wei by its score"
             )
-    tree = RewardTree(report.job, _rewards(report.submissions))
+    paid = {leaf.account: int(leaf.cumulative) for leaf in report.leaves}
+    tree = RewardTree(
+        report.job, _rewards(report.submissions, Appeal(report.challenger, paid) if report.challenger else None)
+    )
     shown = [(leaf.account, int(leaf.cumulative), leaf.evidence) for leaf in report.leaves]
     if shown != [(r.account, r.cumulative, r.evidence) for r in tree.rewards]:
         raise InvalidReportError("the report's leaves do not follow from its submissions")
@@ -216,7 +231,7 @@ def _entry(entry: SubmissionScore, payload: Payload, amount: int) -> Entry:
         contributor=entry.contributor.lower(),
         items_root=payload.items_root,
         matrix=entry.matrix,
-        cid=payload.cid,
+        cid=payload.cid if payload.cid.isascii() else "",
         fault=entry.fault,
         buckets=bytes(entry.buckets),
         reasons=bytes(REASONS.index(reason) for reason in entry.reasons),
@@ -234,9 +249,13 @@ def _check_entry(entry: Entry, reasons: int) -> None:
             raise InvalidReportError(f"submission {entry.id} has an item with bucket {bucket} and reason {reason}")
 
 
-def _rewards(entries: Iterable[Entry]) -> list[Reward]:
+def _rewards(entries: Iterable[Entry], appeal: Appeal | None) -> list[Reward]:
     by_account = groupby(sorted(entries, key=lambda e: (e.contributor, e.id)), key=lambda e: e.contributor)
-    return [_reward(account, tuple(mine)) for account, mine in by_account]
+    rewards = {account: _reward(account, tuple(mine)) for account, mine in by_account}
+    if appeal is None:
+        return list(rewards.values())
+    rewards.setdefault(appeal.challenger, Reward(appeal.challenger, 0, bytes(32)))
+    return [replace(reward, cumulative=appeal.paid.get(account, 0)) for account, reward in rewards.items()]
 
 
 def _reward(account: str, entries: Sequence[Entry]) -> Reward:

@@ -10,7 +10,7 @@ from hydra_node.campaigns.reading import read_items
 from hydra_node.datasets import items
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_validator.published import Published
+from hydra_validator.campaign.published import Published
 from hydra_validator.scoring.explain import explain, picture
 from hydra_validator.scoring.report import Entry
 from hydra_validator.scoring.rule import RULE

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from hydra_node.campaigns.claims import evidence_of
+from hydra_node.campaigns.claims import final_result
 from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.campaigns.submit import fetch_policy
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
@@ -37,16 +36,10 @@ async def fetch(client: ChainClient, host: Host, job: int) -> Published:
     """
     history = client.history
     policy = await fetch_policy(client, host, history, job)
-    tallied = history.find("Tallied", jobId=job)
-    if not tallied:
-        raise NotFinalError(f"campaign {job} has no result yet", remedy="wait until its scoring round has ended")
-    root, total, active_at = await asyncio.to_thread(client.rewards.current, job)
-    if await asyncio.to_thread(chain_time, client.rpc) < active_at:
-        raise NotFinalError(
-            f"the scores of campaign {job} can be disputed until {format_timestamp(active_at)}", remedy="retry then"
-        )
-    document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(evidence_of(history, tallied[-1])))
-    return Published(job, policy, verify(document, root, total))
+    if (result := final_result(history, job)) is None:
+        raise NotFinalError(f"campaign {job} has no final result", remedy=f"see: hydra-node campaign show {job}")
+    document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(result.evidence_cid))
+    return Published(job, policy, verify(document, result.root, result.total))
 
 
 async def fetch_reference(host: Host, policy: CampaignPolicy) -> tuple[items.Item, ...]:

@@ -1,0 +1,86 @@
+"""The resources that a full campaign needs. Sponsors derive their defaults from the model that validators enforce."""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left
+from dataclasses import dataclass
+
+from hydra_node.campaigns.policy import MIN_ITEMS, ItemSchema
+from hydra_node.campaigns.terms import InvalidTermsError
+from hydra_node.datasets import items
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES
+
+FETCHES_PER_SECOND = 10
+LINK_BYTES_PER_SECOND = 2_500_000
+DEFAULT_MAX_ITEMS = 2000
+DEFAULT_MEMORY_BYTES = 4 * 2**30
+_TIME_MARGIN = 2
+_SMALLER = "lower --max-items, --max-submissions or the size of an item"
+
+
+def payload_limit(schema: ItemSchema, count: int) -> int:
+    """Return the most bytes that `count` packed or sealed items may take."""
+    return min(count * (items.item_bytes(schema) + 64) + 1024, items.MAX_PAYLOAD_BYTES)
+
+
+@dataclass(frozen=True, slots=True)
+class Capacity:
+    """A campaign in which every submission is as large as its terms admit."""
+
+    schema: ItemSchema
+    reference_items: int
+    max_submissions: int
+    max_items: int
+
+    @property
+    def rows(self) -> int:
+        return self.reference_items + self.max_submissions * self.max_items
+
+    @property
+    def disk_bytes(self) -> int:
+        return self.max_submissions * payload_limit(self.schema, self.max_items)
+
+    @property
+    def memory_bytes(self) -> int:
+        """The items, their float32 and int8 copies, and blocks of pairwise distances."""
+        return self.rows * (items.item_bytes(self.schema) + 9 * math.prod(self.schema.shape) + 20_000)
+
+    @property
+    def compute_seconds(self) -> float:
+        """Scoring time on one core. The search for copies compares all pairs of items."""
+        size = math.prod(self.schema.shape)
+        if self.schema.modality == "text":
+            return self.rows * (5e-4 + 5e-6 * size + 1e-7 * self.rows)
+        crops = self.schema.modality == "image" and min(self.schema.shape[:2]) >= 32
+        return self.rows * (2e-4 + 1e-6 * size + 1e-2 * crops + (3e-8 + 1e-10 * size + 3e-7 * crops) * self.rows)
+
+    @property
+    def window(self) -> int:
+        """Seconds per phase. In the commit phase, a validator may have to both fetch and score everything."""
+        fetching = self.max_submissions / FETCHES_PER_SECOND + self.disk_bytes / LINK_BYTES_PER_SECOND
+        return math.ceil(fetching + _TIME_MARGIN * self.compute_seconds)
+
+    def check(self, window: int) -> None:
+        """Raise InvalidTermsError if a full campaign would overrun its window or the size of a report."""
+        size = f"{self.max_submissions} submissions of {self.max_items} items"
+        # The scoring report and the dataset's manifest are one block each.
+        per_submission = max(440 + 2 * self.max_items, 300 + 5 * self.max_items)
+        if self.max_submissions * per_submission + 24 * self.schema.classes + 2**16 > MAX_BLOCK_BYTES:
+            raise InvalidTermsError(f"the scores of {size} do not fit in a report", remedy=_SMALLER)
+        if window < self.window:
+            raise InvalidTermsError(
+                f"a window of {window} s is too short to score {size}",
+                expected=f"at least {self.window} s",
+                remedy=f"raise --window, or {_SMALLER}",
+            )
+
+
+def default_max_items(schema: ItemSchema, reference_items: int, max_submissions: int, window: int | None) -> int:
+    """Return the most items per submission that fit `window`, if given, and DEFAULT_MEMORY_BYTES."""
+
+    def exceeds(count: int) -> bool:
+        capacity = Capacity(schema, reference_items, max_submissions, count)
+        return capacity.memory_bytes > DEFAULT_MEMORY_BYTES or capacity.window > (window or math.inf)
+
+    return MIN_ITEMS + bisect_left(range(MIN_ITEMS + 1, DEFAULT_MAX_ITEMS + 1), True, key=exceeds)

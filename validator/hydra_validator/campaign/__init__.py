@@ -1,0 +1,1 @@
+"""Judging data campaigns: fetching submissions, computing results and explaining scores."""

@@ -1,0 +1,335 @@
+"""The result of a campaign, as a function of the submissions that a vote's availability reports include."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import shutil
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+
+import psutil
+
+from hydra_node.campaigns.access import Access, eligible_members, get_access
+from hydra_node.campaigns.capacity import Capacity, payload_limit
+from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
+from hydra_node.campaigns.scores import submission_bit
+from hydra_node.campaigns.terms import InvalidTermsError
+from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
+from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.events.logs import Event
+from hydra_node.datasets import items
+from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.storage.blockstore import tags
+from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
+from hydra_node.storage.ipld import dag
+from hydra_node.storage.ipld.cid import Cid
+from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_file
+from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services, UnsuitableJobError, reimburse
+from hydra_validator.committee.votes import proposal_of
+from hydra_validator.scoring import report
+from hydra_validator.scoring.pieces import using
+from hydra_validator.scoring.score import (
+    MAX_REFERENCE,
+    CampaignScore,
+    InvalidReferenceError,
+    Submission,
+    score_campaign,
+    seed_of,
+)
+
+MIN_STALL_SECONDS, MAX_STALL_SECONDS = 15.0, 300.0
+MEMORY_SHARE = 0.6
+DOUBT_PERCENT = 1
+"""The share of the rewards that may move without fault, since library releases may score borderline items differently."""
+_TRIAL_ITEMS = 32
+_UNUSABLE = (
+    InvalidCidError,
+    InvalidPolicyError,
+    InvalidReferenceError,
+    MalformedNodeError,
+    MalformedSubmissionError,
+    TooLargeError,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Campaign:
+    policy: CampaignPolicy
+    reference: tuple[items.Item, ...]
+    payloads: Payloads
+
+
+class CampaignJudge(Judge):
+    """Scores one campaign. Its availability reports are little-endian bitmaps, indexed by `submission_bit`."""
+
+    def __init__(self, services: Services, job_id: int) -> None:
+        super().__init__(services, job_id)
+        self._host, self._watch = services.host, services.watch
+        self._client = services.watch.client
+        self._history = self._client.history
+        self._find = partial(self._history.find, jobId=job_id)
+        self._loaded: _Campaign | None = None
+        self._loading = asyncio.Lock()
+        self._scores: dict[tuple[bytes, frozenset[Reveal]], CampaignScore] = {}
+
+    async def run(self) -> None:
+        await self._watch.until(lambda: self._find("JobEnded", final=True) or None, "the end of the campaign")
+        if self._loaded:
+            self._loaded.payloads.close()
+        await asyncio.to_thread(tags.discard, self._host.store, lambda name: name == fault_tag(self.job_id))
+
+    async def assess(self) -> float:
+        try:
+            campaign, terms = await self._load(), self._terms
+            schema, max_items = campaign.policy.item_schema, min(campaign.policy.max_items, terms.max_items)
+            capacity = Capacity(schema, len(campaign.reference), terms.max_submissions, max_items)
+            capacity.check(self._job.window)
+            await asyncio.to_thread(self._check_machine, capacity)
+            if not self._job.started_at:
+                await self._require_keys()
+                await asyncio.to_thread(
+                    self._score, campaign, [Submission(0, "", campaign.reference[:_TRIAL_ITEMS])], 0
+                )
+        except ContentNotFoundError as error:
+            remedy = "keep the sponsor's node online until the committee has formed"
+            raise UnsuitableJobError("the policy or reference set is unavailable", remedy=remedy) from error
+        except (*_UNUSABLE, InvalidTermsError) as error:
+            raise UnsuitableJobError(str(error)) from error
+        return capacity.compute_seconds
+
+    async def prefetch(self) -> None:
+        payloads = (await self._load()).payloads
+        while True:
+            await self._watch.until(lambda: set(self._reveals()) - payloads.held or None, "a reveal")
+            await payloads.fetch(self._reveals())
+
+    async def holdings(self, opened: Event, deadline: int) -> bytes:
+        await self._require_keys()
+        payloads, reveals = (await self._load()).payloads, self._reveals()
+        await self._fetch_until(reveals, deadline)
+        if not payloads.attempted.issuperset(reveals):
+            raise UnsuitableJobError("there was no time to request every submission")
+        bitmap = sum(submission_bit(reveal.id) for reveal in payloads.held.intersection(reveals))
+        return bitmap.to_bytes(self._report_bytes, "little")
+
+    async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+        await self._require_keys()
+        result = await self._result(inputs, contested)
+        score = await self._evaluate(inputs.opened, self._included(inputs))
+        self._report_score(inputs.opened, score, result)
+        measures = [[list(entry.measures.strangeness), list(entry.measures.doubt)] for entry in score.submissions]
+        digest = hashlib.sha256(f"{inputs.vote_id}:{measures}".encode()).digest()
+        fault = contested is not None and await self._is_at_fault(contested)
+        return Ballot(result, int.from_bytes(digest[:8], signed=True), fault)
+
+    async def check(self, proposal: Proposal, deadline: int) -> Check:
+        if not await self._may_decrypt():
+            return await self._check_document(proposal.result)
+        payloads, included, started = (await self._load()).payloads, self._included(proposal.inputs), self._watch.now
+        finished = await self._fetch_until(list(included), deadline)
+        if not included <= payloads.held:
+            return Check.WITHHELD if finished or deadline - started >= self._job.window else Check.UNKNOWN
+        appealed = [event for event in self._find("ResultProposed") if event.args["voteId"] != proposal.inputs.vote_id]
+        contested = proposal_of(self._history, appealed[0]) if appealed else None
+        if await self._result(proposal.inputs, contested) != proposal.result:
+            return Check.FALSE
+        await self._fetch_until(self._reveals(), (self._watch.now + deadline) // 2)
+        complete = await self._evaluate(proposal.inputs.opened, frozenset(self._reveals()) & payloads.held)
+        amounts = zip(self._reveals(), report.amounts(await self._round(proposal.inputs.opened), complete), strict=True)
+        omitted = sum(amount for reveal, amount in amounts if reveal not in included)
+        return Check.CENSORED if omitted > 2 * self._job.validator_fee else Check.HOLDS
+
+    # Inputs
+
+    @property
+    def _job(self) -> Job:
+        return lifecycle.job_state(self._history, self.job_id)
+
+    @property
+    def _terms(self) -> CampaignTerms:
+        terms: CampaignTerms = self._find("CampaignOpened")[0].args["terms"]
+        return terms
+
+    @property
+    def _report_bytes(self) -> int:
+        return (self._terms.max_submissions + 7) // 8
+
+    @property
+    def _stall_seconds(self) -> float:
+        return min(max(self._job.window / 60, MIN_STALL_SECONDS), MAX_STALL_SECONDS)
+
+    def _reveals(self) -> list[Reveal]:
+        """Return the submissions in commit order. The contracts fix them before the round can open."""
+        revoked = {event.args["submissionId"] for event in self._find("Revoked", deferred=False)}
+        reveals = (Reveal.of(event) for event in self._find("Revealed") if event.args["submissionId"] not in revoked)
+        return sorted(reveals, key=lambda reveal: reveal.id)
+
+    def _included(self, inputs: Inputs) -> frozenset[Reveal]:
+        size = self._report_bytes
+        excluded = inputs.exclusion(lambda data: ~int.from_bytes(data, "little") if len(data) == size else None)
+
+        def is_included(reveal: Reveal) -> bool:
+            return not excluded(lambda lacking: bool(lacking & submission_bit(reveal.id)))
+
+        return frozenset(filter(is_included, self._reveals()))
+
+    async def _load(self) -> _Campaign:
+        async with self._loading:
+            if self._loaded is None:
+                host, stall = self._host, self._stall_seconds
+                terms = lifecycle.opening(self._history, self.job_id).args["terms"]
+                spec = await read_file(host, Cid.parse(terms.spec_cid), MAX_POLICY_BYTES, stall, [])
+                policy = CampaignPolicy.from_bytes(spec, digest=terms.spec_hash)
+                limit = payload_limit(policy.item_schema, MAX_REFERENCE)
+                packed = await read_file(host, Cid.parse(policy.reference), limit, stall, [])
+                reference = await asyncio.to_thread(items.unpack, packed, schema=policy.item_schema)
+                for cid in (terms.spec_cid, policy.reference):
+                    await asyncio.to_thread(host.store.pin, Cid.parse(cid))
+                self._loaded = _Campaign(
+                    policy, reference.items, Payloads(host, self.services.keys, self.job_id, policy, stall)
+                )
+            return self._loaded
+
+    def _check_machine(self, capacity: Capacity) -> None:
+        store = self._host.store
+        disk = shutil.disk_usage(store.directory).free
+        if (quota := store.quota) is not None:
+            disk = min(disk, quota - store.usage().size)
+        memory = MEMORY_SHARE * psutil.virtual_memory().total
+        for name, needed, usable in (("memory", capacity.memory_bytes, memory), ("disk", capacity.disk_bytes, disk)):
+            if needed > usable:
+                raise UnsuitableJobError(
+                    f"a full campaign needs {needed / 1e6:,.0f} MB of {name}, more than this validator can spare",
+                    remedy="lower --max-items or --max-submissions",
+                )
+
+    async def _may_decrypt(self) -> bool:
+        if not (await self._load()).policy.sealed:
+            return True
+        if self._client.sender is None:
+            return False
+        if not self._job.started_at:
+            return self._client.address.lower() in eligible_members(self._history, self.job_id)
+        return await asyncio.to_thread(get_access, self._client, self.job_id, self._client.address) is Access.ALL
+
+    async def _require_keys(self) -> None:
+        if not await self._may_decrypt():
+            raise UnsuitableJobError("this validator has too little stake to receive the keys of sealed submissions")
+
+    async def _fetch_until(self, reveals: Sequence[Reveal], deadline: int) -> bool:
+        """Try to fetch submissions, and return whether every attempt ended before the chain time `deadline`."""
+        fetching = asyncio.create_task((await self._load()).payloads.fetch(reveals))
+        tasks = (fetching, asyncio.create_task(self._watch.until_time(deadline)))
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.gather(*done)
+            return fetching in done
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+    # Results
+
+    async def _evaluate(self, opened: Event, included: frozenset[Reveal]) -> CampaignScore:
+        if (key := (opened.block_hash, included)) not in self._scores:
+            campaign = await self._load()
+            await campaign.payloads.fetch(list(included))
+            if missing := included - campaign.payloads.held:
+                raise ContentNotFoundError(f"no peer provided {pluralize(len(missing), 'included submission')}")
+            submissions = [
+                await campaign.payloads.load(reveal) if reveal in included else reveal.rejected(UNAVAILABLE)
+                for reveal in self._reveals()
+            ]
+            seed = seed_of(opened.block_hash, self.job_id)
+            self._scores[key] = await asyncio.to_thread(self._score, campaign, submissions, seed)
+        return self._scores[key]
+
+    def _score(self, campaign: _Campaign, submissions: Sequence[Submission], seed: int) -> CampaignScore:
+        policy = campaign.policy
+        rules = policy.model_dump(include={"civil", "weights", "max_items_each"})
+        with using(self.services.cluster):
+            return score_campaign(campaign.reference, submissions, policy.item_schema, seed=seed, **rules)
+
+    async def _round(self, opened: Event) -> report.Round:
+        policy, job = (await self._load()).policy, self._job
+        return report.Round(
+            chain_id=self._client.deployment.chain_id,
+            job_id=self.job_id,
+            round_id=opened.args["round"],
+            budget=job.reward - job.validator_fee,
+            seed=opened.block_hash,
+            reference=str(Cid.parse(policy.reference)),
+            price=policy.price_wei and min(policy.price_wei, 2**120),
+        )
+
+    async def _earnings(self, inputs: Inputs) -> dict[str, int]:
+        return report.earnings(
+            await self._round(inputs.opened), await self._evaluate(inputs.opened, self._included(inputs))
+        )
+
+    async def _result(self, inputs: Inputs, contested: Proposal | None) -> Result:
+        """Compute the result of a vote and store its report."""
+        included, reveals, appeal = self._included(inputs), self._reveals(), None
+        if contested and (original := self._included(contested.inputs)) != included:
+            # Only the jury's inputs are certain to reach every juror.
+            before = await self._earnings(contested.inputs) if original < included else {}
+            paid = reimburse(await self._earnings(inputs), before, contested.challenger, self._job.validator_fee)
+            appeal = report.Appeal(contested.challenger, paid)
+        payloads = {reveal.id: report.Payload(reveal.items_root, reveal.cid) for reveal in reveals}
+        score, about = await self._evaluate(inputs.opened, included), await self._round(inputs.opened)
+        document, tree = await asyncio.to_thread(report.build, about, payloads, score, appeal)
+        cid = await asyncio.to_thread(self._host.ipfs.put_node, document)
+        bitmap = sum(submission_bit(reveal.id) for reveal in reveals if reveal not in included)
+        penalties = [bitmap >> shift & (2**256 - 1) for shift in range(0, bitmap.bit_length(), 256)]
+        return Result(tree.root, tree.total, 0, last=True, rollback=False, penalties=penalties, evidence_cid=str(cid))
+
+    async def _is_at_fault(self, contested: Proposal) -> bool:
+        """Return whether a result is false on its own inputs, by more than another library release could explain."""
+        if not self._included(contested.inputs) <= (await self._load()).payloads.held:
+            return False
+        claimed, correct = contested.result, await self._result(contested.inputs, None)
+        if claimed == correct:
+            return False
+        try:
+            paid = {leaf.account: int(leaf.cumulative) for leaf in (await self._read_report(claimed)).leaves}
+        except (*_UNUSABLE, ContentNotFoundError, report.InvalidReportError):
+            return True
+        earned = await self._earnings(contested.inputs)
+        moved = sum(abs(paid.get(account, 0) - earned.get(account, 0)) for account in paid | earned) // 2
+        return claimed.penalties != correct.penalties or 100 * moved > DOUBT_PERCENT * correct.total
+
+    async def _check_document(self, result: Result) -> Check:
+        """Check what needs no keys: that the report exists, and that the rewards follow from its scores."""
+        try:
+            entries = (await self._read_report(result)).submissions
+        except ContentNotFoundError:
+            return Check.WITHHELD
+        except (*_UNUSABLE, report.InvalidReportError):
+            return Check.FALSE
+        expected = [(reveal.id, reveal.contributor) for reveal in self._reveals()]
+        return Check.UNKNOWN if [(entry.id, entry.contributor) for entry in entries] == expected else Check.FALSE
+
+    async def _read_report(self, result: Result) -> report.Report:
+        await self._host.exchange.fetch(cid := Cid.parse(result.evidence_cid), timeout=self._stall_seconds)
+        document = dag.decode(await asyncio.to_thread(self._host.store.get, cid))
+        found = await asyncio.to_thread(report.verify, document, result.root, result.total)
+        if found.job != self.job_id or (found.challenger and self._find("ResultProposed", result=result)):
+            raise report.InvalidReportError(
+                "the report is for another campaign, or reimburses an appeal that it precedes"
+            )
+        return found
+
+    def _report_score(self, opened: Event, score: CampaignScore, result: Result) -> None:
+        about = {"job": self.job_id, "round": opened.args["round"]}
+        for entry in score.submissions:
+            if entry.fault:
+                fields = {**about, "submission": entry.submission_id, "reason": entry.fault}
+                self.services.report("submission_refused", f"submission {entry.submission_id}: {entry.fault}", fields)
+        accepted = pluralize(sum(sum(entry.accepted) for entry in score.submissions), "item")
+        text = f"campaign {self.job_id}: {accepted} accepted in {pluralize(len(score.submissions), 'submission')}"
+        fields = {**about, "root": result.root.hex(), "total_wei": result.total, "report": result.evidence_cid}
+        self.services.report("scored", text, fields)

@@ -1,0 +1,206 @@
+"""Fetching, validation and retention of a campaign's submissions.
+
+A validator *holds* a submission when it can judge it and can relay whatever another validator needs to reach the same
+judgment: the blocks, and the keys if it is sealed. So a malformed payload is held, and one without valid keys is not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from hydra_node.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
+from hydra_node.campaigns.keys import KeyExchange
+from hydra_node.campaigns.policy import CampaignPolicy
+from hydra_node.chain.events.logs import Event
+from hydra_node.datasets import items, sealing
+from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
+from hydra_node.host import Host
+from hydra_node.storage.blockstore import tags
+from hydra_node.storage.blockstore.fetching import FetchingReader, first_error
+from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
+from hydra_node.storage.ipld import unixfs
+from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_validator.scoring.score import Submission
+
+UNAVAILABLE = "payload-unavailable"
+MALFORMED = "payload-malformed"
+TOO_LARGE = "payload-too-large"
+ROOT_DIFFERS = "items-root-differs"
+COUNT_DIFFERS = "item-count-differs"
+TOO_MANY = "too-many-items"
+LICENCE = "licence-not-accepted"
+CONSENT = "consent-differs"
+
+_READ_AHEAD = 4
+_BLOCK_OVERHEAD = 256
+
+
+@dataclass(frozen=True, slots=True)
+class Reveal:
+    """What a submission revealed on chain. `contributor` is lowercase."""
+
+    id: int
+    contributor: str
+    items_root: bytes
+    item_count: int
+    cid: str
+    licence_hash: bytes
+    consent_hash: bytes
+
+    @classmethod
+    def of(cls, event: Event) -> Reveal:
+        values = (event.args[name] for name in ("itemsRoot", "itemCount", "cid", "licenceHash", "consentHash"))
+        return cls(event.args["submissionId"], event.args["contributor"].lower(), *values)
+
+    def rejected(self, fault: str) -> Submission:
+        return Submission(self.id, self.contributor, (), fault)
+
+
+async def read_file(host: Host, cid: Cid, limit: int, stall_seconds: float, blocks: list[Cid]) -> bytes:
+    """Fetch a file of at most `limit` bytes, appending each block that was read to `blocks`.
+
+    Raises:
+        ContentNotFoundError: No block arrived for `stall_seconds`. Another call resumes the transfer.
+        TooLargeError: The file is too large, or has tiny or padded blocks, which could prolong the transfer.
+        MalformedNodeError: It is not a UnixFS file. Like the previous error, this follows from `blocks` alone.
+    """
+    reader = FetchingReader(host.store, partial(host.exchange.fetch, timeout=stall_seconds))
+    walk, chunks, max_blocks = unixfs.FileWalk(cid, limit), [], 2 * (limit // unixfs.CHUNK_BYTES + 1)
+    allowance = limit + _BLOCK_OVERHEAD * max_blocks
+    while (wanted := walk.wanted) is not None:
+        if not host.store.has(wanted):
+            try:
+                await reader.prefetch(walk.upcoming(_READ_AHEAD))
+            except ContentNotFoundError:
+                # A validator that relays a malformed file holds nothing beyond the offending block.
+                if not host.store.has(wanted):
+                    raise
+        block = await reader.get(wanted)
+        blocks.append(wanted)
+        if (allowance := allowance - len(block)) < 0 or len(blocks) > max_blocks:
+            raise TooLargeError(f"{cid} is too large", expected=f"at most {limit} bytes in {max_blocks} blocks")
+        chunks.append(walk.feed(block))
+    return b"".join(chunks)
+
+
+def fault_tag(job_id: int) -> str:
+    """Return the tag that keeps a campaign's invalid payloads until it ends."""
+    return f"campaign-{job_id}-faults"
+
+
+class Payloads:
+    """The submissions of one campaign.
+
+    Attempts start at a fixed rate and then run independently, each until it stalls. They share no slots or threads, so
+    a dead or slow CID delays the others by one start interval.
+
+    Attributes:
+        held: The submissions that this node holds.
+        attempted: Those for which an attempt has started.
+    """
+
+    def __init__(
+        self, host: Host, keys: KeyExchange, job_id: int, policy: CampaignPolicy, stall_seconds: float
+    ) -> None:
+        self.held: set[Reveal] = set()
+        self.attempted: set[Reveal] = set()
+        self._host = host
+        self._keys = keys
+        self._job_id = job_id
+        self._policy = policy
+        self._stall_seconds = stall_seconds
+        self._announced: list[Cid] = []
+
+    async def fetch(self, reveals: Sequence[Reveal]) -> None:
+        """Make one attempt at each submission that is not held yet. Local errors propagate."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                for reveal in sorted(reveals, key=self.attempted.__contains__):
+                    if reveal not in self.held:
+                        self.attempted.add(reveal)
+                        await asyncio.wait([group.create_task(self._attempt(reveal))], timeout=1 / FETCHES_PER_SECOND)
+        except ExceptionGroup as failed:
+            raise first_error(failed) from failed
+
+    async def load(self, reveal: Reveal, blocks: list[Cid] | None = None) -> Submission:
+        """Return a submission's items or its fault. Raises ContentNotFoundError or KeyMissingError."""
+        if fault := self._fault_on_chain(reveal):
+            return reveal.rejected(fault)
+        cid, limit = Cid.parse(reveal.cid), payload_limit(self._policy.item_schema, reveal.item_count)
+        try:
+            packed = await read_file(self._host, cid, limit, self._stall_seconds, [] if blocks is None else blocks)
+            found = await self._unpack(cid, packed)
+        except TooLargeError:
+            return reveal.rejected(TOO_LARGE)
+        except (MalformedNodeError, MalformedSubmissionError):
+            return reveal.rejected(MALFORMED)
+        if len(found) != reveal.item_count:
+            return reveal.rejected(COUNT_DIFFERS)
+        if await asyncio.to_thread(_items_root, found) != reveal.items_root:
+            return reveal.rejected(ROOT_DIFFERS)
+        return Submission(reveal.id, reveal.contributor, found)
+
+    def close(self) -> None:
+        """Stop announcing invalid payloads."""
+        while self._announced:
+            self._host.exchange.withdraw(self._announced.pop())
+
+    async def _attempt(self, reveal: Reveal) -> None:
+        blocks: list[Cid] = []
+        try:
+            submission = await self.load(reveal, blocks)
+        except (ContentNotFoundError, KeyMissingError):
+            return
+        if not submission.fault:
+            # This pin outlasts the campaign, since the contributor may be offline when the dataset is built.
+            await asyncio.to_thread(self._host.store.pin, blocks[0])
+        elif blocks:
+            await self._keep_invalid(blocks)
+        self.held.add(reveal)
+
+    async def _keep_invalid(self, blocks: Sequence[Cid]) -> None:
+        # Raw links keep the same blocks without following their children, which may be missing or undecodable.
+        ipfs = self._host.ipfs
+        proof = await asyncio.to_thread(ipfs.put_node, [Cid(Codec.RAW, block.digest) for block in blocks], pin=False)
+        await asyncio.to_thread(ipfs.put_node, tags.node(fault_tag(self._job_id), proof))
+        self._announced.append(blocks[0])
+        await self._host.exchange.provide(blocks[0])
+
+    def _fault_on_chain(self, reveal: Reveal) -> str:
+        policy = self._policy
+        if reveal.item_count > policy.max_items:
+            return TOO_MANY
+        if reveal.licence_hash not in {hashlib.sha256(text.encode()).digest() for text in policy.licences}:
+            return LICENCE
+        if reveal.consent_hash != hashlib.sha256(policy.consent.encode()).digest():
+            return CONSENT
+        try:
+            # Key holders find a payload's submissions by the canonical spelling of its CID.
+            return "" if str(Cid.parse(reveal.cid)) == reveal.cid else MALFORMED
+        except InvalidCidError:
+            return MALFORMED
+
+    async def _unpack(self, cid: Cid, packed: bytes) -> tuple[items.Item, ...]:
+        schema = self._policy.item_schema
+        if not self._policy.sealed:
+            # Scoring validates items individually, so one invalid item does not void the submission.
+            return (await asyncio.to_thread(items.unpack, packed, schema=schema, check_items=False)).items
+        sealed = await asyncio.to_thread(sealing.unpack, packed, schema=schema)
+
+        def verify(keys: sealing.Keys) -> bytes:
+            # Each box commits to its key, so all keys that pass this check yield the same items.
+            if keys.items or len(keys.master) != sealing.KEY_BYTES:
+                raise WrongKeyError(f"the keys for {cid} are not a master key")
+            return _items_root(sealed.open(keys))
+
+        record = await asyncio.to_thread(self._keys.ring.get, cid, self._job_id)
+        keys = record.keys if record else await self._keys.obtain(self._job_id, cid, self._stall_seconds, verify)
+        return await asyncio.to_thread(sealed.open, keys)
+
+
+def _items_root(found: Sequence[items.Item]) -> bytes:
+    return items.root([items.item_hash(item) for item in found])
