@@ -43,6 +43,8 @@ contract TrainingRegistry is IRegistry, Controlled {
     mapping(address wallet => bytes32) public peerOf;
     /// @notice How many final results have ordered a rollback.
     mapping(uint256 jobId => uint256) public rollbacks;
+    /// @notice When the latest of them became final.
+    mapping(uint256 jobId => uint40) public rolledBackAt;
     /// @notice When the latest final round opened.
     mapping(uint256 jobId => uint40) public settledUntil;
     mapping(uint256 => TrainingTerms) private _terms;
@@ -142,7 +144,7 @@ contract TrainingRegistry is IRegistry, Controlled {
     /// @inheritdoc IRegistry
     function applyResult(uint256 jobId, Result calldata result, uint40 cutoff) external onlyRole(CONTROLLER_ROLE) {
         settledUntil[jobId] = cutoff;
-        if (result.rollback) rollbacks[jobId] += 1;
+        if (result.rollback) (rollbacks[jobId], rolledBackAt[jobId]) = (rollbacks[jobId] + 1, uint40(block.timestamp));
         for (uint256 i = 0; i < result.penalties.length; ++i) {
             address account = address(uint160(result.penalties[i]));
             Trainer storage cheat = _trainers[jobId][account];

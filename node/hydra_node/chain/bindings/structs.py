@@ -145,7 +145,7 @@ class Submission:
 class Takeover:
     proposer: str
     effective_at: int
-    size: int
+    weight: int
     members_hash: bytes
 
 

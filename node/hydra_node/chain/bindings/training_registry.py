@@ -153,6 +153,9 @@ class TrainingRegistry(Contract):
     def rollbacks(self, job_id: int, *, at: int | None = None) -> int:
         return cast(int, self._view("rollbacks(uint256)", job_id, at=at))
 
+    def rolled_back_at(self, job_id: int, *, at: int | None = None) -> int:
+        return cast(int, self._view("rolledBackAt(uint256)", job_id, at=at))
+
     def settled_until(self, job_id: int, *, at: int | None = None) -> int:
         return cast(int, self._view("settledUntil(uint256)", job_id, at=at))
 

@@ -26,6 +26,9 @@ class ViewArbiter(Contract):
     def max_members(self, *, at: int | None = None) -> int:
         return cast(int, self._view("MAX_MEMBERS()", at=at))
 
+    def anchor_time(self, job_id: int, members: Sequence[str], *, at: int | None = None) -> int:
+        return cast(int, self._view("anchorTime(uint256,address[])", job_id, members, at=at))
+
     def anchor_view(
         self,
         job_id: int,
@@ -67,8 +70,8 @@ class ViewArbiter(Contract):
             timeout=timeout,
         )
 
-    def cancelled(self, value0: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("cancelled(uint256)", value0, at=at))
+    def cancelled(self, job_id: int, *, at: int | None = None) -> int:
+        return cast(int, self._view("cancelled(uint256)", job_id, at=at))
 
     def complete_takeover(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         return self._send("completeTakeover(uint256)", job_id, key=key, timeout=timeout)
@@ -86,7 +89,7 @@ class ViewArbiter(Contract):
         self,
         job_id: int,
         current: Sequence[str],
-        going: Sequence[int],
+        indices: Sequence[int],
         signatures: Sequence[bytes],
         *,
         key: str | None = None,
@@ -96,7 +99,7 @@ class ViewArbiter(Contract):
             "proposeTakeover(uint256,address[],uint16[],bytes[])",
             job_id,
             current,
-            going,
+            indices,
             signatures,
             key=key,
             timeout=timeout,
@@ -135,3 +138,6 @@ class ViewArbiter(Contract):
 
     def training(self, *, at: int | None = None) -> str:
         return cast(str, self._view("training()", at=at))
+
+    def weight_of(self, job_id: int, members: Sequence[str], *, at: int | None = None) -> int:
+        return cast(int, self._view("weightOf(uint256,address[])", job_id, members, at=at))
