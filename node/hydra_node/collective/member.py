@@ -18,6 +18,7 @@ from hydra_node.collective.errors import InvalidCertificateError, InvalidRecordE
 from hydra_node.collective.membership.bootstrap import Bootstrap
 from hydra_node.collective.membership.cold_restart import ColdRestart
 from hydra_node.collective.membership.failure_detector import FailureDetector
+from hydra_node.collective.membership.leader_watchdog import LeaderWatchdog
 from hydra_node.collective.membership.quorum_recovery import STAND_IN_VIEW, QuorumRecovery
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import certificate as certificates
@@ -97,6 +98,7 @@ class Member:
         self.donor = Donor(self.context)
         self.snapshots = Snapshots(self.context, self.donor)
         self.detector = FailureDetector(self.context)
+        self.watchdog = LeaderWatchdog(self.context)
         self.anti_entropy = AntiEntropy(self.context)
         self.cold_restart = ColdRestart(self.context)
         self.recovery = QuorumRecovery(self.context)
@@ -423,7 +425,7 @@ class Member:
     def _open_slot(self, now: float) -> None:
         """Open the slot at the log's height if this member is a voter."""
         assert self.log is not None
-        self.context.faulty_proposers.clear()
+        self.context.faulty_proposers = self.watchdog.deposed(self.log.view)
         self.context.contributions.prune(self.log.step)
         self.detector.enter(self.log.view, now)
         known = self.log.view.incarnation(self.context.me)
@@ -455,10 +457,12 @@ class Member:
         assert self.log is not None
         record = entry.record
         if isinstance(record, StepRecord):
+            self.watchdog.on_step(record, self.slot, now)
             self._apply(record, entry, now)
         else:
             for peer in record.next.members:
                 self.context.joining.pop(peer, None)
+            self.watchdog.enter(record.next)
             self.context.leaving &= set(record.next.members)
             log.info("view %d: %d members", record.next.number, len(record.next.members))
         self.donor.forward(self.log, entry, now)
@@ -579,6 +583,8 @@ class Member:
             self.bootstrap.on_heartbeat(sorted(self.discovered), now)
             self._finish_bootstrap(now)
             return
+        self.watchdog.on_heartbeat(self.slot if self.role is Role.MEMBER else None, now)
+        self.context.faulty_proposers |= self.watchdog.deposed(self.log.view)
         moved = self.anti_entropy.has_advanced(self.log.height)
         if self._is_member():
             self._send(self._peers(), self._own_status())
@@ -614,6 +620,8 @@ class Member:
             return
         self.detector.observe_incarnation(self.log.view, sender, status.incarnation)
         self.anti_entropy.observe(sender, status.height)
+        if status.view == self.log.view.number and self._in_view(sender):
+            self.watchdog.observe(sender, status.suspects)
         if status.follow:
             self.donor.follow(sender, now)
         if status.ready and self.log.view.incarnation(sender) != status.incarnation:

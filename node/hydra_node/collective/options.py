@@ -20,7 +20,8 @@ class Options:
         encrypted: If False on all members, large payloads are sent in plaintext. Disable only on a trusted network.
         codec: Wire format, identical on all members. `bf16` and `int8` are lossy and send 1/2 and 1/4 of the bytes.
         grace: Seconds that the slowest acceptable member needs to compute and send one vector. No timeout for a vector
-            is shorter, and a connected member may be silent this long, up to twice `failure_timeout`.
+            is shorter, and a connected member may be silent this long, up to twice `failure_timeout`. If it is set, a
+            leader that stalls or censors is replaced.
     """
 
     min_members: int = 1

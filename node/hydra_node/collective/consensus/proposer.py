@@ -10,7 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from hydra_node.collective.consensus.acceptor import MAX_ATTEMPT_GAP
-from hydra_node.collective.consensus.slot import BANNED, DOWN, INVALID_PROPOSAL, LEFT, Slot
+from hydra_node.collective.consensus.slot import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT, Slot
+from hydra_node.collective.membership.probation import next_members
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.messages import Accept, Plan, Prepare, Promise, Report
@@ -208,14 +209,13 @@ class Proposer:
         removed = {peer: self._removal_reason(peer) for peer in view.members if context.should_remove(peer)}
         joining = {
             peer: incarnation
-            for peer, incarnation in sorted(context.joining.items())
+            for peer, incarnation in context.joining.items()
             if not context.is_banned(peer) and view.incarnation(peer) != incarnation
         }
         remaining = [peer for peer in view.members if peer not in removed and peer not in joining]
-        capacity = max(0, context.options.max_members - len(remaining))
-        admitted = [peer for peer in joining if peer not in remaining][:capacity]
-        members = (*remaining, *admitted)
-        incarnations = tuple(joining[peer] if peer in admitted else view.incarnation(peer) or 0 for peer in members)
+        members = next_members(context, self.slot.log, remaining, list(joining))
+        removed |= {peer: IDLE for peer in remaining if peer not in members}
+        incarnations = tuple(joining[peer] if peer in joining else view.incarnation(peer) or 0 for peer in members)
         if not members or (members, incarnations) == (view.members, view.incarnations):
             return None
         return ViewRecord(

@@ -402,6 +402,7 @@ class Slot:
             "promised": self.acceptor.promised,
             "shards": self._missing_shards(current) if current is not None and owner else (),
             "parts": (*current.missing_parts(), *current.missing_partial_sum()) if current is not None else (),
+            "suspects": tuple(sorted(self.context.suspects)),
             "value": self.wanted,
             "voted": self._own_vote is not None,
         }
@@ -456,5 +457,6 @@ class Slot:
 
 BANNED = "banned"
 DOWN = "gone"
+IDLE = "idle"
 INVALID_PROPOSAL = "invalid proposal"
 LEFT = "left"

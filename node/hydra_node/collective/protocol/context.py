@@ -55,6 +55,7 @@ class Context:
     they asked to leave, `distrusted` if they served invalid data, and `faulty_proposers` if they violated the next
     step's `constraints` (None if unknown). `assignment` is the latest plan: (step, ranges by peer). `synced` means that
     the workload is at the log's step, with `state_digest` (empty if unknown). `needs_repair` triggers anti-entropy.
+    `contributors` have had samples in a step that this member applied. `suspects` seem to stall or censor.
     """
 
     me: str
@@ -73,6 +74,8 @@ class Context:
     leaving: set[str] = field(default_factory=set)
     distrusted: set[str] = field(default_factory=set)
     faulty_proposers: set[str] = field(default_factory=set)
+    contributors: set[str] = field(default_factory=set)
+    suspects: set[str] = field(default_factory=set)
     telemetry: dict[str, Telemetry] = field(default_factory=dict)
     assignment: tuple[int, Mapping[str, Ranges]] | None = None
     contribution: SignedContribution | None = None

@@ -78,7 +78,7 @@ class Status(_Message, frozen=True, tag=True, kw_only=True):
 
     `promised` is its current attempt (-1 if none). It is missing `shards` from these contributors, `parts` from these
     owners, and the result of the record with digest `value`. `ask` requests missing entries, `follow` subscribes to new
-    ones, and `ready` requests admission after catch-up.
+    ones, and `ready` requests admission after catch-up. `suspects` are leaders that seem to stall or censor.
     """
 
     incarnation: Count
@@ -93,6 +93,7 @@ class Status(_Message, frozen=True, tag=True, kw_only=True):
     follow: bool = False
     ask: bool = False
     ready: bool = False
+    suspects: Names = ()
 
 
 class Committed(_Message, frozen=True, tag=True, kw_only=True):

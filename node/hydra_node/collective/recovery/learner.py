@@ -104,10 +104,10 @@ class Learner:
         self.on_peer_down(peer)
 
     def _leaders(self, log: Log) -> set[str]:
-        """Return the leader and, if it is suspected (perhaps wrongly), its successor."""
+        """Return the leader and, if it is suspected (perhaps wrongly), its successor; or all, if they watch it."""
         others = [peer for peer in log.view.members if peer != self._context.me]
         present = [peer for peer in others if peer not in self._context.down]
-        return {*others[:1], *present[:1]}
+        return set(others) if self._context.options.grace else {*others[:1], *present[:1]}
 
     def _choose_donor(self, log: Log, discovered: Iterable[str]) -> None:
         """Rotate to the next donor: followers in the latest known view, then its leader, then non-members."""

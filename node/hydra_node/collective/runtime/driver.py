@@ -302,7 +302,8 @@ class Collective:
 
     async def _receive(self, peer: PeerId, message: Message) -> None:
         """Handle a message from the node. A MalformedMessageError is reported back to the sender."""
-        if self._eject(peer):
+        # The view change that removes a peer may need its vote.
+        if self._eject(peer) and not isinstance(msg.decode_body(message.body), msg.Vote | msg.Promise):
             return
         try:
             if len(message.payload) > MAX_INLINE_BYTES:
