@@ -34,7 +34,12 @@ from hydra_node.console.output import Output
 
 def stake_and_train(
     job: Annotated[str, typer.Option("--job", help="Job ID, or auto for the next open job.")] = "auto",
-    stake: Annotated[str, typer.Option("--stake", help="Top up your stake to this amount before joining.")] = "",
+    stake: Annotated[
+        str, typer.Option("--stake", help="Top up your unallocated stake to this amount before joining.")
+    ] = "",
+    min_pay: Annotated[
+        str, typer.Option("--min-pay", help="With --job auto, skip jobs that pay less per hour of computation.")
+    ] = "0.1 HYDRA",
     cpu_limit: Annotated[
         float, typer.Option("--cpu-limit", min=0.01, max=1.0, help="Maximum fraction of time spent computing.")
     ] = 1.0,
@@ -46,7 +51,7 @@ def stake_and_train(
     on_battery: Annotated[
         bool, typer.Option("--on-battery/--not-on-battery", help="Keep training on battery power.")
     ] = False,
-    claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim rewards once the job is settled.")] = True,
+    claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim rewards as rounds are settled.")] = True,
     adversary: Annotated[
         str, typer.Option("--adversary", hidden=True, help="Simulate an attack, such as sign-flip@75 (devnets only).")
     ] = "",
@@ -106,6 +111,7 @@ def stake_and_train(
         folder=node.folder / "training",
         job_id=None if job == "auto" else int(job),
         stake=wei,
+        min_pay=positive_amount(min_pay),
         worker=WorkerOptions(
             cpu_limit=cpu_limit,
             device=device,

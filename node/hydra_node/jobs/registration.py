@@ -1,26 +1,34 @@
 """On-chain trainer registration: stake, bind the peer key to the wallet and join a job. All calls block."""
 
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.phases import current_phase
 from hydra_node.chain.enums import Role, State
-from hydra_node.chain.rpc.clock import chain_time, format_timestamp
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.collective.options import Options
 from hydra_node.errors import HydraError
 from hydra_node.jobs.admission import sign_binding
 from hydra_node.p2p.identity import Identity
-from hydra_node.settlements import closing_time
 
-SETTLE_SECONDS = 3600  # minimum time for the last audit and attestations
+POST_MARGIN_SECONDS = 60
 
 
 class RegistrationError(HydraError):
     """This wallet cannot train in this job."""
 
 
+def unallocated_stake(client: ChainClient) -> int:
+    """Return the trainer stake that backs no job, in wei."""
+    account = client.stakes.account_of(Role.TRAINER, client.address)
+    return account.active - account.allocated
+
+
 def stake_up_to(client: ChainClient, amount: int) -> int:
-    """Top up the trainer stake to `amount` wei and return the amount added. Raises RegistrationError."""
-    missing = amount - client.stakes.stake_of(Role.TRAINER, client.address)
+    """Top up the unallocated trainer stake to `amount` wei and return the amount added. Raises RegistrationError."""
+    missing = amount - unallocated_stake(client)
     if missing <= 0:
         return 0
     balance = client.token.balance_of(client.address)
@@ -44,10 +52,20 @@ def bind_peer(client: ChainClient, identity: Identity) -> bool:
     return True
 
 
+def has_joined(client: ChainClient, job_id: int) -> bool:
+    """Return whether this wallet has joined a job."""
+    return any(client.training.trainer(job_id, client.address).peer_key)
+
+
+def seconds_left(job: Job, now: int) -> int:
+    """Return how long training may continue, leaving time to post before the end of work."""
+    margin = min(job.duration // 10, POST_MARGIN_SECONDS + job.window // 10)
+    return 0 if job.ended_at or job.cancelled_at else max(0, job.work_end - margin - now)
+
+
 def require_open(client: ChainClient, job_id: int) -> None:
-    """Raise RegistrationError unless the job is open or this wallet has already joined it."""
-    is_open = client.escrow.job(job_id).state == State.COLLECTING
-    if not is_open and not any(client.training.trainer_peer(job_id, client.address)):
+    """Raise RegistrationError unless the job is open or forming its committee, or this wallet has joined it."""
+    if not seconds_left(client.escrow.job(job_id), chain_time(client.rpc)) and not has_joined(client, job_id):
         raise RegistrationError(
             f"job {job_id}: {current_phase(client, job_id)}",
             expected="a job that is open for trainers",
@@ -55,36 +73,43 @@ def require_open(client: ChainClient, job_id: int) -> None:
         )
 
 
-def require_payable(client: ChainClient, job_id: int, samples: int) -> None:
-    """Raise RegistrationError unless a job can pay for `samples` before its refund, or this wallet has joined it.
-
-    The contract accepts any terms, so a sponsor could otherwise keep both the model and the reward.
-    """
-    if any(client.training.trainer_peer(job_id, client.address)):
-        return
+def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
+    """Raise RegistrationError unless a job is open, can pay for `samples` and can form its first view."""
     require_open(client, job_id)
     job, terms = client.escrow.job(job_id), client.training.terms(job_id)
-    if job.deposited < (pay := samples * terms.rate_per_sample):
+    if (funds := job.reward - job.validator_fee) < (pay := samples * terms.rate_per_sample):
         raise RegistrationError(
-            f"job {job_id} is funded with {format_hydra(job.deposited)}",
+            f"job {job_id} has {format_hydra(funds)} for trainers",
             expected=f"{format_hydra(pay)} for its {samples:,} samples",
             remedy="join another job",
         )
-    closes = closing_time(client.history.find("JobOpened", "JobEscrow", jobId=job_id)[0])
-    if chain_time(client.rpc) >= closes or closes + 2 * terms.post_seconds + SETTLE_SECONDS > job.exit_time:
+    if terms.min_trainers > (limit := Options().max_members):
         raise RegistrationError(
-            f"job {job_id} can be refunded at {format_timestamp(job.exit_time)}, too early to settle new work",
-            remedy="join another job",
+            f"job {job_id} needs {terms.min_trainers} trainers", expected=f"at most {limit}", remedy="join another job"
         )
+
+
+def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per_s: float, min_pay: int) -> None:
+    """Raise RegistrationError unless this machine earns `min_pay` wei per hour and has time for a round of steps."""
+    terms, remedy = client.training.terms(job_id), f"to join it anyway, pass --job {job_id}"
+    if (pay := int(3600 * samples_per_s * terms.rate_per_sample)) < min_pay:
+        raise RegistrationError(
+            f"it pays this machine {format_hydra(pay)} per hour",
+            expected=f"at least {format_hydra(min_pay)} (--min-pay)",
+            remedy=remedy,
+        )
+    needed = min(terms.steps, terms.round_steps) * batch / terms.min_trainers / samples_per_s
+    if (left := seconds_left(client.escrow.job(job_id), chain_time(client.rpc))) < needed:
+        raise RegistrationError(f"it ends in {left} s", expected=f"{needed:.0f} s for a round of steps", remedy=remedy)
 
 
 def join(client: ChainClient, identity: Identity, job_id: int) -> bool:
     """Join the job if necessary; return whether a transaction was sent. Raises RegistrationError."""
-    if client.training.is_banned(job_id, client.address):
+    entry = client.training.trainer(job_id, client.address)
+    if entry.banned:
         raise RegistrationError(f"the wallet {client.address} is banned from job {job_id}", remedy="join another job")
-    joined_with = client.training.trainer_peer(job_id, client.address)
-    if any(joined_with):
-        if joined_with != identity.public_key:
+    if any(entry.peer_key):
+        if entry.peer_key != identity.public_key:
             raise RegistrationError(
                 f"the wallet {client.address} joined job {job_id} with another peer key",
                 remedy="use the data directory it joined with",
@@ -96,35 +121,52 @@ def join(client: ChainClient, identity: Identity, job_id: int) -> bool:
     return True
 
 
+def leave_if_unused(client: ChainClient, job_id: int) -> bool:
+    """Leave a job in which work has not begun, which releases the stake; return whether it did."""
+    if not client.training.trainer(job_id, client.address).allocation or client.escrow.job(job_id).has_work:
+        return False
+    client.training.leave(job_id)
+    return True
+
+
+def release_ended(client: ChainClient) -> None:
+    """Recover this wallet's stake and takeover bonds from the jobs that have ended, according to the cached history."""
+    for job_id in {event.args["jobId"] for event in client.history.find("TrainerJoined", trainer=client.address)}:
+        if job_state(client.history, job_id).ended_at:
+            if client.arbiter.takeover(job_id).proposer == client.address:
+                client.arbiter.complete_takeover(job_id)
+            if client.training.is_releasable(job_id, client.address):
+                client.training.release(job_id, client.address)
+
+
 def require_stake(client: ChainClient, job_id: int, planned: int = 0) -> None:
-    """Raise RegistrationError if the job needs more than the wallet's stake and the `planned` total, in wei."""
-    staked, minimum = client.stakes.stake_of(Role.TRAINER, client.address), client.training.terms(job_id).min_stake
+    """Raise RegistrationError if the job needs more than the unallocated stake and the `planned` amount, in wei."""
+    staked, minimum = unallocated_stake(client), client.training.terms(job_id).stake
     if (stake := max(planned, staked)) < minimum:
         raise RegistrationError(
-            f"a trainer stake of {format_hydra(stake)} is too small",
+            f"an unallocated trainer stake of {format_hydra(stake)} is too small",
             expected=f"at least {format_hydra(minimum)} for job {job_id}",
             remedy="run: " + client.command(f"stake '{format_hydra(minimum - staked)}' --role trainer"),
         )
 
 
 def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
-    """Return the open jobs in the cached event history that have not banned this wallet.
+    """Return the active jobs in the cached event history that have not banned this wallet.
 
     Jobs that this peer has in progress come first, because their quorum may depend on it; then newest first.
     """
-    opened = client.history.find("TrainingOpened")
-    newest_first = sorted(opened, key=lambda event: (event.block, event.log_index), reverse=True)
     open_ones = [
         job_id
-        for job_id in (int(event.args["jobId"]) for event in newest_first)
-        if client.escrow.job(job_id).state == State.COLLECTING and not client.training.is_banned(job_id, client.address)
+        for job_id in (int(event.args["jobId"]) for event in reversed(client.history.find("TrainingOpened")))
+        if job_state(client.history, job_id).state == State.ACTIVE
+        and not client.training.trainer(job_id, client.address).banned
     ]
     return sorted(open_ones, key=lambda job_id: not _is_in_progress(client, identity, job_id))
 
 
 def _is_in_progress(client: ChainClient, identity: Identity, job_id: int) -> bool:
     """Return whether this peer has joined the job but not posted its last step."""
-    if client.training.trainer_peer(job_id, client.address) != identity.public_key:
+    if client.training.trainer(job_id, client.address).peer_key != identity.public_key:
         return False
     last = client.training.terms(job_id).steps - 1
     return not client.history.find("RecordPosted", jobId=job_id, trainer=client.address, lastStep=last)

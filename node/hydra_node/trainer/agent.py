@@ -1,19 +1,21 @@
 """The trainer's lifecycle: register for a job, train, post the journal and claim the reward."""
 
 import asyncio
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from hydra_node import settlements
 from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import Event
-from hydra_node.chain.rewards.tree import claim_when_active
-from hydra_node.chain.rpc.clock import chain_time, wait_until
+from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree, claim
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs import registration
@@ -22,6 +24,7 @@ from hydra_node.jobs.planning.estimate import check_disk
 from hydra_node.logs import bind_context
 from hydra_node.storage.errors import StorageError
 from hydra_node.trainer.availability import Availability
+from hydra_node.trainer.monitor import JobMonitor
 from hydra_node.trainer.posting import JournalInfo, PostRefusedError, Reporter, SegmentPoster, discard_evidence
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
@@ -52,16 +55,18 @@ class TrainerOptions:
     Attributes:
         folder: Directory for journals, checkpoints and metrics, with one subdirectory per job.
         job_id: Job to train. None resumes an unfinished job, else takes the newest open one, else waits for one.
-        stake: Target total stake in wei; 0 leaves the stake unchanged.
+        stake: Unallocated stake to reach before joining, in wei; 0 leaves the stake unchanged.
+        min_pay: Without a `job_id`, skip jobs that pay less per hour of computation, in wei.
         worker: Device, CPU limit and memory limit.
         availability: When this machine may train.
-        claim: Whether to claim the reward after settlement.
+        claim: Whether to claim rewards as rounds are settled. Only claimed rewards count in takeovers.
         job_timeout: Maximum wait for a job to open, in seconds.
     """
 
     folder: Path
     job_id: int | None = None
     stake: int = 0
+    min_pay: int = 10**17
     worker: WorkerOptions = field(default_factory=WorkerOptions)
     availability: Availability = field(default_factory=Availability)
     claim: bool = True
@@ -70,7 +75,7 @@ class TrainerOptions:
 
 @dataclass(frozen=True, slots=True)
 class TrainerResult:
-    """The result of `Trainer.run`; `claimed` is in wei, and the sample counts are those of the last settlement."""
+    """The result of `Trainer.run`; `claimed` (in wei) and the sample counts are totals for the job."""
 
     job_id: int
     steps: int
@@ -105,8 +110,9 @@ class Trainer:
         self._on_step = on_step
         self._history = client.history
         self._banned = False
-        self._capped = asyncio.Event()
-        self._steps = 0
+        self._journal_folder: Path | None = None
+        self._steps = self._credited = 0
+        self._claiming = threading.Lock()
         self._explained: Event | None = None
         self._retry_at: dict[int, float] = {}
         self._samples_per_s = float("inf")
@@ -128,42 +134,36 @@ class Trainer:
         job = await self._find_job()
         job_id = job.job_id
         bind_context(job=job_id)
-        await self._prepare()
-        await asyncio.to_thread(registration.join, self._client, self._host.identity, job_id)
+        is_new = await self._join(job_id)
         fields = {"job": job_id, "steps": job.spec.steps, "rate_wei": job.terms.rate_per_sample}
-        if self._folder(job_id).exists():
+        if not is_new:
             text = f"rejoined job {job_id} as {self._host.peer_id}; resuming training"
         else:
             minimum = pluralize(job.spec.min_trainers, "trainer")
             text = f"joined job {job_id} as {self._host.peer_id}; training starts with at least {minimum}"
         self._report("joined", text, fields)
-        following = asyncio.create_task(self._follow_settlements(job_id), name="settlements")
+        monitor = JobMonitor(self._client, job_id, self._report)
         try:
-            steps = await self._train_when_allowed(job)
-            release_freed_memory()
-            await self._await_settlement(job_id)
+            await _race(self._work(job, monitor), self._follow_results(monitor), monitor.run(), self._await_end(job_id))
         except asyncio.CancelledError:
-            text = (
-                f"to resume, rerun this command with --job {job_id} before the job ends. Work is paid only if"
-                f" validators have its evidence: check with `hydra-node job show {job_id}`, rerun if any is unposted or"
-                " missing, and collect with `hydra-node claim`"
-            )
-            self._report("interrupted", text, {"job": job_id})
             await self._hand_over(job)
             raise
-        finally:
-            following.cancel()
-            await asyncio.wait([following])
-        return await retry_rpc(lambda: self._conclude(job_id, steps), self._report)
+        return await retry_rpc(lambda: self._conclude(job_id), self._report)
 
-    async def _prepare(self) -> None:
-        client = self._client
-        if self._options.stake:
-            added = await asyncio.to_thread(registration.stake_up_to, client, self._options.stake)
-            if added:
+    async def _join(self, job_id: int) -> bool:
+        """Wait for the committee, then stake and join; return False if this wallet had joined before."""
+        client, identity = self._client, self._host.identity
+        if not lifecycle.job_state(self._history, job_id).started_at:
+            self._report("awaiting_committee", f"job {job_id}: waiting for validators to accept it", {"job": job_id})
+            await retry_rpc(
+                lambda: lifecycle.wait_for(client, job_id, lambda job: job.started_at, "it started"), self._report
+            )
+        if not await asyncio.to_thread(registration.has_joined, client, job_id):
+            if added := await asyncio.to_thread(registration.stake_up_to, client, self._options.stake):
                 self._report("staked", f"staked {format_hydra(added)}", {"amount_wei": added})
-        if await asyncio.to_thread(registration.bind_peer, client, self._host.identity):
-            self._report("bound", f"bound peer {self._host.peer_id}", {"peer": str(self._host.peer_id)})
+            if await asyncio.to_thread(registration.bind_peer, client, identity):
+                self._report("bound", f"bound peer {self._host.peer_id}", {"peer": str(self._host.peer_id)})
+        return await asyncio.to_thread(registration.join, client, identity, job_id)
 
     async def _find_job(self) -> Job:
         if self._options.job_id is not None:
@@ -204,8 +204,9 @@ class Trainer:
         """Fetch a job and check that this machine has the memory, disk space and arithmetic for it."""
         spec, _ = await asyncio.to_thread(load_spec, self._client, self._host.ipfs, job_id)
         profiler.check_memory(spec, self._options.worker.memory_limit)
-        if not self._folder(job_id).exists():
-            await asyncio.to_thread(registration.require_payable, self._client, job_id, spec.steps * spec.global_batch)
+        if is_new := not await asyncio.to_thread(registration.has_joined, self._client, job_id):
+            await asyncio.to_thread(registration.release_ended, self._client)
+            await asyncio.to_thread(registration.require_feasible, self._client, job_id, spec.steps * spec.global_batch)
             await asyncio.to_thread(registration.require_stake, self._client, job_id, self._options.stake)
             size = await asyncio.to_thread(input_bytes, self._host.ipfs, spec)
             check_disk(spec, size, self._host.directory)
@@ -213,6 +214,9 @@ class Trainer:
             self._report("fetching", text, {"job": job_id, "bytes": size})
         job = await asyncio.to_thread(load, self._client, self._host.ipfs, job_id)
         await self._benchmark(job)
+        if is_new and self._options.job_id is None:
+            needs = (spec.global_batch, self._samples_per_s, self._options.min_pay)
+            await asyncio.to_thread(registration.require_worthwhile, self._client, job_id, *needs)
         return job
 
     async def _benchmark(self, job: Job) -> None:
@@ -232,37 +236,65 @@ class Trainer:
         fields = {"samples_per_s": round(speed.samples_per_s, 1), "at_once": speed.micro_batch_size}
         self._report("benchmark", text, fields)
 
-    async def _train_when_allowed(self, job: Job) -> int:
-        """Train while the machine is available, leaving the swarm during pauses and once work is no longer paid."""
-        availability = self._options.availability
-        while not self._capped.is_set():
-            if reason := availability.current_pause_reason():
-                self._report("paused", f"paused: {reason}", {"reason": reason})
-                await availability.until(allowed=True)
-                self._report("resumed", "resumed", {})
-            training = asyncio.create_task(self._train(job), name="train")
-            paused = asyncio.create_task(availability.until(allowed=False), name="availability")
-            tasks = [training, paused, asyncio.create_task(self._capped.wait(), name="capped")]
-            try:
-                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                for task in tasks:
-                    task.cancel()
-                await asyncio.wait(tasks)
-            if not training.cancelled():
-                return training.result()
+    async def _work(self, job: Job, monitor: JobMonitor) -> None:
+        """Train whenever the job and the machine allow it, until canceled. A rollback can undo the last step."""
+        job_id = job.job_id
+
+        def assignment() -> int | None:
+            """Return the number of the log that this trainer may extend, if any."""
+            return None if monitor.closed or self._host.peer_id not in monitor.active else monitor.arbiter.rollbacks
+
+        await monitor.wait()
+        while True:
+            folder, rollbacks = self._options.folder / f"job-{job_id}", monitor.arbiter.rollbacks
+            self._journal_folder = folder = folder / f"rollback-{rollbacks}" if rollbacks else folder
+            finished = assignment() is not None and await self._train_until_paused(job, monitor, folder)
             await self._post_partial_round(job)
-        reason, remedy = settlements.REASONS["capped"]
-        self._report("capped", f"left job {job.job_id}: {reason} ({remedy})", {"job": job.job_id})
-        return self._steps
+            release_freed_memory()
+            idle = {None, rollbacks} if finished else {None}
+            if assignment() in idle:
+                text = (
+                    f"job {job_id}: waiting for the settlement; keep this process running so that validators can fetch"
+                    f" your work. Check progress with: hydra-node job show {job_id}"
+                )
+                self._report("awaiting_settlement", text, {"job": job_id})
+            while assignment() in idle:
+                await monitor.wait()
+
+    async def _train_until_paused(self, job: Job, monitor: JobMonitor, folder: Path) -> bool:
+        """Run a session, or wait for the machine to become available; return whether the last step was applied."""
+        availability = self._options.availability
+        if reason := availability.current_pause_reason():
+            self._report("paused", f"paused: {reason}", {"reason": reason})
+            await availability.until(allowed=True)
+            self._report("resumed", "resumed", {})
+            return False
+        worker, speed = self._options.worker, self._samples_per_s
+        with TrainingSession(
+            self._host, monitor, job, folder, worker=worker, samples_per_s=speed, on_step=self._observe
+        ) as session:
+            finished = await _race(session.run(), availability.until(allowed=False)) == job.spec.steps
+        self._steps = job.spec.steps if finished else self._steps
+        return finished
 
     async def _hand_over(self, job: Job) -> None:
         """Post the remaining work before exiting and serve its evidence, without which its pay period is blocked."""
         spec, fields = job.spec, {"job": job.job_id}
         try:
+            if not lifecycle.job_state(self._history, job.job_id).has_work and await asyncio.to_thread(
+                registration.leave_if_unused, self._client, job.job_id
+            ):
+                self._report("left", f"left job {job.job_id} before it began; the stake is unallocated again", fields)
+                return
+            text = (
+                f"to resume, rerun this command with --job {job.job_id} before the job ends. Work is paid only if"
+                f" validators have its evidence: check with `hydra-node job show {job.job_id}`, rerun if any is"
+                " unposted or missing, and collect with `hydra-node claim`"
+            )
+            self._report("interrupted", text, fields)
             # Before Python 3.11.3, `asyncio.timeout` raises CancelledError in a task that is being canceled.
             posted = await asyncio.wait_for(self._post_partial_round(job), HANDOVER_SECONDS)
-            if posted and self._history.find("Staked", role=Role.VALIDATOR):
+            if posted:
                 self._report("handing_over", "serving the last steps to validators before exiting", fields)
                 transfer = 8 * parameter_count(spec) * spec.round_steps / spec.min_link_speed
                 await asyncio.wait_for(self._serve_until_quiet(), HANDOVER_SECONDS + transfer)
@@ -280,8 +312,10 @@ class Trainer:
 
     async def _post_partial_round(self, job: Job) -> bool:
         """Post an interrupted session's work, because the job may end before the next; return whether there was any."""
+        if self._journal_folder is None:
+            return False
         info = JournalInfo(job.job_id, str(self._host.peer_id), job.spec.steps, job.spec.round_steps)
-        with await asyncio.to_thread(Journal, self._folder(job.job_id) / "journal") as journal:
+        with await asyncio.to_thread(Journal, self._journal_folder / "journal") as journal:
             pending = journal.unposted(info.round_steps, ended=True) or journal.unconfirmed.up_to(info.steps)
             try:
                 await SegmentPoster(self._host.ipfs, self._client, journal, info, self._report).finish("")
@@ -290,62 +324,72 @@ class Trainer:
                 return False
         return bool(pending)
 
-    def _folder(self, job_id: int) -> Path:
-        return self._options.folder / f"job-{job_id}"
-
-    async def _train(self, job: Job) -> int:
-        """Train until the last step, the end of the job or a ban; return the number of steps applied."""
-        options, client, folder = self._options, self._client, self._folder(job.job_id)
-        session = TrainingSession(
-            self._host,
-            client,
-            job,
-            folder,
-            worker=options.worker,
-            samples_per_s=self._samples_per_s,
-            report=self._report,
-            on_step=self._observe,
-        )
-        with session:
-            return await session.run()
-
     def _observe(self, step: StepReport) -> None:
-        self._steps = step.step + 1
+        self._steps, self._credited = step.step + 1, step.credited
         if self._on_step is not None:
             self._on_step(step)
 
-    async def _follow_settlements(self, job_id: int) -> None:
-        """Explain each new settlement and delete the contributions that it shows to be undrawn, until canceled."""
-        seen: list[Event] = []
+    async def _follow_results(self, monitor: JobMonitor) -> None:
+        """Act on each proposed and each final result, until canceled."""
+        job_id, seen = monitor.job_id, []
         while True:
-            await asyncio.sleep(POLL_SECONDS)
-            latest = self._history.find("RoundSettled", jobId=job_id, final=True)[-1:]
-            if latest == seen or not latest:
-                continue
+            await monitor.wait()
             try:
-                await self._explain(latest[0])
-                await asyncio.to_thread(self._discard_undrawn, job_id, latest[0])
-                if await asyncio.to_thread(self._is_capped, latest[0]):
-                    self._capped.set()
+                for event in (monitor.proposed, *settlements.settled_rounds(self._history, job_id)[-1:]):
+                    if event is not None and event not in seen:
+                        await (self._review(event) if event.name == "ResultProposed" else self._apply(event, monitor))
+                        seen = [*seen[-2:], event]
             except (HydraError, OSError) as error:
                 self._report("settlement_unavailable", f"job {job_id}: {error}", {"job": job_id})
-            seen = latest
+                await asyncio.sleep(JOB_RETRY_SECONDS)
 
-    def _discard_undrawn(self, job_id: int, settled: Event) -> None:
-        backed = settlements.documents(self._history, self._host.ipfs, settled)
-        if undrawn := settlements.majority(backed, lambda document: document.statement(self._client.address).undrawn):
-            discard_evidence(self._host.store, job_id, undrawn)
+    async def _review(self, proposed: Event) -> None:
+        """Warn of a result that slashes or underpays this trainer, while it can be appealed."""
+        args, me = proposed.args, self._client.address
+        if int(me, 16) in args["result"].penalties:
+            problem = "slashes this trainer, which is suspended meanwhile"
+        else:
+            try:
+                problem = await asyncio.to_thread(self._underpayment, proposed)
+            except (StorageError, InvalidRewardsError) as error:
+                problem = f"could not be checked ({error.what})"
+        if problem:
+            text = (
+                f"job {args['jobId']}: the proposed result {problem}. If it is wrong, run before"
+                f" {format_timestamp(args['appealEnd'])}: hydra-validator verify {args['jobId']} --appeal"
+            )
+            self._report("result_adverse", text, {"job": args["jobId"], "appeal_end": args["appealEnd"]})
 
-    def _is_capped(self, settled: Event) -> bool | None:
-        backed = settlements.documents(self._history, self._host.ipfs, settled)
-        return settlements.majority(backed, lambda each: "capped" in each.statement(self._client.address).unpaid)
+    def _underpayment(self, proposed: Event) -> str:
+        """Describe any shortfall. Later rounds may pay for more samples, so only the last one must pay for all."""
+        document, me = settlements.read(self._host.ipfs, proposed), self._client.address
+        mine, reward = document.statement(me), document.tree(proposed).reward_of(me)
+        samples = max(mine.samples, self._credited) if proposed.args["result"].last else mine.samples_paid
+        paid = reward.cumulative if reward else 0
+        earned = samples * self._client.training.terms(proposed.args["jobId"]).rate_per_sample
+        return f"pays this trainer {format_hydra(paid)} instead of {format_hydra(earned)}" if paid < earned else ""
+
+    async def _apply(self, settled: Event, monitor: JobMonitor) -> None:
+        """Follow a final result's ejections, delete the evidence that is no longer needed, and claim."""
+        job_id, me, document = monitor.job_id, self._client.address.lower(), await self._explain(settled)
+        if me in document.ejected and me not in monitor.ejected:
+            self._report("ejected", f"job {job_id} gives this trainer no more work; no stake is lost", {"job": job_id})
+        monitor.ejected = document.ejected
+        await asyncio.to_thread(discard_evidence, self._host.store, job_id, document.statement(me).undrawn)
+        await asyncio.to_thread(self._claim, document.tree(settled))
+
+    def _claim(self, tree: RewardTree) -> None:
+        # The thread of a canceled task may still be claiming.
+        with self._claiming:
+            if self._options.claim and self._client.escrow.ledger(tree.job_id).root == tree.root:
+                claim(self._client, tree, self._client.address)
 
     async def _explain(self, settled: Event) -> settlements.SettlementDocument:
-        job_id, number, last = (settled.args[name] for name in ("jobId", "round", "last"))
+        job_id, number, last = settled.args["jobId"], settled.args["round"], settled.args["result"].last
         if not self._banned and self._history.find("TrainerBanned", jobId=job_id, trainer=self._client.address):
             self._banned = True
             self._report("banned", f"banned from job {job_id}", {"job": job_id})
-        document = await asyncio.to_thread(settlements.read, self._history, self._host.ipfs, settled)
+        document = await asyncio.to_thread(settlements.read, self._host.ipfs, settled)
         mine = document.statement(self._client.address)
         if settled != self._explained:
             self._explained = settled
@@ -353,27 +397,23 @@ class Trainer:
             self._report("round_settled", f"job {job_id}, round {number}: {mine.explain(last=last)}", fields)
         return document
 
-    async def _await_settlement(self, job_id: int) -> None:
-        """Keep serving evidence until appeals end or the job expires."""
-        text = (
-            f"job {job_id}: waiting for the settlement; keep this process running so that validators can fetch your"
-            f" work. Check progress with: hydra-node job show {job_id}"
-        )
-        self._report("awaiting_settlement", text, {"job": job_id})
+    async def _await_end(self, job_id: int) -> None:
         await retry_rpc(lambda: settlements.wait_until_final(self._client, job_id), self._report)
 
-    async def _conclude(self, job_id: int, steps: int) -> TrainerResult:
-        """Report the outcome, claim the reward and free the disk space."""
+    async def _conclude(self, job_id: int) -> TrainerResult:
+        """Release the stake, report the outcome, claim the reward and free the disk space."""
+        await asyncio.to_thread(registration.release_ended, self._client)
         client, rounds = self._client, settlements.settled_rounds(self._history, job_id)
         mine, paid = settlements.TrainerStatement(client.address), 0
-        if not (rounds and rounds[-1].args["last"]):
-            text = f"job {job_id} expired before validators settled all of it; the rest is unpaid, but no stake is lost"
+        if not (rounds and rounds[-1].args["result"].last):
+            text = f"job {job_id} ended: {lifecycle.end_reason(self._history, job_id)}. Unsettled work is unpaid"
             self._report("job_expired", text, {"job": job_id})
         if rounds:
             document = await self._explain(rounds[-1])
             mine = document.statement(client.address)
             if self._options.claim:
-                paid = await claim_when_active(client, document.tree(rounds[-1]))
+                await asyncio.to_thread(self._claim, document.tree(rounds[-1]))
+                paid = await asyncio.to_thread(client.escrow.claimed, job_id, client.address)
                 self._report("claimed", f"{format_hydra(paid)} claimed", {"job": job_id, "amount_wei": paid})
         await asyncio.to_thread(discard_evidence, self._host.store, job_id)
         if self._banned:
@@ -381,4 +421,16 @@ class Trainer:
                 f"{client.address} was banned from job {job_id} and slashed: it {mine.offence or 'failed an audit'}",
                 remedy="check this machine's hardware; withdraw the remaining stake with: " + client.command("unstake"),
             )
-        return TrainerResult(job_id, steps, paid, mine.samples, mine.samples_paid)
+        return TrainerResult(job_id, self._steps, paid, mine.samples, mine.samples_paid)
+
+
+async def _race(*work: Coroutine[Any, Any, object]) -> object:
+    """Return the first result, after canceling the rest in order, so that later tasks outlive earlier ones."""
+    tasks = [asyncio.create_task(each) for each in work]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return done.pop().result()
+    finally:
+        for task in tasks:
+            task.cancel()
+            await asyncio.wait([task])

@@ -1,4 +1,6 @@
-"""Client of the ViewArbiter contract, which decides who continues after a swarm permanently loses its quorum.
+"""Client of the ViewArbiter contract, which anchors the first view and decides who continues after a loss of quorum.
+
+Majorities are weighted by verified work (`ViewArbiter.weightOf`).
 
 The survivors sign a takeover, and the one with the longest log proposes it with a bond. It takes effect after
 `takeoverSeconds` unless a live majority objects, which burns the bond. A majority that has only just recovered
@@ -9,7 +11,9 @@ read from the chain, within the last `takeoverSeconds / 2`, that no takeover is 
 import asyncio
 import contextlib
 import math
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any, Literal
 
 import msgspec
@@ -19,23 +23,23 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.logs import Event
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
 from hydra_node.collective.membership.takeover import STRANDED, MemberProgress, rank_candidates, restart_quorum
+from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.events import Role
 from hydra_node.collective.protocol.record import View
 from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.runtime.driver import Collective
-from hydra_node.jobs.admission import Roster
-from hydra_node.jobs.rulings import ArbiterState, PendingTakeover, arbiter_state
+from hydra_node.jobs.rulings import ArbiterState, PendingTakeover
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.trainer.posting import Reporter
+from hydra_node.trainer.monitor import JobMonitor
 
 REQUEST_TIMEOUT = 5.0
+GATHER_SECONDS = 10.0  # for trainers that have joined to come online, before a view is anchored without them
+TURN_SECONDS = 3.0  # between the anchoring attempts of successive trainers
 MIN_VIEW_OVERLAP = 2 / 3  # with the view on chain; below it, the current view is recorded
 
 RequestKind = Literal["standing", "takeover", "objection", "pardon", "view"]
@@ -61,16 +65,19 @@ class Arbitration:
     """One trainer's arbiter client for one job. `collective` is a getter because the collective needs `ruling`."""
 
     def __init__(
-        self, node: PeerNode, client: ChainClient, job_id: int, collective: Callable[[], Collective], report: Reporter
+        self, node: PeerNode, monitor: JobMonitor, first_step: int, collective: Callable[[], Collective]
     ) -> None:
-        self.ruling = Ruling(until=-math.inf)
+        self.ruling = Ruling(until=-math.inf, anchor=frozenset(), first_step=first_step)
         self._node = node
-        self._client = client
-        self._job_id = job_id
+        self._monitor = monitor
+        self._client = client = monitor.client
+        self._job_id = job_id = monitor.job_id
         self._collective = collective
-        self._report = report
+        self._report = monitor.report
         self._state = ArbiterState()
-        self._roster = Roster({}, {})
+        self._min_trainers = client.training.terms(job_id).min_trainers
+        self._gathering_since: float | None = None
+        self._refusals: Counter[str] = Counter()
         self._window = float(client.arbiter.takeover_seconds())
         self._stalled_since: float | None = None
         self._member_since: float | None = None
@@ -85,13 +92,16 @@ class Arbitration:
         finally:
             unregister()
 
-    def read(self, events: Iterable[Event], roster: Roster, read_at: float) -> None:
-        """Update the ruling from chain events fetched at `read_at` (event loop time)."""
-        before, self._roster, self._state = self._state, roster, arbiter_state(events, self._job_id)
+    def read(self) -> None:
+        """Update the ruling from the monitor's latest poll."""
+        monitor = self._monitor
+        before, self._state = self._state, monitor.arbiter
         self._report_cancellation(before)
         # Leases are not renewed while a takeover is pending, so all of them expire before it takes effect.
-        until = self.ruling.until if self._state.pending is not None else read_at + self._window / 2
-        self.ruling = Ruling(self._state.founder_peers(roster), until)
+        until = self.ruling.until if self._state.pending is not None else monitor.read_at + self._window / 2
+        if monitor.proposed is not None and monitor.proposed.args["result"].rollback:
+            until = -math.inf  # further steps would be void
+        self.ruling = replace(self._state.ruling(monitor.roster, self.ruling.first_step), until=until)
 
     async def act(self) -> None:
         """Send the arbiter transaction that is due, if any."""
@@ -103,11 +113,13 @@ class Arbitration:
             self._member_since = None
         elif self._member_since is None:
             self._member_since = now
-        if pending is not None:
-            if self._client.address in pending.members:
-                if await asyncio.to_thread(chain_time, self._client.rpc) >= pending.effective_at:
-                    await asyncio.to_thread(self._complete)
-            elif role is Role.MEMBER:
+        if not self._state.members:
+            await self._anchor(now)
+        elif pending is not None:
+            # Not only its members complete a takeover, since they could otherwise suspend all leases indefinitely.
+            if self._monitor.now >= pending.effective_at:
+                await asyncio.to_thread(self._complete)
+            elif role is Role.MEMBER and self._client.address not in pending.members:
                 await self._object(pending)
         elif role is Role.MEMBER:
             await self._record_view()
@@ -117,8 +129,50 @@ class Arbitration:
             if now >= self._stalled_since + self._window / 2 * 2**self._state.cancelled:
                 await self._take_over(now - self._stalled_since)
 
+    async def _anchor(self, now: float) -> None:
+        """Anchor a view of the trainers that are online. They take turns, so that usually only one pays for gas."""
+        active, me, arbiter = self._monitor.active, self._client.address, self._client.arbiter
+        responses = await self._broadcast(ArbiterRequest("standing"))
+        online = [wallet for peer, wallet in active.items() if responses.get(peer) and self._refusals[wallet] < 3]
+        members = _ascending([me, *online][: Options().max_members])
+        if len(members) < self._min_trainers:
+            self._gathering_since = None
+            self._refusals.clear()
+            return
+        self._gathering_since = self._gathering_since or now
+        delay = TURN_SECONDS * members.index(me) + (GATHER_SECONDS if len(members) < len(active) else 0)
+        if now < self._gathering_since + delay:
+            return
+        members = await asyncio.to_thread(self._eligible, members)
+        if len(members) < self._min_trainers or me not in members:
+            return
+        signatures = await self._collect_signatures(ArbiterRequest("view", members))
+        self._refusals.update(refused := set(members) - set(signatures))
+        if not refused:
+            await asyncio.to_thread(arbiter.anchor_view, self._job_id, members, [signatures[each] for each in members])
+            text = f"anchored a view of {pluralize(len(members), 'trainer')}"
+            self._report("anchored", text, {"job": self._job_id, "members": list(members)})
+
+    def _eligible(self, members: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the members that may anchor now. After a rollback, newcomers do not wait for those who stalled."""
+
+        def allowed(*wallets: str) -> bool:
+            return self._client.arbiter.anchor_time(self._job_id, wallets) <= self._monitor.now
+
+        return members if allowed(*members) else tuple(filter(allowed, members))
+
+    async def _weight(self, wallets: Iterable[str]) -> int:
+        return await asyncio.to_thread(self._client.arbiter.weight_of, self._job_id, list(wallets))
+
+    async def _majority(self, request: ArbiterRequest) -> list[bytes]:
+        """Return the recorded members' signatures, or an empty list unless they have most of the weight."""
+        recorded, signatures = self._state.members, await self._collect_signatures(request)
+        if 2 * await self._weight(signatures.keys() & recorded) <= await self._weight(recorded):
+            return []
+        return [signatures.get(wallet, b"") for wallet in recorded]
+
     def _complete(self) -> None:
-        """Complete the takeover, unless another of its members already did."""
+        """Complete the takeover, unless another trainer already did."""
         try:
             self._client.arbiter.complete_takeover(self._job_id)
         except RevertedError as error:
@@ -132,7 +186,10 @@ class Arbitration:
         for peer, response in (await self._broadcast(ArbiterRequest("standing"))).items():
             with contextlib.suppress(msgspec.DecodeError):
                 standings[peer] = _status_decoder.decode(response)
-        recorded, trainers = await self._recorded_members(), self._roster.trainers
+        recorded, trainers = self._state.members, self._monitor.roster.trainers
+        if waited > 2 * self._window:
+            # Peers without weight have had their turn, and could block a takeover by misreporting their progress.
+            standings = {peer: at for peer, at in standings.items() if await self._weight([trainers[PeerId(peer)]])}
         # A peer that is still bootstrapping may be about to load its local checkpoint.
         reported = {trainers.get(PeerId(peer)) for peer, at in standings.items() if at.role is not Role.FORMING}
         absent = sum(wallet not in reported for wallet in recorded)
@@ -144,15 +201,14 @@ class Arbitration:
         indices = [index for index, wallet in enumerate(recorded) if wallet in wallets]
         members = tuple(recorded[index] for index in indices)
         signatures = await self._collect_signatures(ArbiterRequest("takeover", members, self._standing().height))
-        if not all(wallet in signatures for wallet in members):
+        if not all(wallet in signatures for wallet in members) or not await self._weight(members):
             return
         arbiter = self._client.arbiter
-        current = recorded if self._state.members is not None else ()
 
         def propose() -> int:
             bond = arbiter.bond()
             with actions.ensure_allowance(self._client, arbiter.address, bond):
-                arbiter.propose_takeover(self._job_id, current, indices, [signatures[wallet] for wallet in members])
+                arbiter.propose_takeover(self._job_id, recorded, indices, [signatures[wallet] for wallet in members])
             return bond
 
         bond = await asyncio.to_thread(propose)
@@ -174,19 +230,13 @@ class Arbitration:
 
     async def _object(self, pending: PendingTakeover) -> None:
         """Cancel a takeover with a majority's signatures, as a pardon if that majority only recently recovered."""
-        recorded = await self._recorded_members()
-
-        async def collect(about: RequestKind) -> list[bytes]:
-            signatures = await self._collect_signatures(ArbiterRequest(about, pending.members))
-            return [signatures.get(wallet, b"") for wallet in recorded]
-
         # Peers sign neither until they have seen the takeover, so the request that saves the bond must come last.
-        objections = await collect("objection")
-        pardons = await collect("pardon") if self._recently_recovered() else []
-        pardon = 2 * sum(map(bool, pardons)) > len(recorded)
-        current, signed = recorded if self._state.members is not None else (), pardons if pardon else objections
-        await asyncio.to_thread(self._client.arbiter.cancel_takeover, self._job_id, pardon, current, signed)
-        self._report("takeover_cancelled", "canceled a takeover: the swarm has a quorum", {"job": self._job_id})
+        objections = await self._majority(ArbiterRequest("objection", pending.members))
+        pardons = await self._majority(ArbiterRequest("pardon", pending.members)) if self._recently_recovered() else []
+        if signed := pardons or objections:
+            cancel = self._client.arbiter.cancel_takeover
+            await asyncio.to_thread(cancel, self._job_id, bool(pardons), self._state.members, signed)
+            self._report("takeover_cancelled", "canceled a takeover: the swarm has a quorum", {"job": self._job_id})
 
     def _recently_recovered(self) -> bool:
         """Return whether this trainer was without a quorum recently enough to justify a takeover."""
@@ -198,25 +248,15 @@ class Arbitration:
         view = self._collective().view
         if view is None or view.members[0] != self._node.peer_id or view.number <= self._state.number:
             return
-        members, recorded = self._wallets(view), await self._recorded_members()
+        members, recorded = self._wallets(view), self._state.members
         if MIN_VIEW_OVERLAP * max(len(members), len(recorded)) <= len(set(members) & set(recorded)):
             return
-        signatures = await self._collect_signatures(ArbiterRequest("view", members, number=view.number))
-        signed = [signatures.get(wallet, b"") for wallet in recorded]
-        if 2 * sum(map(bool, signed)) > len(recorded):
-            current = recorded if self._state.members is not None else ()
-            await asyncio.to_thread(
-                self._client.arbiter.record_view, self._job_id, view.number, members, current, signed
-            )
+        if signed := await self._majority(ArbiterRequest("view", members, number=view.number)):
+            record = self._client.arbiter.record_view
+            await asyncio.to_thread(record, self._job_id, view.number, members, recorded, signed)
 
     def _wallets(self, view: View) -> tuple[str, ...]:
-        known = self._roster.trainers
-        return tuple(sorted(known[PeerId(peer)] for peer in view.members if peer in known))
-
-    async def _recorded_members(self) -> tuple[str, ...]:
-        if self._state.members is not None:
-            return self._state.members
-        return tuple(await asyncio.to_thread(self._client.training.trainers, self._job_id))
+        return _ascending(wallet for peer, wallet in self._monitor.active.items() if peer in view.members)
 
     def _standing(self) -> MemberProgress:
         return self._collective().progress
@@ -227,7 +267,7 @@ class Arbitration:
             await self._broadcast(request),
             build_typed_data(self._client, self._job_id, self._state, request),
         )
-        signed = {self._roster.trainers[peer]: signature for peer, signature in responses.items()}
+        signed = {wallet: responses.get(peer, b"") for peer, wallet in self._monitor.active.items()}
         signed = {
             wallet: each for wallet, each in signed.items() if each and recover_typed_data_signer(typed, each) == wallet
         }
@@ -243,7 +283,7 @@ class Arbitration:
             except PeerError:
                 return b""
 
-        peers = [peer for peer in self._roster.trainers if peer != self._node.peer_id]
+        peers = [peer for peer in self._monitor.active if peer != self._node.peer_id]
         return dict(zip(peers, await asyncio.gather(*map(one, peers)), strict=True))
 
     async def _handle_request(self, peer: PeerId, message: Message) -> Message:
@@ -253,12 +293,14 @@ class Arbitration:
         except msgspec.DecodeError as error:
             raise MalformedFrameError(f"malformed arbiter request: {error}") from error
         standing, view = self._standing(), self._collective().view
-        if peer not in self._roster.trainers:
+        if peer not in self._monitor.active:
             return Message(b"")
         if request.about == "standing":
             return Message(msgspec.msgpack.encode(standing))
         if request.about == "takeover":
             agrees = standing.role in STRANDED and standing.height <= request.height
+        elif request.about == "view" and not self._state.members:
+            agrees = not request.number and set(request.members) <= set(self._monitor.active.values())
         elif request.about == "view":
             agrees = view is not None and (request.number, request.members) == (view.number, self._wallets(view))
         else:
@@ -275,8 +317,8 @@ def build_typed_data(client: ChainClient, job_id: int, known: ArbiterState, requ
     """Build the EIP-712 typed data that a trainer signs and the contract verifies."""
     values: dict[str, tuple[str, Any]] = {
         "jobId": ("uint256", job_id),
-        "epoch": ("uint64", len(known.founders)),
-        "number": ("uint64", request.number or known.number),
+        "epoch": ("uint64", known.epoch),
+        "number": ("uint64", request.number if request.about == "view" else known.number),
         "cancelled": ("uint256", known.cancelled),
         "members": ("address[]", list(request.members)),
     }
@@ -298,6 +340,10 @@ def build_typed_data(client: ChainClient, job_id: int, known: ArbiterState, requ
         "domain": {name: value for name, (_, value) in domain.items()},
         "message": {name: value for name, (_, value) in values.items()},
     }
+
+
+def _ascending(wallets: Iterable[str]) -> tuple[str, ...]:
+    return tuple(sorted(wallets, key=str.lower))
 
 
 def _fields(values: Mapping[str, tuple[str, Any]]) -> list[dict[str, str]]:

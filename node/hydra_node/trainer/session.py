@@ -1,4 +1,4 @@
-"""One training session: from swarm discovery until the last step, the end of the job, a ban or a pause."""
+"""One training session: from swarm discovery until the last step, the end of the job, a rollback, a ban or a pause."""
 
 import asyncio
 import math
@@ -6,8 +6,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
+from hydra_node import settlements
 from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.logs import Event
 from hydra_node.collective.errors import EjectedError
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
@@ -15,18 +16,21 @@ from hydra_node.collective.protocol.events import Role
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.jobs.admission import Roster, roster
-from hydra_node.jobs.job import Job, end_events, swarm_id
+from hydra_node.jobs.job import Job, swarm_id
+from hydra_node.storage.errors import StorageError
+from hydra_node.storage.ipld.cid import Cid
 from hydra_node.trainer.arbitration import Arbitration
 from hydra_node.trainer.checkpoints import CheckpointManager
-from hydra_node.trainer.posting import JournalInfo, PostRefusedError, Reporter, SegmentPoster
-from hydra_node.trainer.rpc_retry import POLL_SECONDS, retry_rpc
+from hydra_node.trainer.monitor import JobMonitor
+from hydra_node.trainer.posting import JournalInfo, PostRefusedError, SegmentPoster
+from hydra_node.trainer.rpc_retry import retry_rpc
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_node.training.engine import metrics
 from hydra_node.training.engine.local_checkpoint import LocalCheckpoint
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.training.journal.journal import Journal
 
+MAX_SAMPLER_BYTES = 64 << 20
 LEAVE_SECONDS = 20.0  # to leave the swarm, in addition to the time needed to finish the current step
 
 
@@ -46,24 +50,24 @@ class TrainingSession:
     def __init__(
         self,
         host: Host,
-        client: ChainClient,
+        monitor: JobMonitor,
         job: Job,
         folder: Path,
         *,
         worker: WorkerOptions,
         samples_per_s: float,
-        report: Reporter,
         on_step: Callable[[StepReport], None] | None = None,
     ) -> None:
         self._host = host
-        self._client = client
+        self._monitor = monitor
+        self._rollbacks = monitor.arbiter.rollbacks
+        self._client = client = monitor.client
         self._job = job
         self._worker = worker
         self._grace = grace_seconds(job.spec, samples_per_s)
-        self._report = report
+        self._report = report = monitor.report
         self._on_step = on_step
         self._history = client.history
-        self._roster = Roster({}, {})
         self._registry = client.deployment.address("TrainingRegistry")
         info = JournalInfo(job.job_id, str(host.peer_id), job.spec.steps, job.spec.round_steps)
         self._journal = Journal(folder / "journal")
@@ -97,6 +101,8 @@ class TrainingSession:
             observer=self._observe,
         )
         with workload:
+            if self._rollbacks and not await self._restore_verified(workload):
+                return 0
             saving = asyncio.create_task(self._checkpoints.run(workload), name="checkpoints")
             try:
                 await self._run_tasks(workload)
@@ -105,6 +111,33 @@ class TrainingSession:
                 saving.cancel()
                 await asyncio.wait([saving])
             return workload.training.step
+
+    @property
+    def _is_current(self) -> bool:
+        return not self._monitor.closed and self._monitor.arbiter.rollbacks == self._rollbacks
+
+    def _rollback_event(self) -> Event:
+        settled = self._history.find("RoundSettled", jobId=self._job.job_id)
+        return [event for event in settled if event.args["result"].rollback][self._rollbacks - 1]
+
+    async def _restore_verified(self, workload: TrainingWorkload) -> bool:
+        """Load the checkpoint that the latest rollback names; return False if it became obsolete first."""
+        ipfs, job_id = self._host.ipfs, self._job.job_id
+        limit = sum(buffer.nbytes for buffer in workload.training.buffers()) + MAX_SAMPLER_BYTES
+        while self._is_current:
+            try:
+                document = await asyncio.to_thread(settlements.read, ipfs, self._rollback_event())
+                if document.checkpoint:
+                    state = bytearray(await asyncio.to_thread(ipfs.cat, Cid.parse(document.checkpoint), limit))
+                    await workload.restore(document.steps, memoryview(state))
+            except StorageError as error:
+                self._report("settlement_unavailable", f"job {job_id}: {error}", {"job": job_id})
+                await self._monitor.wait()
+            else:
+                text = f"job {job_id} was rolled back; resuming after {pluralize(document.steps, 'verified step')}"
+                self._report("rolled_back", text, {"job": job_id, "steps": document.steps})
+                return True
+        return False
 
     def _observe(self, step: StepReport) -> None:
         self._poster.wake()
@@ -121,14 +154,15 @@ class TrainingSession:
 
     async def _run_tasks(self, workload: TrainingWorkload) -> None:
         """Run the collective and the poster until both finish, one fails or the job ends on chain."""
-        job_id = self._job.job_id
         arbitration = await retry_rpc(
             lambda: asyncio.to_thread(
-                Arbitration, self._host.node, self._client, job_id, lambda: collective, self._report
+                Arbitration, self._host.node, self._monitor, workload.training.step, lambda: collective
             ),
             self._report,
         )
-        await retry_rpc(lambda: self._read_chain(arbitration), self._report)
+        if not self._is_current:
+            return
+        arbitration.read()
         collective = self._build_collective(workload, arbitration)
         workload.lineage = lambda: collective.lineage
         training = asyncio.create_task(self._run_collective(collective, workload), name="training")
@@ -146,7 +180,9 @@ class TrainingSession:
         except asyncio.CancelledError:
             step_seconds = self._grace if collective.role is Role.MEMBER else 0.0
             collective.leave()
-            await asyncio.wait([training], timeout=LEAVE_SECONDS + step_seconds)
+            await asyncio.wait(
+                [training, watch], timeout=LEAVE_SECONDS + step_seconds, return_when=asyncio.FIRST_COMPLETED
+            )
             await self._local_checkpoint.save_in_place(collective, workload)
             raise
         finally:
@@ -160,14 +196,12 @@ class TrainingSession:
 
     def _build_collective(self, workload: TrainingWorkload, arbitration: Arbitration) -> Collective:
         spec, adversary = self._job.spec, self._worker.adversary
-        # Require two thirds of the roster, so that a partition during bootstrap cannot cause a split brain.
-        min_members = max(spec.min_trainers, math.ceil(len(self._roster.trainers) * 2 / 3))
         return Collective(
             self._host.node,
             self._host.identity,
-            swarm_id(self._client.deployment.chain_id, self._registry, self._job.job_id),
+            swarm_id(self._client.deployment.chain_id, self._registry, self._job.job_id, self._rollbacks),
             workload,
-            Options(min_members=min_members, clip_slack=spec.clip, codec=spec.codec, grace=self._grace),
+            Options(min_members=spec.min_trainers, clip_slack=spec.clip, codec=spec.codec, grace=self._grace),
             get_ruling=lambda: arbitration.ruling,
             uploads=self._host.exchange.uploads,
             member_class=adversary.member_class() if adversary is not None else Member,
@@ -177,53 +211,36 @@ class TrainingSession:
         # No local variable holds the checkpoint, so that its memory is freed once a snapshot replaces it.
         await collective.run(
             self._job.spec.steps,
-            eject=self._should_eject,
+            eject=lambda peer: peer not in self._monitor.active,
             checkpoint=await asyncio.to_thread(self._local_checkpoint.read),
         )
         if workload.training.step == self._job.spec.steps:
             self._poster.end()
 
-    def _should_eject(self, peer: str) -> bool:
-        """Return whether a peer is missing from the roster. The local peer is ejected only once it is banned."""
-        if peer == self._host.peer_id:
-            return peer in self._roster.banned
-        return peer not in self._roster.trainers
-
     async def _watch(self, arbitration: Arbitration, collective: Collective) -> None:
-        """Track the roster and the arbiter's ruling until the job ends.
+        """Follow the arbiter until the job closes or is rolled back.
 
         A ban of this trainer is handled by the collective, which first helps its peers commit a view without it.
         """
         job_id = self._job.job_id
-        while not end_events(self._history, job_id):
-            await asyncio.sleep(POLL_SECONDS)
+        while self._is_current:
+            arbitration.read()
             try:
-                await self._read_chain(arbitration)
-            except HydraError as error:
-                # Keep the last known state. If the outage lasts, the lease expires and the swarm pauses.
-                self._report("chain_unavailable", f"chain unavailable: {error}", {"job": job_id})
-                continue
-            if self._is_left_behind(collective.role):
-                # A takeover now would void the last steps, for which other trainers are owed rewards.
-                continue
-            try:
-                await arbitration.act()
+                # A takeover would void the last steps, for which other trainers are owed rewards.
+                if not self._monitor.arbiter.members or not self._is_left_behind(collective.role):
+                    await arbitration.act()
             except HydraError as error:
                 # Either another trainer won the race, or the next poll retries.
                 self._report("arbiter_refused", f"arbiter transaction failed: {error}", {"job": job_id})
-
-    async def _read_chain(self, arbitration: Arbitration) -> None:
-        now = asyncio.get_running_loop().time()
-        await asyncio.to_thread(self._history.refresh)
-        events = self._history.all()
-        self._roster = roster(events, self._job.job_id, self._client.deployment.chain_id, self._registry)
-        arbitration.read(events, self._roster, now)
+            await self._monitor.wait()
 
     def _is_left_behind(self, role: Role) -> bool:
         """Return whether this trainer has found no swarm, or the swarm finished without it."""
         last = self._job.spec.steps - 1
-        finished = self._history.find("RecordPosted", jobId=self._job.job_id, lastStep=last)
-        return role is Role.FORMING or (role is not Role.MEMBER and bool(finished))
+        since = self._rollback_event().block if self._rollbacks else 0
+        posts = self._history.find("RecordPosted", jobId=self._job.job_id, lastStep=last)
+        finished = any(post.block > since and post.args["trainer"] in self._monitor.arbiter.members for post in posts)
+        return role is Role.FORMING or (role is not Role.MEMBER and finished)
 
     async def _post(self, collective: Collective, model: asyncio.Task[str]) -> None:
         try:

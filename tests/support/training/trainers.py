@@ -12,16 +12,15 @@ from typing import Any, Self
 import numpy as np
 from sklearn.datasets import load_digits
 
-from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.chain.bindings.structs import JobTerms, Result, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import Event as ChainEvent
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets import dataset, items
@@ -31,6 +30,7 @@ from hydra_node.host import Host
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import TrainingSpec
+from tests.support.chain.committee import decide, form_committee
 from tests.support.chain.snapshots import deployed_chain
 
 HYDRA = 10**18
@@ -38,7 +38,6 @@ SPONSOR, VALIDATOR = 1, 2
 FIRST_TRAINER = A = 3
 B, C = A + 1, A + 2
 STAKE = 100 * HYDRA
-PENALTY = 60 * HYDRA
 ROUND_STEPS = 20
 PROGRAM = Path(__file__).with_name("trainer_process.py")
 HUNG_SECONDS = 300.0
@@ -129,16 +128,19 @@ class World:
     @classmethod
     @contextlib.asynccontextmanager
     async def start(cls, folder: Path, parameters: Parameters | None = None) -> AsyncIterator[Self]:
-        with deployed_chain(folder, parameters or Parameters()) as chain:
+        with deployed_chain(folder, parameters or Parameters(appeal_seconds=0)) as chain:
             rpc = Rpc(chain.rpc_url)
             sender = Sender(rpc, wallet(0), folder / "deployer")
             path = folder / "deployment.json"
             deployment = Deployment.load(path)
-            grants = {wallet(account).address: Funds(tokens=2_000 * HYDRA) for account in range(1, 9)}
+            grants = {
+                wallet(account).address: Funds(tokens=(3_000 if account == SPONSOR else 2_000) * HYDRA)
+                for account in range(1, 9)
+            }
             await asyncio.to_thread(fund, sender, deployment, grants)
             async with Host.start(folder / "sponsor") as host:
                 world = cls(folder, chain.rpc_url, path, host)
-                await asyncio.to_thread(actions.stake, world.client(VALIDATOR), Role.VALIDATOR, STAKE)
+                await asyncio.to_thread(actions.stake, world.client(VALIDATOR), Role.VALIDATOR, 5 * STAKE)
                 try:
                     yield world
                 finally:
@@ -169,39 +171,35 @@ class World:
         manifest = dataset.Manifest(schema=schema, licence="CC0-1.0", rule="all", entries=(entry,))
         return str(self.host.ipfs.put_node(manifest.to_node()))
 
-    def open_job(self, spec: TrainingSpec, spec_cid: str = "") -> int:
-        """Fund and open a job (blocking). `spec_cid` overrides the spec's CID, e.g. with an unavailable one."""
-        client = self.client(SPONSOR)
-        job = actions.open_job(
-            client,
-            Kind.TRAINING,
-            spec_hash=spec.digest(),
-            spec_cid=spec_cid or str(self.host.ipfs.add(spec.canonical_bytes())),
-            amount=1_000 * HYDRA,
-            exit_time=chain_time(client.rpc) + 86_400,
+    def open_job(self, spec: TrainingSpec, spec_cid: str = "", *, accept: bool = True, **changes: int) -> int:
+        """Open a job and, with `accept`, form its committee (blocking). `spec_cid` and `changes` override its terms."""
+        cid = spec_cid or str(self.host.ipfs.add(spec.canonical_bytes()))
+        offer = JobTerms(
+            spec.digest(), cid, 1_000 * HYDRA, 50 * HYDRA, **{"duration": 86_400, "window": 600, **changes}
         )
-        terms = TrainingTerms(
-            rate_per_sample=min(HYDRA // 100, 1_000 * HYDRA // (spec.steps * spec.global_batch)),
-            min_stake=STAKE,
-            penalty=PENALTY,
-            audit_fee=0,
-            steps=spec.steps,
-            round_steps=spec.round_steps,
-            post_seconds=5,
-        )
-        client.training.open_training(job, terms)
+        rate = min(HYDRA // 100, 950 * HYDRA // (spec.steps * spec.global_batch))
+        terms = TrainingTerms(rate, STAKE, spec.steps, spec.round_steps, 5, spec.min_trainers)
+        job = actions.open_job(self.client(SPONSOR), offer, terms)
+        if accept:
+            form_committee(self.client(VALIDATOR), job)
         return job
 
     def settle(
-        self, job: int, paid: dict[int, int], *, cheats: tuple[int, ...] = (), last: bool = True, **fields: Any
+        self,
+        job: int,
+        paid: dict[int, int],
+        *,
+        cheats: tuple[int, ...] = (),
+        last: bool = True,
+        rollback: bool = False,
+        **fields: Any,
     ) -> None:
-        """Attest the accounts' rewards as the only validator (blocking), adding `fields` to the document."""
+        """Vote for the accounts' rewards as the only validator (blocking), adding `fields` to the document."""
         client = self.client(VALIDATOR)
         tree = RewardTree(job, [Reward(wallet(who).address.lower(), wei, bytes(32)) for who, wei in paid.items()])
         cid = self.host.ipfs.put_node({"leaves": tree.leaves(), **fields})
-        number = client.training.settled_rounds(job)
-        named = [wallet(who).address for who in cheats]
-        client.training.attest(job, number, tree.root, tree.total, named, last, str(cid))
+        named = tuple(sorted(int(wallet(who).address, 16) for who in cheats))
+        decide(client, job, Result(tree.root, tree.total, 0, last, rollback, named, str(cid)))
 
     async def train(self, account: int, **options: Any) -> TrainerProcess:
         """Start or restart an account's trainer."""
