@@ -288,7 +288,7 @@ contracts: $(NODE)
 
 gas: $(BROWNIE) $(NODE)
 	$(PY) scripts/brownie_home.py
-	HYDRA_GAS_TABLE=write $(BROWNIE_RUN) test tests/contracts/test_gas.py --network hydra-test
+	HYDRA_GAS_TABLE=write $(BROWNIE_RUN) test tests/contracts/test_jobs.py --network hydra-test
 
 # --- documentation and benchmarks -------------------------------------------------------------------------------------
 

@@ -72,6 +72,7 @@ nav:
       - reference/configuration.md
       - reference/data-formats.md
       - reference/training.md
+      - protocol.md
       - Contracts: reference/contracts.md
       - Gas costs: reference/gas.md
       - Mutation testing: reference/mutants.md

@@ -63,7 +63,7 @@ development:
     cmd_settings:
       port: {port}
       gas_limit: 30000000
-      accounts: 80
+      accounts: 30
       evm_version: merge
       mnemonic: hydra contract tests
       default_balance: 100000
@@ -83,7 +83,7 @@ development:
 
 CHAIN = {
     "chain_id": 1337,
-    "accounts": 80,
+    "accounts": 30,
     "default_balance": 100000,
     "mnemonic": "test test test test test test test test test test test junk",
     "gas_limit": 30000000,

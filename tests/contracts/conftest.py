@@ -1,4 +1,4 @@
-"""One deployment, by the same plan and script as everywhere; every test starts from it anew."""
+"""One deployment with the public profile, to which the chain reverts after every test."""
 
 from __future__ import annotations
 
@@ -10,12 +10,10 @@ from unittest.mock import patch
 
 import pytest
 from brownie import chain, web3
-from eth_account import Account
-from eth_utils import keccak
 from requests import Session
 from web3 import HTTPProvider
 from web3.exceptions import TransactionNotFound
-from world import HYDRA, PARAMETERS, TRAINER, VALIDATOR, World
+from world import PARAMETERS, World
 
 from scripts.deploy import deploy
 
@@ -24,34 +22,19 @@ REQUEST_SECONDS = 120.0
 
 
 @pytest.fixture(scope="session")
-def world(quick_requests, receipts_in_time, accounts):
-    """Deployed contracts; everybody has 5,000 HYDRA; three validators and three trainers stake 100 each."""
-    world = World(deploy(accounts[0], PARAMETERS), accounts)
-    world.supply(world.sponsor, world.stranger, *world.contributors, *world.validators, *world.trainers)
-    world.stake_all(VALIDATOR, world.validators)
-    world.stake_all(TRAINER, world.trainers)
-    return world
+def finished(tmp_path_factory):
+    """The deployment file of `world`."""
+    return tmp_path_factory.mktemp("finished") / "deployment.json"
 
 
-@pytest.fixture(scope="module")
-def swarm(world):
-    """A running job and its five trainers, whose keys are known."""
-    keys = [Account.from_key(keccak(f"trainer {i}".encode())) for i in range(5)]
-    job_id = world.open_training()
-    for key in keys:
-        person = world.accounts.add(key.key)
-        world.treasury.transfer(person, "1 ether")
-        world.supply(person)
-        world.stakes.stake(TRAINER, 100 * HYDRA, {"from": person})
-        world.join(job_id, person)
-    return job_id, keys
+@pytest.fixture(scope="session")
+def world(quick_requests, receipts_in_time, accounts, finished):
+    return World(deploy(accounts[0], PARAMETERS, finished), accounts)
 
 
 @pytest.fixture(scope="session", autouse=True)
 def quick_requests():
-    """Half of the tests' time, else: asking for the chain's id and the price of gas before each transaction, looking
-    for a proxy before each request, reading the source of all callers before each snapshot, and going through all
-    objects there are after each test."""
+    """Halve the run time by skipping redundant requests, proxy lookups, stack inspection and garbage collection."""
     session = Session()
     session.trust_env = False
     web3.provider = HTTPProvider(
@@ -69,7 +52,7 @@ def quick_requests():
 
 
 def caller():
-    """As much of `inspect.stack()` as brownie looks at: who called the function that asks."""
+    """Return the part of `inspect.stack()` that brownie reads."""
     return None, SimpleNamespace(frame=sys._getframe(2))
 
 
@@ -102,5 +85,5 @@ def module_isolation(world):
 
 @pytest.fixture(autouse=True)
 def isolation(fn_isolation):
-    """Undo each test's transactions. The newest block may then be minutes old, and tests reckon from its time."""
+    """Undo each test's transactions. The newest block may then be minutes old, and tests compute deadlines from it."""
     chain.mine()

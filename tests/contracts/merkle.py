@@ -1,4 +1,4 @@
-"""A Merkle tree in the contracts' form, written anew here: the tests do not trust the client's own."""
+"""A Merkle tree of rewards, implemented independently of the client's."""
 
 from __future__ import annotations
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.chain.contracts.client import connect
 from tests.support.commands import Command
 
 pytestmark = pytest.mark.slow
@@ -65,6 +66,26 @@ def test_deploy(hydra: Command, tmp_path: Path) -> None:
     held = json.loads(hydra("balance", "--deployment", file, "--json").stdout)
     assert held["tokens_wei"] == 10**27, "the whole supply"
     assert "choose another path" in hydra("deploy", file, "--yes").stderr
+
+
+def test_deploy_with_a_profile_overrides_and_a_beacon(hydra: Command, tmp_path: Path) -> None:
+    contracts = json.loads(hydra("deploy", str(tmp_path / "first.json"), "--yes", "--json").stdout)["contracts"]
+    file, beacon = tmp_path / "chain.json", contracts["BlockhashBeacon"]
+    command = ("deploy", str(file), "--yes", "--profile", "public")
+    sent = hydra("tx", "list", "--json").stdout
+    for option, message in (
+        ("--set=apeal_seconds=1", "unknown parameter"),
+        ("--set=appeal_seconds=1h", "integer"),
+        ("--set=thaw_seconds=60", "maturitySeconds"),
+        (f"--beacon={contracts['HydraToken']}", "IBeacon"),
+    ):
+        assert message in hydra(*command, option).stderr
+    assert hydra("tx", "list", "--json").stdout == sent
+    done = hydra(*command, "--set", "appeal_seconds=77", "--beacon", beacon)
+    assert done.returncode == 0, done.stderr
+    client = connect(json.loads(hydra("devnet", "status", "--json").stdout)["rpc"], file)
+    limits = client.escrow.limits()
+    assert (limits.min_window, limits.appeal_seconds, client.committees.beacon()) == (3600, 77, beacon)
 
 
 def test_mistyped_address_is_rejected(hydra: Command) -> None:

@@ -19,8 +19,10 @@ from eth_utils.address import to_canonical_address, to_checksum_address
 
 from hydra_node.chain.abi import artifacts
 from hydra_node.chain.abi.codec import encode_call, encode_deployment
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.bindings.blockhash_beacon import BlockhashBeacon
+from hydra_node.chain.contracts.base import InvalidReturnDataError, NotAContractError
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
@@ -86,7 +88,10 @@ def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
     """Query the beacon and simulate the constructors, so that invalid values cost no gas. Raises `HydraError`."""
     steps, values = json.loads(PLAN.read_text())["deployments"], parameters.values(deployer)
     if values["beacon"]:
-        BlockhashBeacon(rpc, values["beacon"], None).seed(0)
+        try:
+            BlockhashBeacon(rpc, values["beacon"], None).seed(0)
+        except (RevertedError, NotAContractError, InvalidReturnDataError) as error:
+            raise InvalidPlanError(f"{values['beacon']} does not answer seed(0)", expected="an IBeacon") from error
     placeholders = {step["contract"]: deployer for step in steps}
     for step in steps:
         arguments = [_resolve(argument, values, placeholders) for argument in step["args"]]

@@ -1,0 +1,187 @@
+"""Complete jobs, checked by who ends up with the tokens, and the gas that they use."""
+
+import os
+import re
+from pathlib import Path
+
+import pytest
+from brownie import network, reverts
+from merkle import Tree
+from world import (
+    BOND,
+    CAMPAIGN,
+    CID,
+    CONTENT,
+    DAY,
+    FEE,
+    HASH,
+    HOUR,
+    HYDRA,
+    JOB,
+    OPENING_FEE,
+    REFUNDED,
+    REWARD,
+    SETTLED,
+    TRAINER,
+    TRAINER_STAKE,
+    TRAINING,
+    VALIDATOR,
+    VALIDATOR_STAKE,
+    Result,
+    now,
+    sign,
+    wait_until,
+)
+
+TABLE = Path(__file__).parents[2] / "docs/reference/gas.md"
+COMMIT = "Commit(uint256 jobId,address contributor,bytes32 commitment,uint256 nonce,uint256 deadline)"
+VIEW = "View(uint256 jobId,uint64 epoch,uint64 number,address[] members)"
+TAKEOVER = "Takeover(uint256 jobId,uint64 epoch,uint64 number,uint256 cancelled,address[] members)"
+
+
+def rewards(job, amounts):
+    """Return a tree of 32 accounts, of which only the given ones earn anything."""
+    return Tree(job, amounts | {f"0x{2**152 + number:040x}": 0 for number in range(32 - len(amounts))})
+
+
+def submit(world, job):
+    """Commit for the contributor at the sponsor's expense, and as the stranger, who never reveals. Return the IDs."""
+    registry, contributor, deadline = world.submissions, world.contributor, now() + HOUR
+    commitment = registry.commitmentOf(job, contributor, *CONTENT)
+    (signature,) = sign([contributor], registry, COMMIT, job, contributor.address, commitment, 0, deadline)
+    signed = (job, contributor, commitment, HYDRA, deadline, signature)
+    world.send("submission, sponsored commit", world.sponsor, registry.commitFor, *signed)
+    world.send("submission, commit", world.stranger, registry.commit, job, HASH, HYDRA)
+    wait_until(registry.deadlines(job)[0])
+    world.send("submission, reveal", world.sponsor, registry.reveal, job << 32 | 1, *CONTENT)
+    return job << 32 | 1, job << 32 | 2
+
+
+def test_an_appeal_pays_a_sponsored_contributor_and_slashes_the_committee(world, accounts):
+    sponsor, challenger = world.balances(world.sponsor, world.stranger)
+    job = world.start("open a campaign", world.submissions.openCampaign, CAMPAIGN)
+    *thieves, honest = world.validators
+    juror = accounts[6]  # stakes after the draw, which leaves the thieves less than a third of the jury
+    world.fund(juror, world.stakes)
+    world.stakes.stake(VALIDATOR, 4 * VALIDATOR_STAKE, {"from": juror})
+    submissions = submit(world, job)
+    wait_until(world.escrow.job(job)["workEnd"])
+    world.advance("open the last round", job)
+
+    stolen, earned = (rewards(job, {account: 900 * HYDRA}) for account in (thieves[0], world.contributor))
+    world.vote(job, Result(stolen.root, stolen.total), thieves)
+    world.advance("tally", job)
+    with reverts(revert_pattern="InvalidProof: .*"):
+        world.claim("claim, first", job, stolen, thieves[0])
+    world.send("appeal", world.stranger, world.settlements.appeal, job, 1)
+    world.vote(job, Result(earned.root, earned.total), [honest, juror], fault=True)
+    world.advance("overturn and end the job", job)
+    world.claim("claim, first", job, earned, world.contributor)
+    for number in submissions:
+        world.send("submission, settle the bond", world.stranger, world.submissions.settleBond, number)
+
+    fees = [world.submissions.submissionFee(job, number) for number in (1, 2)]
+    assert world.balances(world.contributor, world.sponsor, world.stranger) == [
+        earned.total,
+        sponsor - earned.total - FEE - OPENING_FEE - fees[0],
+        challenger + 3 * FEE - BOND - fees[1],
+    ]
+    assert (world.contributor.nonce, world.contributor.balance()) == (0, 0)
+    lost = [VALIDATOR_STAKE - world.stakes.stakeOf(VALIDATOR, each) for each in world.validators]
+    assert lost == [REWARD // 2, REWARD // 2, 0]
+    assert world.balances(world.escrow, world.settlements, world.submissions) == [0, 0, 0]
+
+
+@pytest.fixture
+def job(world):
+    """A training job with an anchored view of all trainers."""
+    job = world.start("open a training job", world.training.openTraining, TRAINING)
+    for trainer in world.trainers:
+        world.send("join a job", trainer, world.training.join, job)
+    members = [each.address for each in world.trainers]
+    signatures = sign(world.trainers, world.arbiter, VIEW, job, 0, 0, members)
+    world.send("view, anchor", world.stranger, world.arbiter.anchorView, job, members, signatures)
+    return job
+
+
+def test_a_canceled_job_pays_for_work_done_and_a_cheater_pays_for_repeated_work(world, job):
+    honest, _, cheater = world.trainers
+    paid = (honest, world.sponsor, *world.validators)
+    before, supply = world.balances(*paid), world.token.totalSupply()
+    world.send("record", honest, world.training.postRecord, job, 0, 19, HASH, CID)
+    world.send("open an interim round", world.validators[0], world.settlements.openRound, job, 1)
+    first = rewards(job, {honest: 50 * HYDRA})
+    penalties = (int(cheater.address, 16),)
+    world.settle("finalize a round", job, Result(first.root, first.total, rollback=True, penalties=penalties))
+    world.claim("claim, first", job, first, honest)
+
+    world.send("cancel with notice", world.sponsor, world.settlements.cancel, job)
+    with reverts(revert_pattern="NothingDue: .*"):
+        world.advance("open the last round", job)
+    wait_until(now() + DAY + HOUR)
+    world.advance("open the last round", job)
+    last, compensation = rewards(job, {honest: 130 * HYDRA}), 30 * HYDRA
+    world.settle("finalize and end the job", job, Result(last.root, last.total, compensation))
+    world.claim("claim, later", job, last, honest)
+    world.send("release a trainer's stake", honest, world.training.release, job, honest)
+
+    gains = [after - earlier for after, earlier in zip(world.balances(*paid), before, strict=True)]
+    assert gains == [last.total, REWARD - FEE - last.total + compensation, *[FEE // 3] * 3]
+    assert supply - world.token.totalSupply() == TRAINER_STAKE - compensation
+    assert [world.stakes.accountOf(TRAINER, each)[:2] for each in (honest, cheater)] == [(TRAINER_STAKE, 0), (0, 0)]
+    assert (world.escrow.job(job)["state"], world.token.balanceOf(world.escrow)) == (SETTLED, 0)
+
+
+def test_a_survivor_takes_over_after_the_delay_and_the_bond_returns(world, job):
+    arbiter, members = world.arbiter, [each.address for each in world.trainers]
+    signatures = [*sign(world.trainers[:2], arbiter, VIEW, job, 0, 1, members), b""]
+    world.send("view, record", world.stranger, arbiter.recordView, job, 1, members, members, signatures)
+    before = world.token.balanceOf(world.stranger)
+    signatures = sign(world.trainers[2:], arbiter, TAKEOVER, job, 0, 1, 0, members[2:])
+    world.send("takeover, propose", world.stranger, arbiter.proposeTakeover, job, members, [2], signatures)
+    assert world.token.balanceOf(world.stranger) == before - arbiter.bond()
+    with reverts(revert_pattern="TakeoverWaits: .*"):
+        arbiter.completeTakeover(job, {"from": world.stranger})
+    wait_until(now() + arbiter.takeoverSeconds())
+    world.send("takeover, complete", world.stranger, arbiter.completeTakeover, job)
+    assert arbiter.newestView(job)["epoch"] == 1
+    assert world.token.balanceOf(world.stranger) == before
+
+
+def test_the_guardian_pauses_deposits_but_no_refund_or_withdrawal(world):
+    trainer = world.trainers[0]
+    before = world.balances(world.sponsor, trainer)
+    world.training.openTraining(JOB, TRAINING, {"from": world.sponsor})
+    for contract in (world.stakes, world.escrow):
+        with reverts(revert_pattern="AccessControlUnauthorizedAccount: .*"):
+            contract.pause({"from": world.stranger})
+        contract.pause({"from": world.treasury})
+    with reverts(revert_pattern="EnforcedPause.*"):
+        world.stakes.stake(TRAINER, HYDRA, {"from": trainer})
+    with reverts(revert_pattern="EnforcedPause.*"):
+        world.submissions.openCampaign(JOB, CAMPAIGN, {"from": world.sponsor})
+
+    world.send("cancel before the start", world.sponsor, world.settlements.cancel, 1)
+    world.send("withdrawal, request", trainer, world.stakes.requestWithdraw, TRAINER, TRAINER_STAKE)
+    wait_until(now() + 7 * DAY)
+    world.send("withdrawal", trainer, world.stakes.withdraw, TRAINER)
+    assert world.escrow.job(1)["state"] == REFUNDED
+    assert world.balances(world.sponsor, trainer) == [before[0] - OPENING_FEE, before[1] + TRAINER_STAKE]
+    world.stakes.unpause({"from": world.treasury})
+    world.stakes.stake(TRAINER, HYDRA, {"from": trainer})
+
+
+def test_gas_of_the_preceding_tests_is_as_documented_and_below_the_ceilings(world):
+    """`HYDRA_GAS_TABLE=write` updates the measurements. Existing ceilings change only by hand."""
+    if network.show_active() != "hydra-test":
+        pytest.skip("the table is measured on Ganache")
+    head, rule, body = TABLE.read_text().partition("|---|---:|---:|\n")
+    rows = re.findall(r"^\| (.+) \| ([\d,]+) \| ([\d,]+) \|$", body, re.MULTILINE)
+    tracked, ceilings = ({row[0]: int(row[column].replace(",", "")) for row in rows} for column in (1, 2))
+    if os.environ.get("HYDRA_GAS_TABLE") == "write":
+        tracked = world.gas
+        ceilings = {action: round(used * 11 // 10 + 5000, -4) for action, used in tracked.items()} | ceilings
+        lines = [f"| {action} | {used:,} | {ceilings[action]:,} |\n" for action, used in sorted(tracked.items())]
+        TABLE.write_text(head + rule + "".join(lines))
+    assert world.gas == pytest.approx(tracked, rel=0.01), "run the whole module; if gas has changed, run `make gas`"
+    assert {action: used for action, used in world.gas.items() if used > ceilings[action]} == {}
