@@ -114,6 +114,7 @@ def test_a_canceled_job_pays_for_work_done_and_a_cheater_pays_for_repeated_work(
     penalties = (int(cheater.address, 16),)
     world.settle("finalize a round", job, Result(first.root, first.total, rollback=True, penalties=penalties))
     world.claim("claim, first", job, first, honest)
+    assert world.arbiter.newestView(job) == (1, 0, "0x00"), "the rollback voids the view"
 
     world.send("cancel with notice", world.sponsor, world.settlements.cancel, job)
     with reverts(revert_pattern="NothingDue: .*"):
@@ -136,16 +137,18 @@ def test_a_survivor_takes_over_after_the_delay_and_the_bond_returns(world, job):
     arbiter, members = world.arbiter, [each.address for each in world.trainers]
     signatures = [*sign(world.trainers[:2], arbiter, VIEW, job, 0, 1, members), b""]
     world.send("view, record", world.stranger, arbiter.recordView, job, 1, members, members, signatures)
-    before = world.token.balanceOf(world.stranger)
-    signatures = sign(world.trainers[2:], arbiter, TAKEOVER, job, 0, 1, 0, members[2:])
-    world.send("takeover, propose", world.stranger, arbiter.proposeTakeover, job, members, [2], signatures)
-    assert world.token.balanceOf(world.stranger) == before - arbiter.bond()
-    with reverts(revert_pattern="TakeoverWaits: .*"):
+    survivor = world.trainers[2]
+    world.fund(survivor, arbiter)
+    before = world.token.balanceOf(survivor)
+    signatures = sign([survivor], arbiter, TAKEOVER, job, 0, 1, 0, members[2:])
+    world.send("takeover, propose", survivor, arbiter.proposeTakeover, job, members, [2], signatures)
+    assert world.token.balanceOf(survivor) == before - arbiter.bond()
+    with reverts(revert_pattern="TakeoverPending: .*"):
         arbiter.completeTakeover(job, {"from": world.stranger})
     wait_until(now() + arbiter.takeoverSeconds())
     world.send("takeover, complete", world.stranger, arbiter.completeTakeover, job)
     assert arbiter.newestView(job)["epoch"] == 1
-    assert world.token.balanceOf(world.stranger) == before
+    assert world.token.balanceOf(survivor) == before
 
 
 def test_the_guardian_pauses_deposits_but_no_refund_or_withdrawal(world):

@@ -48,7 +48,7 @@ class World:
         self.trainers = sorted(trainers, key=lambda each: each.address.lower())
         self.gas = {}
         self.fund(self.sponsor, self.escrow, self.submissions)
-        self.fund(self.stranger, self.submissions, self.settlements, self.arbiter)
+        self.fund(self.stranger, self.submissions, self.settlements)
         for validator in self.validators:
             self.fund(validator, self.stakes)
             self.send("stake, validator", validator, self.stakes.stake, VALIDATOR, VALIDATOR_STAKE)

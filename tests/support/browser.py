@@ -26,7 +26,7 @@ from hydra_node.datasets.items import pack
 from hydra_node.devnet import network_file
 from hydra_node.host import Host
 from tests.support.paths import ROOT
-from tests.support.validator.validators import HYDRA, PASSWORD, TERMS, World, digits_files, quiet
+from tests.support.validator.validators import OFFER, PASSWORD, TERMS, World, digits_files, quiet
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 FLAGS = ["--no-sandbox", "--disable-gpu", "--disable-background-networking"]
@@ -74,6 +74,9 @@ class BrowserWallet:
             return [self.wallet.address.lower()]
         if method == "eth_sendTransaction":
             return self._send(params[0])
+        if method == "eth_signTypedData_v4":
+            self.signed.append(json.loads(params[1]))
+            return f"0x{self.wallet.sign_typed_data(self.signed[-1]).hex()}"
         return self.rpc.request(method, *params)
 
     def _send(self, asked: dict[str, str]) -> str:
@@ -137,20 +140,20 @@ async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
             reference=str(reference),
             licences=("CC0-1.0", "CC-BY-4.0"),
             consent="I made these digits myself and give them away.",
-            max_items=1000,
+            max_items=TERMS.max_items,
         )
-        yield host, await sponsor.open_campaign(policy, 1000 * HYDRA, TERMS)
+        yield host, await sponsor.open_campaign(policy, OFFER, TERMS)
 
 
 @contextlib.contextmanager
-def dashboard(world: World, bootstrap: str) -> Iterator[str]:
+def dashboard(world: World, bootstrap: str, *options: str) -> Iterator[str]:
     """Run `hydra-node dashboard` in a subprocess and yield its URL."""
     command = [
         *(sys.executable, "-m", "hydra_node", "dashboard", "--web", "127.0.0.1:0", "--json"),
-        *("--demo", str(world.folder)),
+        *("--demo", str(world.folder), *options),
     ]
     network_file.write(world.folder, world.chain.rpc_url, (bootstrap,))
-    environment = {**os.environ, "HYDRA_HOME": str(world.folder / "home")}
+    environment = {**os.environ, "HYDRA_HOME": str(world.folder / "relayer"), "HYDRA_PASSWORD": PASSWORD}
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None

@@ -22,6 +22,7 @@ from hydra_node.console.options import (
     JsonOption,
     KeystoreOption,
     ListenOption,
+    PasswordFileOption,
     RpcOption,
     UploadLimitOption,
     home,
@@ -51,6 +52,9 @@ def dashboard(
     demo: Annotated[
         Path | None, typer.Option("--demo", help="Watch a running demo, given the directory that it prints.")
     ] = None,
+    relayer: Annotated[str, typer.Option(help="Wallet that pays contributors' fees, bonds and gas.")] = "",
+    relay_budget: Annotated[str, typer.Option(help="Limit on the relayer's total fees and bonds.")] = "100 HYDRA",
+    password_file: PasswordFileOption = None,
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
     keystore: KeystoreOption = None,
@@ -68,6 +72,8 @@ def dashboard(
     Example: hydra-node dashboard
     """
     from hydra_node.campaigns.keys import KeyExchange
+    from hydra_node.chain.amounts import parse_hydra
+    from hydra_node.dashboard.relayer import Relayer
     from hydra_node.dashboard.server import Dashboard
     from hydra_node.dashboard.submissions import Submissions
     from hydra_node.dashboard.watcher import Watcher
@@ -85,7 +91,8 @@ def dashboard(
             raise session.NoNetworkError(f"no demo is running in {demo}", remedy="start one: hydra-node demo")
         rpc, deployment, bootstrap = running.rpc, demo / "deployment.json", list(running.bootstrap)
         nodes, keystores = demo, sorted(demo.glob("*/keystore"))
-    client = session.open_chain(rpc, deployment)
+    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=relayer, password_file=password_file)
+    payer = Relayer(client, parse_hydra(relay_budget)) if relayer else None
     options = NodeOptions(
         "dashboard", data_dir=data_dir, bootstrap=tuple(bootstrap), listen=listen, upload_limit=upload_limit
     )
@@ -96,7 +103,7 @@ def dashboard(
             Watcher(client, host.ipfs, nodes, keystores) as watcher,
         ):
             submissions = Submissions(host, client, KeyExchange(host, client).ring)
-            async with Dashboard(watcher, submissions, secret).running(address, port) as chosen:
+            async with Dashboard(watcher, submissions, secret, payer).running(address, port) as chosen:
                 shown = f"[{address}]" if ":" in address else address
                 url = f"http://{shown}:{chosen}/" + ("" if password else f"login?secret={secret}")
                 text = f"press Ctrl-C to stop; the dashboard is at {url}"

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from hydra_node.campaigns.submit import commit_authorization
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.contracts.actions import max_submission_fee
 from hydra_node.chain.contracts.client import ChainClient
@@ -35,12 +36,12 @@ class Proposal:
     has_next: bool = False
 
 
-def submit(client: ChainClient, stored: StoredSubmission, title: str) -> Proposal:
+def submit(client: ChainClient, stored: StoredSubmission, title: str, *, sponsored: bool) -> Proposal:
     """Propose the commit transaction, or first a token approval if the allowance does not cover bond and fee."""
     registry = client.submissions
     bond, limit = registry.terms(stored.campaign).bond, max_submission_fee(client, stored.campaign)
     fee = registry.submission_fee(stored.campaign, registry.submission_count(stored.campaign) + 1)
-    if client.token.allowance(stored.account, registry.address) < bond + fee:
+    if not sponsored and client.token.allowance(stored.account, registry.address) < bond + fee:
         return Proposal(
             stored.account,
             "Approve the bond and fee",
@@ -56,9 +57,10 @@ def submit(client: ChainClient, stored: StoredSubmission, title: str) -> Proposa
         f"under {stored.licence}.",
         "Only a hash of the data is published now. Return here during the reveal window shown below to reveal the "
         "data, and keep your node running from then on.",
-        f"The submission fee is {format_hydra(fee)}, or at most {format_hydra(limit)} if others submit first.",
     ]
-    if bond:
+    if not sponsored:
+        description.append(f"The fee is {format_hydra(fee)}, or up to {format_hydra(limit)} if others submit first.")
+    if bond and not sponsored:
         description.append(f"You deposit a bond of {format_hydra(bond)}. You get it back if you serve the data.")
     call = registry.call("commit", stored.campaign, stored.commitment, limit)
     deadlines = dict(zip(("reveal from", "reveal until"), registry.deadlines(stored.campaign), strict=True))
@@ -95,6 +97,13 @@ def claim(client: ChainClient, account: str, tree: RewardTree) -> Proposal:
     call = client.escrow.call("claim", tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
     description = (f"You receive {format_hydra(due)} for your contribution to job {tree.job_id}.",)
     return Proposal(account, "Claim your reward", description, call)
+
+
+def relayed(client: ChainClient, proposal: Proposal, stored: StoredSubmission, *, commit: bool) -> dict[str, Any]:
+    """Serialize a proposal that the relayer will send. Only a commitment needs the contributor's signature."""
+    message = commit_authorization(client, stored.campaign, stored.account, stored.commitment) if commit else None
+    words = (*proposal.description, "This dashboard's relayer pays all costs.")
+    return {"title": proposal.title, "words": words, "moments": proposal.deadlines, "authorization": message}
 
 
 def simulate(client: ChainClient, proposal: Proposal) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from hydra_node.dashboard.access_control import AccessControl, add_headers
 from hydra_node.dashboard.metrics import CONTENT_TYPE, render_metrics
 from hydra_node.dashboard.pages import PAGES
 from hydra_node.dashboard.pages.data import policy_of
+from hydra_node.dashboard.relayer import Relayer, RelayRefusedError
 from hydra_node.dashboard.snapshot import Snapshot
 from hydra_node.dashboard.submissions import Submissions, get_status
 from hydra_node.dashboard.watcher import Watcher
@@ -43,7 +44,8 @@ class InvalidRequestError(HydraError):
 class Dashboard:
     """The dashboard web application."""
 
-    def __init__(self, watcher: Watcher, submissions: Submissions, secret: str) -> None:
+    def __init__(self, watcher: Watcher, submissions: Submissions, secret: str, relayer: Relayer | None = None) -> None:
+        self._relayer = relayer
         self._watcher = watcher
         self._submissions = submissions
         self._access = AccessControl(secret)
@@ -171,32 +173,45 @@ class Dashboard:
         )
 
     async def _propose(self, request: web.Request) -> web.StreamResponse:
-        """Return a submission's next transaction and its description."""
+        """Return a submission's next transaction and its description, or with `?relay` have the relayer send it."""
         stored = self._submissions.get(request.match_info["key"])
         client, action = self._watcher.client, request.match_info["action"]
         snapshot = await self._watcher.poll(stored.account)
         status = get_status(stored, snapshot)
         if status.action != action:
             raise proposals.NothingToDoError(f"cannot {action} now: {status.words}")
+        relayer = self._relayer
+        sponsored = relayer is not None and await asyncio.to_thread(relayer.sponsors, stored, status.number)
         if action == "claim":
-            return await self._claim(stored.campaign, stored.account)
-        if status.number is not None:
+            proposal = await self._claim(stored.campaign, stored.account)
+        elif status.number is not None:
             propose = proposals.reveal if action == "reveal" else proposals.withdraw
             proposal = await asyncio.to_thread(propose, client, stored, status.number)
         else:
             policy = policy_of(snapshot, stored.campaign)
-            proposal = await asyncio.to_thread(proposals.submit, client, stored, policy.title if policy else "untitled")
+            title = policy.title if policy else "untitled"
+            proposal = await asyncio.to_thread(proposals.submit, client, stored, title, sponsored=sponsored)
+        if "relay" in request.query:
+            if relayer is None:
+                raise RelayRefusedError("this dashboard has no relayer")
+            await asyncio.to_thread(relayer.send, stored, status.number, proposal.call, await request.read())
+            return web.json_response({})
+        if sponsored:
+            commit = action == "submit"
+            return web.json_response(
+                await asyncio.to_thread(proposals.relayed, client, proposal, stored, commit=commit)
+            )
         return web.json_response(await asyncio.to_thread(proposals.simulate, client, proposal))
 
     async def _propose_claim(self, request: web.Request) -> web.StreamResponse:
-        return await self._claim(int(request.match_info["job"]), _account(request, required=True))
+        proposal = await self._claim(int(request.match_info["job"]), _account(request, required=True))
+        return web.json_response(await asyncio.to_thread(proposals.simulate, self._watcher.client, proposal))
 
-    async def _claim(self, job: int, account: str) -> web.StreamResponse:
+    async def _claim(self, job: int, account: str) -> proposals.Proposal:
         client, tree = self._watcher.client, self._watcher.rewards(job)
         if tree is None:
             raise proposals.NothingToDoError(f"the rewards of job {job} are not available yet", remedy="try again soon")
-        proposal = await asyncio.to_thread(proposals.claim, client, account, tree)
-        return web.json_response(await asyncio.to_thread(proposals.simulate, client, proposal))
+        return await asyncio.to_thread(proposals.claim, client, account, tree)
 
 
 def sanitize_filename(name: str) -> str:

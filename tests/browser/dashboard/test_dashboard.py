@@ -10,6 +10,9 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
+from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.contracts.actions import max_submission_fee
+from hydra_node.chain.wallet.keystore import Wallet
 from tests.support.browser import (
     ANNOUNCE,
     FLAGS,
@@ -23,7 +26,8 @@ from tests.support.browser import (
     require_browser,
     sponsored,
 )
-from tests.support.validator.validators import HYDRA, WINDOW, World, running_world
+from tests.support.commands import save
+from tests.support.validator.validators import HYDRA, TERMS, WINDOW, World, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 TIMEOUT_MS = 90_000
@@ -46,15 +50,21 @@ class Scene:
         return page
 
 
+def relay_once(world: World, campaign: int) -> tuple[str, ...]:
+    """Return the options for a relayer that can afford one submission."""
+    budget = TERMS.bond + max_submission_fee(world.client("relayer"), campaign)
+    return "--relayer", "relayer", "--relay-budget", format_hydra(budget)
+
+
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     chromium = require_browser()
     background = Background()
     for world in running_world(tmp_path_factory.mktemp("browser")):
-        world.fund("sponsor", "visitor", "validator")
+        world.fund("sponsor", "visitor", "validator", "relayer")
         with (
             background.entered(sponsored(world)) as (host, campaign),
-            dashboard(world, str(host.address)) as url,
+            dashboard(world, str(host.address), *relay_once(world, campaign)) as url,
             sync_playwright() as playwright,
         ):
             world.validator("validator", str(host.address))
@@ -64,10 +74,10 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     background.close()
 
 
-def sign(page: Page, title: str) -> None:
+def sign(page: Page, title: str, button: str = "Open the wallet") -> None:
     """Wait for the transaction dialog, then sign with the wallet."""
     expect(page.locator("#dialog-title")).to_have_text(title, timeout=TIMEOUT_MS)
-    page.get_by_role("button", name="Open the wallet").click()
+    page.get_by_role("button", name=button, exact=True).click()
 
 
 def connected(scene: Scene, wallet: BrowserWallet) -> Page:
@@ -95,44 +105,63 @@ def test_unsupported_file_type_is_rejected(scene: Scene) -> None:
     assert wallet.signed == []
 
 
-def test_submit_score_and_claim(scene: Scene) -> None:
-    world, client = scene.world, scene.world.client("visitor")
-    wallet = browser_wallet(world, "visitor")
+def upload(scene: Scene, wallet: BrowserWallet, file: str) -> Page:
     page = connected(scene, wallet)
-    named = world.folder / "<img src=x onerror=alert(1)>.npz"
-    named.write_bytes((world.folder / "honest.npz").read_bytes())
-    page.get_by_label("File").set_input_files(named)
+    page.get_by_label("File").set_input_files(file)
     page.get_by_label("I made these digits myself").check()
     page.get_by_role("button", name="Check the file").click()
-    sign(page, "Approve the bond")
-    expect(page.locator("#dialog-body")).to_contain_text("You deposit a bond of 1 HYDRA", timeout=TIMEOUT_MS)
-    page.screenshot(path=SCREENSHOTS / "before-the-wallet.png")
-    sign(page, "Submit your data")
+    return page
+
+
+def finish(page: Page, title: str, button: str = "Open the wallet") -> None:
+    sign(page, title, button)
     expect(page.locator("#dialog-title")).to_have_text("Done", timeout=TIMEOUT_MS)
     page.get_by_role("button", name="Close").click()
-    numbers = client.submissions.submissions_of(scene.campaign)
-    assert [client.submissions.submission(number).contributor for number in numbers] == [client.address]
+
+
+def test_submit_score_and_claim_with_and_without_tokens(scene: Scene) -> None:
+    world, client = scene.world, scene.world.client("visitor")
+    wallet, empty = browser_wallet(world, "visitor"), BrowserWallet(world.rpc, Wallet.from_key(b"\7" * 32))
+    before = client.token.balance_of(client.address)
+    relayed = upload(scene, empty, save(world.folder / "sponsored.npz", 1670, 1790))
+    finish(relayed, "Submit your data")
+
+    # The relayer's budget is now exhausted.
+    named = world.folder / "<img src=x onerror=alert(1)>.npz"
+    named.write_bytes((world.folder / "honest.npz").read_bytes())
+    page = upload(scene, wallet, str(named))
+    sign(page, "Approve the bond and fee")
+    expect(page.locator("#dialog-body")).to_contain_text("You deposit a bond of 1 HYDRA", timeout=TIMEOUT_MS)
+    page.screenshot(path=SCREENSHOTS / "before-the-wallet.png")
+    finish(page, "Submit your data")
 
     # The submission resumes after a reload.
     page.reload()
+    both = ((relayed, "Send"), (page, "Open the wallet"))
     world.rpc.request("evm_increaseTime", WINDOW)
-    page.get_by_role("button", name="Reveal …").click()
-    sign(page, "Reveal your data")
-    expect(page.locator("#dialog-title")).to_have_text("Done", timeout=TIMEOUT_MS)
-    page.get_by_role("button", name="Close").click()
-    assert client.submissions.submission(numbers[0]).item_count == 120
+    for each, button in both:
+        each.get_by_role("button", name="Reveal …").click()
+        finish(each, "Reveal your data", button)
 
     world.rpc.request("evm_increaseTime", WINDOW)
-    expect(page.locator("#mine")).to_contain_text(
-        re.compile("of 120 items accepted.*; ready to claim"), timeout=TIMEOUT_MS
+    for each, button in both:
+        scored = re.compile("of 120 items accepted.*; ready to claim")
+        expect(each.locator("#mine")).to_contain_text(scored, timeout=TIMEOUT_MS)
+        each.get_by_role("button", name="Claim …").click()
+        finish(each, "Claim your reward", button)
+        expect(each.locator("#mine")).to_contain_text("; paid", timeout=TIMEOUT_MS)
+    page.get_by_role("button", name="Withdraw the bond …").click()
+    finish(page, "Withdraw your bond")
+
+    paid, sponsored_pay = (
+        client.escrow.claimed(scene.campaign, client.address),
+        client.token.balance_of(empty.wallet.address),
     )
-    before = client.token.balance_of(client.address)
-    page.get_by_role("button", name="Claim …").click()
-    sign(page, "Claim your reward")
-    expect(page.locator("#mine")).to_contain_text("; paid", timeout=TIMEOUT_MS)
-    paid = client.rewards.claimed(scene.campaign, client.address)
-    assert client.token.balance_of(client.address) - before == paid > 900 * HYDRA
-    assert len(wallet.signed) == 4, "allow the bond, submit, reveal, claim"
+    assert client.token.balance_of(client.address) == before + paid - client.submissions.submission_fee(
+        scene.campaign, 2
+    )
+    assert paid + sponsored_pay > 900 * HYDRA and min(paid, sponsored_pay) > 0
+    assert (len(empty.signed), len(wallet.signed)) == (1, 5), "one message; approve, submit, reveal, claim, withdraw"
 
 
 def accessibility_issues(page: Page) -> list[str]:

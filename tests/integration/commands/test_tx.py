@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.chain.contracts.client import connect
-from tests.support.commands import Command
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.deployment import Deployment
+from tests.support.commands import Command, client_of
 
 pytestmark = pytest.mark.slow
 
@@ -68,7 +69,7 @@ def test_deploy(hydra: Command, tmp_path: Path) -> None:
     assert "choose another path" in hydra("deploy", file, "--yes").stderr
 
 
-def test_deploy_with_a_profile_overrides_and_a_beacon(hydra: Command, tmp_path: Path) -> None:
+def test_deploy_with_a_profile_overrides_and_a_beacon(hydra: Command, home: Path, tmp_path: Path) -> None:
     contracts = json.loads(hydra("deploy", str(tmp_path / "first.json"), "--yes", "--json").stdout)["contracts"]
     file, beacon = tmp_path / "chain.json", contracts["BlockhashBeacon"]
     command = ("deploy", str(file), "--yes", "--profile", "public")
@@ -83,7 +84,7 @@ def test_deploy_with_a_profile_overrides_and_a_beacon(hydra: Command, tmp_path: 
     assert hydra("tx", "list", "--json").stdout == sent
     done = hydra(*command, "--set", "appeal_seconds=77", "--beacon", beacon)
     assert done.returncode == 0, done.stderr
-    client = connect(json.loads(hydra("devnet", "status", "--json").stdout)["rpc"], file)
+    client = ChainClient(client_of(home, "me").rpc, Deployment.load(file))
     limits = client.escrow.limits()
     assert (limits.min_window, limits.appeal_seconds, client.committees.beacon()) == (3600, 77, beacon)
 

@@ -2,7 +2,7 @@
 
 import { at, facts, h, show } from "./dom.js";
 import { amount, when } from "./format.js";
-import { waitForReceipt, send, wallet } from "./wallet.js";
+import { waitForReceipt, send, signTypedData, wallet } from "./wallet.js";
 
 const dialog = at("dialog");
 let go = () => {};
@@ -40,25 +40,28 @@ export async function sign(path) {
   }
   const body = [
     proposal.words.map((sentence) => h("p", {}, sentence)),
-    facts(
-      ...Object.entries(proposal.moments).map(([name, seconds]) => [name, when(seconds)]),
+    facts(...Object.entries(proposal.moments).map(([name, seconds]) => [name, when(seconds)])),
+    proposal.transaction && facts(
       ["estimated network fee", amount(proposal.fee_wei, "ETH")],
       ["from", h("code", {}, proposal.transaction.from)],
       ["contract call", h("code", {}, proposal.contract)],
     ),
   ];
-  open(proposal.title, body, "Open the wallet", () => execute(proposal, path));
+  open(proposal.title, body, proposal.transaction || proposal.authorization ? "Open the wallet" : "Send", () => execute(proposal, path));
 }
 
 async function execute(proposal, path) {
   const status = at("dialog-status");
   at("dialog-go").disabled = true;
   try {
-    if (wallet.account.toLowerCase() !== proposal.transaction.from.toLowerCase()) throw new Error("A different account is selected in your wallet.");
-    status.textContent = "Confirm the transaction in your wallet …";
-    const hash = await send(proposal.transaction, proposal.chain_id);
-    status.textContent = "Sent. Waiting for the next block …";
-    await waitForReceipt(hash);
+    const { transaction, authorization } = proposal;
+    const signer = transaction?.from ?? authorization?.message.contributor ?? wallet.account;
+    if (wallet.account.toLowerCase() !== signer.toLowerCase()) throw new Error("A different account is selected in your wallet.");
+    status.textContent = "Confirm in your wallet …";
+    const hash = transaction && (await send(transaction, proposal.chain_id));
+    const signature = authorization && (await signTypedData(authorization));
+    status.textContent = "Waiting for the next block …";
+    await (hash ? waitForReceipt(hash) : post(`${path}?relay`, signature));
   } catch (error) {
     status.textContent = error.code === 4001 ? "You declined; nothing was sent." : error.message;
     at("dialog-go").disabled = false;

@@ -39,8 +39,7 @@ export async function reconnect(changed) {
   if (last) await connect(last, changed, "eth_accounts");
 }
 
-/** Prompt the wallet to sign and send a transaction, and return its hash. */
-export async function send(transaction, chainId) {
+async function switchChain(chainId) {
   const { provider } = wallet;
   const wanted = `0x${chainId.toString(16)}`;
   if (Number(await provider.request({ method: "eth_chainId" })) !== chainId) {
@@ -49,7 +48,19 @@ export async function send(transaction, chainId) {
       throw new Error(`Chain ${chainId} is not configured in your wallet. Add it there; the default devnet RPC URL is http://127.0.0.1:8545.`);
     });
   }
-  return provider.request({ method: "eth_sendTransaction", params: [transaction] });
+}
+
+/** Prompt the wallet to sign and send a transaction, and return its hash. */
+export async function send(transaction, chainId) {
+  await switchChain(chainId);
+  return wallet.provider.request({ method: "eth_sendTransaction", params: [transaction] });
+}
+
+/** Prompt the wallet to sign an EIP-712 message, and return the signature's bytes. */
+export async function signTypedData(typed) {
+  await switchChain(typed.domain.chainId);
+  const signature = await wallet.provider.request({ method: "eth_signTypedData_v4", params: [wallet.account, JSON.stringify(typed)] });
+  return Uint8Array.from(signature.slice(2).match(/../g), (pair) => parseInt(pair, 16));
 }
 
 /** Wait for a transaction receipt. Throws on revert or timeout. */
