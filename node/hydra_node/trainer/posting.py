@@ -1,15 +1,18 @@
 """Background publication of the journal: each round's segment goes to the block store and its digest on chain."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine
 from typing import Any, Literal, NamedTuple
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.collective.tensor import vectors
 from hydra_node.errors import HydraError
+from hydra_node.host import Host
+from hydra_node.settlements import SettlementDocument
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.journal.journal import MAX_UNCONFIRMED, Journal, Posted, UnconfirmedClaim
 from hydra_node.training.journal.unconfirmed import SavedContribution
@@ -126,36 +129,37 @@ class SegmentPoster:
             backoff = min(2 * backoff, _MAX_BACKOFF)
 
     def _store(self, first: int, last: int, kind: Literal["result", "contribution"]) -> tuple[str, ...]:
-        """Store a segment's vector files under tags that `discard_evidence` recognizes, and return their CIDs."""
+        """Store a segment's vector files, unpinned, and return their CIDs."""
         cids = []
         for file in self._journal.files(first, last, kind):
-            cid = self._ipfs.add(file.values(), pin=False)
-            self._ipfs.put_node(tags.node(f"journal/{self._info.job_id}/{kind}/{','.join(map(str, file))}", cid))
-            cids.append(str(cid))
+            cids.append(str(self._ipfs.add(file, pin=False)))
             del file  # before the next one is read
         return tuple(cids)
 
     def _store_unconfirmed(self, saved: SavedContribution) -> UnconfirmedClaim:
         data = saved.path.read_bytes()
         cid = self._ipfs.add([memoryview(data)], pin=False)
-        self._ipfs.put_node(tags.node(f"journal/{self._info.job_id}/unconfirmed", cid))
         return UnconfirmedClaim(saved.step, saved.pre_digest, vectors.vector_digest(vectors.from_bytes(data)), str(cid))
 
     def _post(self, first: int, last: int, checkpoint: str, claim_up_to: int) -> None:
         unconfirmed = self._journal.unconfirmed.up_to(max(last, claim_up_to))[:MAX_UNCONFIRMED]
         job_id, revision = self._info.job_id, self._journal.revision(first, last)
         # Store the files first, so that they are available as soon as the record appears on chain.
+        results, contributions = self._store(first, last, "result"), self._store(first, last, "contribution")
+        claims = tuple(map(self._store_unconfirmed, unconfirmed))
         segment = self._journal.segment(
             first,
             last,
             job=str(job_id),
             peer=self._info.peer,
-            results=self._store(first, last, "result"),
-            contributions=self._store(first, last, "contribution"),
+            results=results,
+            contributions=contributions,
             checkpoint=checkpoint,
-            unconfirmed=tuple(map(self._store_unconfirmed, unconfirmed)),
+            unconfirmed=claims,
         )
         cid = str(self._ipfs.add(segment.document))
+        for file in (*results, *contributions, *(claim.cid for claim in claims)):
+            self._ipfs.put_node(tags.node(f"journal/{job_id}/{cid}/{file}", Cid.parse(file)))
         try:
             key = f"record-{job_id}-{first}-{segment.digest.hex()}"
             self._client.training.post_record(job_id, first, last, segment.digest, cid, key=key)
@@ -172,12 +176,22 @@ class SegmentPoster:
         self._report("record_posted", f"steps {first} to {last} posted", fields)
 
 
-def discard_evidence(store: BlockStore, job_id: int, undrawn: Iterable[int] | None = None) -> int:
-    """Delete a job's posted vectors, or only the contributions with `undrawn` record IDs; return the bytes freed."""
-    if undrawn is None:
-        return tags.discard(store, lambda name: name.startswith(f"journal/{job_id}/"))
-    prefix, ids = f"journal/{job_id}/contribution/", set(map(str, undrawn))
-    return tags.discard(store, lambda name: name.startswith(prefix) and ids >= set(name[len(prefix) :].split(",")))
+def discard_evidence(store: BlockStore, job_id: int) -> int:
+    """Delete all posted vectors of a job that has ended, and return the bytes freed."""
+    return tags.discard(store, lambda name: name.startswith(f"journal/{job_id}/"))
+
+
+def discard_settled(host: Host, client: ChainClient, job_id: int, document: SettlementDocument) -> int:
+    """Delete the posted vectors that no round after a final `document` needs; return the bytes freed. Blocking."""
+    posts = client.history.find("RecordPosted", jobId=job_id, trainer=client.address)
+    done = {f"journal/{job_id}/{post.args['cid']}" for post in posts[: document.statement(client.address).posts]}
+    retained = document.retained(host.ipfs)
+
+    def obsolete(name: str) -> bool:
+        segment, _, file = name.rpartition("/")
+        return segment in done and file not in retained
+
+    return tags.discard(host.store, obsolete)
 
 
 async def _run_to_completion(work: Coroutine[Any, Any, None]) -> None:

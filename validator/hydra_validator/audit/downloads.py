@@ -1,148 +1,161 @@
 """Resumable evidence downloads, which separate a trainer's failure to deliver from this machine's own errors."""
 
 import asyncio
+import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
-from typing import NamedTuple, Self
 
+from hydra_node.collective.tensor import vectors
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_validator.audit.spool import Spool
+from hydra_node.training.journal.journal import FILE_BYTES
+from hydra_validator.audit.evidence import File
 from hydra_validator.watch import Report
 
 STALL_SECONDS = 30.0
 DELAY_BUDGET_SECONDS = 120.0  # by which all transfers of a trainer together may exceed their transfer times
 LATENCY_SECONDS = 1.0  # per file, not counted as delay
 TRANSFERS = 2  # concurrent, for online and offline trainers each; every transfer holds one file in memory
-
-
-class File(NamedTuple):
-    """A file of at most `limit` bytes that `trainer` must provide: vectors, or else a segment document."""
-
-    trainer: str
-    cid: str
-    limit: int
-    vectors: bool = True
+CACHED_BYTES = 32 * FILE_BYTES  # of documents and small models' files, which are read repeatedly
 
 
 class Downloads:
-    """An async context manager that fetches and pins files, one at a time for each trainer.
+    """Fetches a job's files, one at a time for each trainer, and pins them under `tag`/PEER/POST/CID.
 
-    A trainer whose transfer stalls or exceeds `allowance(bytes)` seconds counts as offline until one succeeds, and so
-    does one whose delays add up to DELAY_BUDGET_SECONDS until fast transfers make up for them. Its files are then
-    fetched in the background, so it delays nobody else. Vector files are indexed in `spool` and pinned
-    under `tag`; segment documents stay pinned as the job's record.
+    A trainer whose transfer stalls or is slower than `speed` bytes/s counts as offline until one succeeds, and so does
+    one whose delays add up to DELAY_BUDGET_SECONDS until fast transfers make up for them. Its files are then fetched
+    in the background, so it delays nobody else. Vectors have `width` bytes.
     """
 
-    def __init__(
-        self, ipfs: IpfsClient, spool: Spool, tag: str, allowance: Callable[[int], float], report: Report
-    ) -> None:
-        self.spool = spool
+    def __init__(self, ipfs: IpfsClient, tag: str, width: int, speed: float, report: Report) -> None:
         self.finished: dict[File, bool] = {}  # whether the file was valid
-        self.sizes: dict[File, int] = {}  # of the valid files, in bytes
+        self.speed = speed
+        self._ipfs, self._tag, self._width, self._report = ipfs, tag, width, report
+        self._sizes: dict[str, int] = {}  # of the stored files, by CID
+        self._offsets: dict[str, dict[bytes, int]] = {}
+        self._cache: dict[str, bytes] = {}
         self._delays: defaultdict[str, float] = defaultdict(float)  # in seconds, by trainer
-        self._ipfs, self._tag, self._allowance, self._report = ipfs, tag, allowance, report
         self._tasks: dict[File, asyncio.Task[None]] = {}
         self._errors: dict[File, Exception] = {}
         self._offline: set[str] = set()
         self._queues: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._slots = {offline: asyncio.Semaphore(TRANSFERS) for offline in (False, True)}
-        self._changed = asyncio.Condition()
+        self._changed = asyncio.Event()
         # Not the default executor: these threads wait for the embedded storage node, which runs on that one.
-        self._threads = ThreadPoolExecutor(2 * TRANSFERS, "evidence")
-        self._closed = False
+        self._threads = ThreadPoolExecutor(4 * TRANSFERS, "evidence")
 
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        self._closed = True
-        for task in self._tasks.values():
+    async def forget(self, obsolete: Callable[[File], bool]) -> None:
+        """Stop fetching the files that are `obsolete`, and no longer treat them as stored."""
+        tasks = [self._tasks.pop(file) for file in list(self._tasks) if obsolete(file)]
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
-        self._threads.shutdown(wait=False)
+        await asyncio.gather(*tasks, return_exceptions=True)
+        for file in [file for file in list(self.finished) if obsolete(file)]:
+            del self.finished[file]
+        for cid in self._sizes.keys() - {file.cid for file in list(self.finished)}:
+            del self._sizes[cid]
+            self._offsets.pop(cid, None)
+        self._changed.set()
 
     def retry_offline(self) -> None:
         """Wait for offline trainers again, until their next failure."""
         self._offline.clear()
         self._delays.clear()
 
-    async def fetch(self, file: File, *, wait: bool = True) -> bool | None:
-        """Return True if the file is stored, False if it is invalid, and None if it has not been provided yet.
-
-        Local errors propagate, because they say nothing about the trainer.
-        """
-        if file not in self.finished and file not in self._errors:
-            if file not in self._tasks:
+    async def fetch(self, files: Iterable[File]) -> list[File]:
+        """Return the files that are stored, after waiting for those of online trainers. Local errors propagate."""
+        files = list(files)
+        for file in files:
+            if file not in self.finished and file not in self._tasks:
                 self._tasks[file] = asyncio.create_task(self._attempt(file))
-            async with self._changed:
-                await self._changed.wait_for(
-                    lambda: not wait or file not in self._tasks or file.trainer in self._offline
-                )
-        if file in self._errors:
-            raise self._errors.pop(file)
-        if wait and file not in self.finished and file.trainer not in self._offline:
-            return await self.fetch(file)  # a concurrent caller received the local error
-        return self.finished.get(file)
+        for file in files:
+            while file in self._tasks and file.peer not in self._offline:
+                self._changed.clear()
+                await self._changed.wait()
+        if errors := [self._errors[file] for file in files if file in self._errors and file not in self.finished]:
+            raise errors[0]
+        return [file for file in files if self.finished.get(file)]
 
-    def read(self, file: File) -> bytes:
+    async def require(self, file: File) -> bool:
+        """Fetch a file from anyone, without queuing, and return whether it is valid. Raises ContentNotFoundError."""
+        if file not in self.finished:
+            stop = threading.Event()
+            try:
+                await asyncio.get_running_loop().run_in_executor(self._threads, self._download, file, stop)
+            except (InvalidCidError, MalformedNodeError, TooLargeError) as error:
+                self.finished[file] = False
+                self._report("file_refused", f"evidence of {file.peer}: {error}", {"peer": file.peer, "cid": file.cid})
+            finally:
+                stop.set()
+        return self.finished[file]
+
+    def pin(self, file: File) -> None:
+        """Keep a stored file until its tag is discarded. Blocking."""
+        self._ipfs.put_node(tags.node(f"{self._tag}/{file.peer}/{file.post}/{file.cid}", Cid.parse(file.cid)))
+
+    def read(self, cid: str) -> bytes:
         """Return a stored file. Blocking."""
-        return self._ipfs.cat(Cid.parse(file.cid), file.limit)
+        if (data := self._cache.get(cid)) is None:
+            data = self._ipfs.cat(Cid.parse(cid), self._sizes[cid])
+            if len(data) <= FILE_BYTES:
+                self._cache = (self._cache if sum(map(len, self._cache.values())) < CACHED_BYTES else {}) | {cid: data}
+        return data
+
+    def offsets(self, cid: str) -> Mapping[bytes, int]:
+        """Return the byte offsets of a stored file's vectors, by digest."""
+        return self._offsets[cid]
+
+    def vector(self, cid: str, digest: bytes) -> vectors.Vector:
+        """Return a vector of a stored file, read-only. Blocking."""
+        return vectors.from_bytes(memoryview(self.read(cid))[self._offsets[cid][digest] :][: self._width])
 
     async def _attempt(self, file: File) -> None:
-        fields = {"trainer": file.trainer, "cid": file.cid}
-        async with self._queues[file.trainer], self._slots[file.trainer in self._offline]:
+        async with self._queues[file.peer], self._slots[file.peer in self._offline]:
             started = time.monotonic()
+            self._errors.pop(file, None)
             try:
-                fault = await asyncio.get_running_loop().run_in_executor(self._threads, self._download, file)
+                await self.require(file)
+            except ContentNotFoundError as error:
+                self._offline.add(file.peer)
+                self._report("file_missing", f"evidence of {file.peer}: {error}", {"peer": file.peer, "cid": file.cid})
             except Exception as error:  # noqa: BLE001  `fetch` raises it
                 self._errors[file] = error
-                self._offline.discard(file.trainer)
+                self._offline.discard(file.peer)
             else:
-                missing = isinstance(fault, ContentNotFoundError)
-                self._account(file, time.monotonic() - started, missing=missing)
-                if missing:
-                    self._report("file_missing", f"evidence of {file.trainer}: {fault}", fields)
-                else:
-                    self.finished[file] = fault is None
-                    if fault:
-                        self._report("file_refused", f"evidence of {file.trainer}: {fault}", fields)
+                self._account(file, time.monotonic() - started)
         del self._tasks[file]
-        async with self._changed:
-            self._changed.notify_all()
+        self._changed.set()
 
-    def _account(self, file: File, seconds: float, *, missing: bool) -> None:
+    def _account(self, file: File, seconds: float) -> None:
         """Charge a transfer's delay to its trainer and decide whether to keep waiting for that trainer."""
-        delay = seconds - LATENCY_SECONDS - self._allowance(self.sizes.get(file, 0))
-        if delay < 0 or file.trainer not in self._offline:  # a background transfer delays nobody
-            self._delays[file.trainer] = max(0.0, self._delays[file.trainer] + delay)
-        if missing or self._delays[file.trainer] > DELAY_BUDGET_SECONDS:
-            self._offline.add(file.trainer)
+        delay = seconds - LATENCY_SECONDS - self._sizes.get(file.cid, 0) / self.speed
+        if delay < 0 or file.peer not in self._offline:  # a background transfer delays nobody
+            self._delays[file.peer] = max(0.0, self._delays[file.peer] + delay)
+        if self._delays[file.peer] > DELAY_BUDGET_SECONDS:
+            self._offline.add(file.peer)
         else:
-            self._offline.discard(file.trainer)
+            self._offline.discard(file.peer)
 
-    def _download(self, file: File) -> Exception | None:
-        """Store a file, or return the error that its provider caused."""
-        deadline = time.monotonic() + STALL_SECONDS + self._allowance(file.limit)
-        try:
-            cid = Cid.parse(file.cid)
+    def _download(self, file: File, stop: threading.Event) -> None:
+        cid, deadline = Cid.parse(file.cid), time.monotonic() + STALL_SECONDS + file.limit / self.speed
+        size, offsets = self._sizes.get(file.cid), self._offsets.get(file.cid)
+        if size is None or offsets is None or size > file.limit:
             data = self._ipfs.cat(
-                cid, file.limit, timeout=STALL_SECONDS, expired=lambda: self._closed or time.monotonic() > deadline
+                cid, file.limit, timeout=STALL_SECONDS, expired=lambda: stop.is_set() or time.monotonic() > deadline
             )
-        except (ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError) as error:
-            return error
-        if cid_of(data) != cid:  # padded blocks could take far more disk space than the limit
-            return MalformedNodeError(f"{cid} does not use the default UnixFS layout")
-        if file.vectors:
-            self._ipfs.put_node(tags.node(self._tag, cid))
-            self.spool.add(data, partial(self.read, file))
-        else:
-            self._ipfs.pin(cid)
-        self.sizes[file] = len(data)
-        return None
+            if str(cid_of(data)) != file.cid:  # padded blocks could take far more disk space than the limit
+                raise MalformedNodeError(f"{cid} does not use the default UnixFS layout")
+            size, offsets = len(data), index_vectors(data, self._width)
+        self.pin(file)
+        self.finished[file], self._sizes[file.cid], self._offsets[file.cid] = True, size, offsets
+
+
+def index_vectors(data: bytes, width: int) -> dict[bytes, int]:
+    """Return the offsets of a file's vectors of `width` bytes, by digest; none if it is not a vector file."""
+    starts = range(0, len(data), width) if len(data) % width == 0 and len(data) <= max(width, FILE_BYTES) else ()
+    return {vectors.vector_digest(vectors.from_bytes(memoryview(data)[at : at + width])): at for at in starts}

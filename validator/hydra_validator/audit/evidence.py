@@ -1,211 +1,195 @@
-"""Collect and judge a job's evidence: segment documents, aggregated gradients and drawn contributions."""
+"""A round's inputs: the segment documents and vector files that it may use, and their bits in an availability report.
 
-import asyncio
+Bits are assigned from on-chain data and the previous result alone: first the retained files, then a fixed range for
+each post. So a report also covers the files of a document that its sender never saw.
+"""
+
 import hashlib
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import replace
+import logging
+import math
+import zlib
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import NamedTuple, Protocol
 
-from hydra_node.chain.events.logs import Event
-from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
-from hydra_node.jobs.job import Job
-from hydra_node.training.config.deterrence import period_steps
-from hydra_node.training.journal.journal import (
-    MAX_SEGMENT,
-    InvalidJournalError,
-    UnconfirmedClaim,
-    read_segment,
-    vectors_per_file,
-)
-from hydra_validator.audit.certified_log import CertifiedLog, Promise, assign_periods
-from hydra_validator.audit.downloads import Downloads, File
-from hydra_validator.audit.findings import Findings, find
-from hydra_validator.audit.replay import Auditor
-from hydra_validator.watch import Report
+from hydra_node.collective.errors import CollectiveError
+from hydra_node.collective.protocol.record import StepRecord
+from hydra_node.collective.tensor.vectors import DTYPE, Vector
+from hydra_node.training.config.spec import MAX_ROUND_STEPS, TrainingSpec, parameter_count
+from hydra_node.training.journal import journal
+from hydra_validator.audit.carryover import Carryover, Source
+from hydra_validator.audit.certified_log import Records
+from hydra_validator.audit.rounds import Facts, Post
+from hydra_validator.committee.judge import MAX_REPORT_BYTES
 
-FAULTS_SHOWN = 5
-MAX_REPOSTS = 3  # posts beyond this multiple of the job's steps are fetched without waiting for them
-SPARE_DOCUMENTS = 4  # of the maximum size, that a trainer may post beyond what the certified log accounts for
+REPORT_BITS = 8 * (MAX_REPORT_BYTES - 64)  # zlib expands incompressible data by a few bytes
+DOCUMENT_BUDGET = journal.MAX_SEGMENT  # bytes per trainer and round; further posts wait for the next round
 _ENTRY_BYTES = 64 * 1024  # one step's record and certificate
-_VIEWS_BYTES = 16 * 1024 * 1024  # every document lists all view changes of the job
+_VIEWS_BYTES = 16 * 1024 * 1024  # every document lists all view changes of the log
+_log = logging.getLogger(__name__)
+
+
+class File(NamedTuple):
+    """A file of at most `limit` bytes that `peer` must provide for its post number `post`, or -1 if carried over."""
+
+    peer: str
+    post: int
+    cid: str
+    limit: int
+
+
+Fetch = Callable[[Mapping[File, int]], Collection[File]]
+"""Stores files, given with their report bits, and returns those that count as available. Blocking."""
+
+
+class Store(Protocol):
+    """Blocking access to fetched files."""
+
+    def read(self, cid: str) -> bytes: ...
+    def offsets(self, cid: str) -> Mapping[bytes, int]: ...
+    def vector(self, cid: str, digest: bytes) -> Vector: ...
+
+
+class PostedStep(NamedTuple):
+    """An entry of a segment: its record, the state digest that its author claims, and its files."""
+
+    record: StepRecord
+    state: bytes
+    result: Source
+    contribution: Source | None
+
+
+class Segment(NamedTuple):
+    """A post's entries by record digest, and its unconfirmed claims. An invalid document has neither."""
+
+    post: Post
+    entries: dict[bytes, PostedStep]
+    unconfirmed: tuple[journal.UnconfirmedClaim, ...] = ()
 
 
 class Evidence:
-    """The evidence in a growing sequence of posts. Every method may be called again after an error.
+    """Reads the unprocessed posts of a round. Each trainer's are read in order, up to the first unavailable one.
 
-    `swarm` is the job's swarm ID, `seed` returns a post's audit seed, and `rule` the takeovers recorded on chain.
+    Attributes:
+        segments: The documents that were read, in chain order.
+        unread: The other unprocessed posts.
+        missing: The needed files that are unavailable.
     """
 
-    def __init__(
-        self,
-        job: Job,
-        swarm: bytes,
-        downloads: Downloads,
-        report: Report,
-        *,
-        seed: Callable[[Event], bytes],
-        rule: RulingProvider = no_chain,
-        device: str = "cpu",
-    ) -> None:
-        self.job = job
-        self.downloads = downloads
-        self._report = report
-        self._spool = downloads.spool
-        self._seed = seed
-        self._device = device
-        self._log = CertifiedLog(swarm, (), job.spec.steps, self._spool, rule)
-        self._auditor: Auditor | None = None
-        self._promises: Sequence[Promise] = ()
-        self._unread: tuple[bytes, ...] = ()
-        self._records: dict[tuple[bytes, int], Mapping[int, bytes]] = {}  # `Promise.records` by post
-        self._states: dict[tuple[bytes, int], Mapping[int, bytes]] = {}  # `Promise.states` by post
-        self._unconfirmed: dict[tuple[bytes, int], Sequence[UnconfirmedClaim]] = {}
-        self._sources: dict[bytes, list[File]] = {}  # by vector digest
-        self._unreliable: set[str] = set()  # trainers that provided a wrong file
+    def __init__(self, spec: TrainingSpec, facts: Facts, carry: Carryover, store: Store, fetch: Fetch) -> None:
+        self.store = store
+        self.records = Records(facts.wallets, spec.steps)
+        self.missing: set[File] = set()
+        self._job_id = facts.job_id
+        self._fetch = fetch
+        self._width = DTYPE.itemsize * parameter_count(spec)
+        self._per_file = journal.vectors_per_file(self._width)
+        self._files: dict[Source, tuple[File, int]] = {}
+        self._available: set[File] = set()
+        retained = carry.retained[: REPORT_BITS // 2]
+        self._register(retained, -1, 0)
+        processed = {peer: account.posts for peer, account in carry.accounts.items()}
+        posts = [post for post in facts.posts if post.index >= processed.get(post.peer, 0)]
+        read = self._read(self._allocate(posts, facts.view.union(processed), len(retained)))
+        self.segments = [read[post] for post in posts if post in read]
+        self.unread = [post for post in posts if post not in read]
 
-    async def fetch(self, posts: Sequence[Event], peers: Mapping[str, str]) -> None:
-        """Fetch everything that the audit of `posts` needs and that trainers provide.
+    def fetch(self, sources: Iterable[Source]) -> None:
+        """Fetch vector files concurrently."""
+        self._request(dict(self._files[source] for source in sources if source in self._files))
 
-        Args:
-            posts: A prefix of the job's `RecordPosted` events, each followed by at least one block.
-            peers: The wallet of every peer that ever joined the job.
-        """
-        self._log.trainers = peers
-        await self._fetch_documents(posts, peers)
-        self._unread = tuple(bytes(post.args["digest"]) for post in posts if _key(post) not in self._records)
-        self._promises = await asyncio.to_thread(self._to_promises, posts, peers)
-        await _complete(self._fetch_vectors(digests) for digests in await asyncio.to_thread(self._needed))
+    def has(self, source: Source, digest: bytes) -> bool:
+        """Return whether a file was fetched, counts as available and contains the vector with `digest`."""
+        available = source in self._files and self._files[source][0] in self._available
+        return available and digest in self.store.offsets(source.cid)
 
-    async def judge(self) -> Findings:
-        """Replay the fetched evidence in a thread."""
-        findings = await asyncio.to_thread(lambda: find(self._get_auditor(), self._log, self._promises))
-        return replace(findings, missing=self._unread + findings.missing)
+    def _request(self, files: Mapping[File, int]) -> None:
+        self._available.update(self._fetch(files))
+        self.missing |= files.keys() - self._available
 
-    def model(self) -> bytes:
-        """Return the checkpoint at which the replay of a complete job arrives. Blocking."""
-        from hydra_node.training.engine.evaluate import checkpoint
+    def _file_count(self, post: Post) -> int:
+        return math.ceil(min(len(post.steps), MAX_ROUND_STEPS) / self._per_file)
 
-        steps = self._log.chain()
-        return checkpoint(self.job.task, self._get_auditor().parameters_after(steps), len(steps))
+    def _allocate(self, posts: Iterable[Post], members: Collection[str], start: int) -> dict[Post, int]:
+        """Return the first bit of each post that fits into a report. Members come first, in equal shares."""
+        used, queue, bits = Counter[str](), [], {}
+        for order, post in enumerate(posts):
+            size = 1 + 2 * self._file_count(post) + journal.MAX_UNCONFIRMED
+            used[post.peer] += size
+            queue.append((post.peer not in members, used[post.peer], order, size, post))
+        for *_, size, post in sorted(queue):
+            if start + size > REPORT_BITS:
+                break
+            bits[post], start = start, start + size
+        return bits
 
-    def _get_auditor(self) -> Auditor:
-        if self._auditor is None:
-            job = self.job
-            self._auditor = Auditor(job.task, job.samples, self._spool.get, self._device, progress=self._progress)
-        return self._auditor
+    def _read(self, bits: Mapping[Post, int]) -> dict[Post, Segment]:
+        queues: dict[str, deque[Post]] = {}
+        for post in bits:
+            queues.setdefault(post.peer, deque()).append(post)
+        read, spent = {}, Counter[str]()
+        while posts := [queue.popleft() for peer, queue in queues.items() if queue and spent[peer] < DOCUMENT_BUDGET]:
+            self._request({_document(post): bits[post] for post in posts})
+            for post in posts:
+                if _document(post) not in self._available:
+                    del queues[post.peer]
+                    continue
+                data = self.store.read(post.cid)
+                spent[post.peer] += len(data)
+                try:
+                    read[post] = self._parse(post, bits[post], journal.read_segment(data, post.digest))
+                except (journal.InvalidJournalError, CollectiveError) as error:
+                    _log.info("ignoring post %d of %s: %s", post.index, post.peer, error)
+                    read[post] = Segment(post, {})
+        return read
 
-    def _progress(self, step: int, steps: int) -> None:
-        job_id = self.job.job_id
-        self._report("replaying", f"job {job_id}: replaying step {step} of {steps}", {"job": job_id, "step": step})
+    def _parse(self, post: Post, bit: int, document: journal.SegmentDocument) -> Segment:
+        posted = (post.peer, str(self._job_id), post.steps[0], post.steps[-1])
+        if (document.peer, document.job, document.first, document.last) != posted:
+            raise journal.InvalidJournalError("the segment belongs to another trainer, job or range of steps")
+        files = self._file_count(post)
+        results, contributions = document.results[:files], document.contributions[:files]
+        cids = (*results, *contributions, *(claim.cid for claim in document.unconfirmed))
+        self._register([Source(post.peer, cid) for cid in cids], post.index, bit + 1)
+        for view in document.views:
+            self.records.add(view.record, view.certificate)
 
-    def _to_promises(self, posts: Sequence[Event], peers: Mapping[str, str]) -> list[Promise]:
-        peer_of = {wallet.lower(): peer for peer, wallet in peers.items()}
-        promises = [
-            Promise(
-                peer_of.get(_trainer(post), ""),
-                _steps(post),
-                self._seed(post),
-                self._records.get(_key(post)),
-                states=self._states.get(_key(post), {}),
-                unconfirmed=self._unconfirmed.get(_key(post), ()),
-            )
-            for post in posts
-        ]
-        return assign_periods(promises, period_steps(self.job.spec.audit_rate))
+        def source(cids: tuple[str, ...], index: int) -> Source:
+            return Source(post.peer, cids[index // self._per_file] if index < len(cids) * self._per_file else "")
 
-    async def _fetch_documents(self, posts: Sequence[Event], peers: Mapping[str, str]) -> None:
-        """Read each trainer's documents up to a budget that grows with the certified log (decision 0075)."""
-        by_trainer: dict[str, list[Event]] = {}
-        for post in posts:
-            by_trainer.setdefault(_trainer(post), []).append(post)
-        earned = -1
-        while earned < (earned := await asyncio.to_thread(self._log.document_bytes, self.job.spec.round_steps)):
-            wanted: set[tuple[bytes, int]] = set()
-            budget = SPARE_DOCUMENTS * _VIEWS_BYTES + earned
-            await _complete(self._download_within(budget, own, wanted) for own in by_trainer.values())
-            await self._read_documents([post for post in posts if _key(post) in wanted], peers)
+        entries, sent = {}, 0
+        for index, entry in enumerate(document.entries):
+            made = self.records.add(entry.record, entry.certificate)
+            if not isinstance(made, StepRecord) or made.step != entry.step:
+                raise journal.InvalidJournalError(f"the entry of step {entry.step} holds another record")
+            own, digest = source(contributions, sent) if entry.sent else None, hashlib.sha256(entry.record).digest()
+            entries[digest] = PostedStep(made, entry.pre_digest, source(results, index), own)
+            sent += entry.sent
+        return Segment(post, entries, document.unconfirmed)
 
-    async def _download_within(self, budget: int, posts: Sequence[Event], wanted: set[tuple[bytes, int]]) -> None:
-        """Download one trainer's unread documents until `budget` bytes are spent, and add their keys to `wanted`."""
-        posted = 0
-        for post in posts:
-            file, posted = _document(post), posted + len(_steps(post))
-            if _key(post) not in self._records and bytes(post.args["digest"]) not in self._spool.ignored:
-                await self.downloads.fetch(file, wait=posted <= MAX_REPOSTS * self.job.spec.steps)
-                wanted.add(_key(post))
-            # A missing document counts at its limit, so that the order of arrival does not change which are read.
-            budget -= self.downloads.sizes.get(file, file.limit)
-            if budget <= 0:
-                return
-
-    async def _read_documents(self, posts: Sequence[Event], peers: Mapping[str, str]) -> None:
-        for post in posts:
-            file = _document(post)
-            if (valid := self.downloads.finished.get(file)) is not None:
-                records, faults = await asyncio.to_thread(self._add, post, file, peers) if valid else ({}, ())
-                self._records[_key(post)] = records
-                for fault in faults[:FAULTS_SHOWN]:
-                    fields = {"job": self.job.job_id, "trainer": file.trainer, "cid": file.cid}
-                    self._report("segment_refused", f"segment of {file.trainer}: {fault}", fields)
-
-    def _add(self, post: Event, file: File, peers: Mapping[str, str]) -> tuple[dict[int, bytes], Sequence[str]]:
-        """Add a stored document to the log. Return the records that its author contributed to, and its faults."""
-        try:
-            document = read_segment(self.downloads.read(file), bytes(post.args["digest"]))
-        except InvalidJournalError as error:
-            return {}, [str(error)]
-        if peers.get(document.peer, "").lower() != file.trainer or document.job != str(self.job.job_id):
-            return {}, ["it belongs to another trainer or job"]
-        contents, count = self._log.add(document), vectors_per_file(self._spool.width)
-        for digests, cids in ((contents.results, document.results), (contents.contributions, document.contributions)):
-            for index, digest in enumerate(digests[: count * len(cids)]):
-                source = File(file.trainer, cids[index // count], count * self._spool.width)
-                self._sources.setdefault(digest, []).append(source)
-        for claim in document.unconfirmed:
-            self._sources.setdefault(claim.digest, []).append(File(file.trainer, claim.cid, self._spool.width))
-        self._unconfirmed[_key(post)] = document.unconfirmed
-        self._states[_key(post)] = {entry.step: entry.pre_digest[:32] for entry in document.entries}
-        return {e.step: hashlib.sha256(e.record).digest() for e in document.entries if e.sent}, contents.faults
-
-    def _needed(self) -> list[list[bytes]]:
-        """Return the digests of all results, and of each trainer's drawn contributions."""
-        steps = self._log.certified()
-        needed = {"": [step.result for step in steps]}
-        for (step, peer), shown in self._log.shown(steps, self._promises).items():
-            if shown.needed(step, peer, self.job.spec.audit_rate):
-                needed.setdefault(peer, []).append(steps[step].digests[peer])
-        return list(needed.values())
-
-    async def _fetch_vectors(self, digests: Iterable[bytes]) -> None:
-        for digest in digests:
-            for file in sorted(self._sources.get(digest, ()), key=lambda file: file.trainer in self._unreliable):
-                if digest in self._spool or digest in self._spool.ignored:
-                    break
-                if await self.downloads.fetch(file) is not None and digest not in self._spool:
-                    self._sources[digest].remove(file)
-                    self._unreliable.add(file.trainer)
-                    fields = {"job": self.job.job_id, "trainer": file.trainer, "cid": file.cid}
-                    self._report("file_refused", f"a vector of {file.trainer} does not match its record", fields)
+    def _register(self, sources: Iterable[Source], post: int, start: int) -> None:
+        for bit, source in enumerate(sources, start):
+            self._files.setdefault(source, (File(source.peer, post, source.cid, self._per_file * self._width), bit))
 
 
-async def _complete(work: Iterable[Awaitable[object]]) -> None:
-    """Run everything concurrently to completion, then raise the first error."""
-    for result in await asyncio.gather(*work, return_exceptions=True):
-        if isinstance(result, BaseException):
-            raise result
+def encode_report(bits: Iterable[int]) -> bytes:
+    """Return the availability report of a voter that holds the files with these bits, and no others."""
+    bitmap = bytearray(REPORT_BITS // 8)
+    for bit in bits:
+        bitmap[bit // 8] |= 1 << bit % 8
+    return zlib.compress(bitmap.rstrip(b"\0"))
 
 
-def _document(post: Event) -> File:
-    limit = min(MAX_SEGMENT, len(_steps(post)) * _ENTRY_BYTES + _VIEWS_BYTES)
-    return File(_trainer(post), str(post.args["cid"]), limit, vectors=False)
+def decode_report(report: bytes) -> int | None:
+    """Return a report's bitmap, or None if it is malformed."""
+    stream = zlib.decompressobj()
+    try:
+        bitmap = stream.decompress(report, MAX_REPORT_BYTES)
+    except zlib.error:
+        return None
+    return int.from_bytes(bitmap, "little") if stream.eof else None
 
 
-def _key(post: Event) -> tuple[bytes, int]:
-    return post.block_hash, post.log_index
-
-
-def _trainer(post: Event) -> str:
-    return str(post.args["trainer"]).lower()
-
-
-def _steps(post: Event) -> range:
-    return range(int(post.args["firstStep"]), int(post.args["lastStep"]) + 1)
+def _document(post: Post) -> File:
+    limit = min(journal.MAX_SEGMENT, len(post.steps) * _ENTRY_BYTES + _VIEWS_BYTES)
+    return File(post.peer, post.index, post.cid, limit)

@@ -1,144 +1,291 @@
-"""The result of an audit: verdicts, proven offenses, and the work whose pay must wait."""
+"""One round's audit: extend the log, draw from the new posts, and judge the contributions whose evidence is there."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from __future__ import annotations
 
-from hydra_node.training.journal.journal import record_id
-from hydra_validator.audit.certified_log import CertifiedLog, Promise
-from hydra_validator.audit.replay import Auditor, Replay, Shown, Step, Verdict
-from hydra_validator.audit.sampling import drawn
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
-Key = tuple[int, str]
-"""A contribution's step and peer ID."""
+from msgspec import structs
+
+from hydra_node.collective.protocol.record import EPOCH_VIEWS, ViewRecord
+from hydra_node.training.config.deterrence import period_steps
+from hydra_node.training.config.spec import TrainingSpec
+from hydra_validator.audit.carryover import Account, Carryover, Claim, Period, Source, Step, count
+from hydra_validator.audit.certified_log import advanced, steps_of
+from hydra_validator.audit.evidence import Evidence, PostedStep, Segment
+from hydra_validator.audit.rounds import Facts, Post
+from hydra_validator.audit.sampling import drawn, period_draws, remaining_rate
+
+if TYPE_CHECKING:
+    from hydra_validator.audit.replay import Auditor, Recomputed
+
+MAX_INCONCLUSIVE = 3  # inconclusive contributions that a trainer is paid for in one job
+MAX_STRIKES = 8  # beyond which a trainer is ejected; a power failure can cause a few
 
 
-@dataclass(frozen=True, slots=True)
 class Findings:
-    """Everything that a settlement depends on.
+    """Updates `carry` with a round's evidence. The constructor draws and fetches, and `judge` computes.
+
+    Args:
+        invalid: The index of a new step that an earlier `judge` found invalid. The audit stops before it.
 
     Attributes:
-        replay: The verdict on each contribution to a replayed step.
-        offences: A description of each cheater's offense, by peer ID.
-        left_out: How often each leader excluded a peer's assigned work, by peer ID. This exposes censorship.
-        held: Why a contribution is not paid ("pending", "missing", "unposted" or "diverged"), and its samples.
-        awaited: Peers that can still earn more by posting or providing evidence.
-        missing: Digests of the documents and vectors that the audit needs but does not have.
-        undrawn: Contributions that no draw can select any more, with the `record_id` of their step.
-        newest_post: Index of the first post that claims the latest claimed step.
+        certified: The certified steps after the previous checkpoint.
+        new: Those of them that this round replays.
+        steps: The number of verified steps afterward.
+        rollback: Why the swarm must resume from there, or an empty string.
     """
 
-    replay: Replay
-    offences: Mapping[str, str]
-    left_out: Mapping[str, Mapping[str, int]]
-    held: Mapping[Key, tuple[str, int]]
-    awaited: frozenset[str]
-    missing: tuple[bytes, ...]
-    undrawn: Mapping[Key, int]
-    newest_post: int
+    def __init__(
+        self, spec: TrainingSpec, facts: Facts, carry: Carryover, evidence: Evidence, invalid: int | None = None
+    ) -> None:
+        self.spec, self.facts, self.carry, self.evidence = spec, facts, carry, evidence
+        self.recomputed: list[tuple[str, Recomputed]] = []
+        self.culprits: list[str] = []
+        anchor = tuple(sorted(facts.ruling.anchor or ()))
+        head = structs.replace(carry.head, swarm=facts.swarm, founders=facts.ruling.founders, anchor=anchor)
+        self._first = head.proof[-1].record.step + 1 if head.proof else head.first_step
+        entries = evidence.records.extend(head)
+        self._views = [entry.record for entry in (*head.proof, *entries) if isinstance(entry.record, ViewRecord)]
+        self.certified = steps_of(entries)
+        for peer in (peer for step in self.certified for peer in step.record.members):
+            self.account(peer)
+        self._posted: dict[bytes, dict[str, tuple[Post, PostedStep]]] = {}  # each trainer's first post of a record
+        for segment in evidence.segments:
+            for digest, entry in segment.entries.items():
+                self._posted.setdefault(digest, {}).setdefault(segment.post.peer, (segment.post, entry))
+        forked = evidence.records.forks_before(head)
+        replayable = self._with_results(self.certified[:invalid])
+        self.new = replayable if forked or not self._awaits_takeover() else []
+        self.steps = self._first + len(self.new)
+        carry.head = advanced(head, entries, len(self.new))
+        for step in self.new:
+            self._open(step)
+        self.rollback = self._rollback_reason(invalid, forked=forked)
+        self._process_posts()
+        evidence.fetch(source for step in carry.open for source in _needed(step))
 
+    def account(self, peer: str) -> Account:
+        return self.carry.accounts.setdefault(peer, Account())
 
-def find(auditor: Auditor, log: CertifiedLog, promises: Sequence[Promise]) -> Findings:
-    """Judge the available evidence. Auditors with the same evidence get the same findings."""
-    steps, replayable, rate = log.certified(), log.chain(), auditor.spec.audit_rate
-    shown = log.shown(steps, promises)
-    replay = auditor.judge(replayable, shown)
-    held = _held(steps, shown, promises, replay, rate, uncertified=log.uncertified(steps, promises))
-    # Trainers post in order, so a step before a trainer's latest claim was lost in a crash and will not come.
-    posted = {peer: step + 1 for step, peer in sorted(shown)}
-    awaited = {
-        peer for (step, peer), (why, n) in held.items() if n and (why == "missing" or step >= posted.get(peer, 0))
-    }
-    missing = [step.result for step in steps[len(replayable) :][:1]]
-    missing += [
-        steps[n].digests[peer] for (n, peer), each in shown.items() if not each.here and each.needed(n, peer, rate)
-    ]
-    incomplete = {promise.peer for promise in promises if promise.records is None or promise.steps.stop > len(steps)}
-    undrawn = {
-        (step, peer): record_id(steps[step].digest)
-        for (step, peer), each in shown.items()
-        if not (
-            peer in incomplete
-            or each.candidate
-            or each.needed(step, peer, rate)
-            or drawn(each.possible_sums, step, "", rate, of="sum")
+    def waiting(self) -> set[str]:
+        """Return the trainers that may still be given work."""
+        excluded = {peer for peer, account in self.carry.accounts.items() if account.offence or account.ejected}
+        return self.facts.wallets.keys() - excluded - self.facts.left - self.facts.banned
+
+    def judge(self, auditor: Auditor, progress: Callable[[int], None]) -> int | None:
+        """Judge the open steps in order. If a new one is invalid, return its index and leave `carry` unusable."""
+        for peer, height in self.evidence.records.double_votes(self.facts.swarm).items():
+            self._convict(peer, f"voted for two records at height {height}")
+        for step in self.carry.open:
+            progress(step.record.step)
+            if (index := step.record.step - self._first) >= 0:
+                state = auditor.state_digest(index)
+                if state is None or self._recorded_state(step) not in {b"", state}:
+                    return index
+                step.state = state
+            step.owed = [peer for peer in step.owed if not self._resolve(auditor, step, peer)]
+            self._check_sum(auditor, step)
+        self.carry.open = [step for step in self.carry.open if step.owed]
+        self._eject()
+        return None
+
+    def blame(self, step: Step) -> None:
+        """Convict those who certified a step's false state although they provably held the true one.
+
+        Anyone else may have received the false state from a donor, including a founder that has just restarted.
+        """
+        made, head = step.record, self.carry.head
+        views = [view for view in self._views if view.step == made.step]
+        before = [view for view in self._views if view.step < made.step][-1:]
+        for peer in sorted(self.evidence.records.voters(made).intersection(step.signed)):
+            stayed = len({view.next.incarnation(peer) for view in (*before, *views)}) == 1
+            knew = self.account(peer).applied == made.step if head.proof else peer in self._confirming(step)
+            if stayed and knew and not self.account(peer).offence:
+                self._convict(peer, f"introduced a false state in step {made.step}")
+                self.culprits.append(peer)
+        for view in views:
+            self.account(view.next.members[0]).ejected |= view.takes_over
+
+    def _awaits_takeover(self) -> bool:
+        """Return whether a takeover that nobody has posted yet may void the certified steps."""
+        unseen = self._views and self._views[-1].next.epoch < self.facts.ruling.epoch
+        complete = self._first + len(self.certified) == self.spec.steps
+        return bool(unseen) and not (complete or self.facts.closing or self.facts.is_stalled(self.carry.progress_at))
+
+    def _with_results(self, steps: list[Step]) -> list[Step]:
+        """Return the steps up to the first unavailable result."""
+        members = self.carry.accounts
+        sources = [
+            [e.result for peer, (_, e) in self._posted.get(s.digest, {}).items() if peer in members] for s in steps
+        ]
+        # Honest trainers mostly name the same file. Stopping at the first would let an attacker split the voters.
+        self.evidence.fetch(source for each in sources for source in each)
+        for index, step in enumerate(steps):
+            if not (found := [each for each in sources[index] if self.evidence.has(each, step.record.result_digest)]):
+                return steps[:index]
+            step.result = found[0]
+        return steps
+
+    def _open(self, step: Step) -> None:
+        made, (first, _) = step.record, next(iter(self._posted[step.digest].values()))
+        # A member must not get a second draw by hiding the first post.
+        hidden = (post for post in reversed(self.evidence.unread) if post.block < first.block)
+        posts = {post.peer: post for post in hidden if made.step in post.steps and post.peer in made.members}
+        seeds = [self.facts.seed(post.block) for post in (first, *posts.values())]
+        step.since, step.sum_drawn = self.facts.time, drawn(seeds, made.step, "", self.spec.audit_rate, of="sum")
+        step.accountable = self.evidence.records.accountable(made) if step.sum_drawn else ()
+        for peer in made.members:
+            if peer not in made.contributors and made.ranges.get(peer):
+                count(self.account(peer).left_out, made.members[0])
+            elif peer not in step.signed:
+                count(self.account(peer).lost, "unverified", step.samples(peer))
+        self.carry.open.append(step)
+        self.carry.progress_at = first.time
+
+    def _rollback_reason(self, invalid: int | None, *, forked: bool) -> str:
+        if invalid is not None:
+            return f"step {self.steps} has a false state or an invalid plan"
+        if self.new or self.steps == self.spec.steps:
+            return ""
+        if forked:
+            return "the swarm abandoned verified steps"
+        if self.facts.is_stalled(self.carry.progress_at) and self.waiting() - self.facts.view:
+            for peer in self.facts.view.intersection(self.facts.wallets):
+                self.account(peer).ejected = True
+            return "the anchored view made no progress while other trainers waited"
+        return ""
+
+    def _process_posts(self) -> None:
+        """Process each trainer's posts in order, so that withholding one cannot change the draws of the next."""
+        steps = {step.record.step: step for step in self.carry.open}
+        for segment in self.evidence.segments:
+            account = self.carry.accounts.get(segment.post.peer)
+            if account and account.posts == segment.post.index and self._is_decided(segment):
+                self._draw(segment, account, steps)
+                account.posts += 1
+        self.behind = {post.peer for post in self.facts.posts if post.index == self._processed(post.peer)}
+
+    def _processed(self, peer: str) -> int:
+        return self.carry.accounts[peer].posts if peer in self.carry.accounts else 0
+
+    def _is_decided(self, segment: Segment) -> bool:
+        """Return whether every record of a post is verified or void."""
+        if self.rollback or self.facts.closing or self.steps == self.spec.steps:
+            return True
+        head = self.carry.head
+        epoch = head.proof[-1].record.view // EPOCH_VIEWS if head.proof else 0
+        return all(claim.step < self.steps for claim in segment.unconfirmed) and all(
+            made.step < self.steps or made.swarm != head.swarm or made.view // EPOCH_VIEWS < epoch
+            for made, *_ in segment.entries.values()
         )
-    }
-    confirmed = [step for (step, _), each in shown.items() if each.sums]
-    return Findings(
-        replay=replay,
-        offences=_offences(log, steps, replay),
-        left_out=left_out(steps),
-        held=held,
-        awaited=frozenset(awaited),
-        missing=tuple(missing),
-        undrawn=undrawn,
-        newest_post=_first_claim(promises, steps[max(confirmed)]) if confirmed else -1,
-    )
+
+    def _draw(self, segment: Segment, account: Account, steps: dict[int, Step]) -> None:
+        peer, seed, rate = segment.post.peer, self.facts.seed(segment.post.block), self.spec.audit_rate
+        claims, shortened = [], False
+        for digest, (made, state, _, source) in segment.entries.items():
+            step = steps.get(made.step)
+            if source and step and step.digest == digest and peer in step.owed and peer not in step.claims:
+                claims.append((step, state, source))
+            elif source and made.ranges.get(peer):
+                # The swarm may have voided the rest of the post after seeing the seed, so all that remains is audited.
+                shortened = True
+        period = account.periods.setdefault(account.period, Period())
+        samples = {step.record.step: step.samples(peer) for step, *_ in claims}
+        picked = period_draws(seed, peer, period.claimed, samples)
+        period.claimed += sum(samples.values())
+        for step, state, source in claims:
+            number = step.record.step
+            chance = remaining_rate(rate, samples[number] / max(1, period.claimed))
+            audited = rate > 0 and (shortened or number in picked or drawn([seed], number, peer, chance))
+            step.claims[peer] = Claim(source, account.period, seed, audited, state)
+            account.claimed = max(account.claimed, number + 1)
+            if state and state == step.record.state_digest:
+                account.applied = max(account.applied, number + 1)
+        for each in segment.unconfirmed:  # may be older than the work, so no draw is sound
+            if (step := steps.get(each.step)) and step.signed.get(peer) == each.digest:
+                claim = Claim(Source(peer, each.cid), account.period, seed, rate > 0, each.pre_digest)
+                step.claims.setdefault(peer, claim)
+        period.steps += len(segment.post.steps)
+        account.period += period.steps >= period_steps(rate)
+
+    def _confirming(self, step: Step) -> set[str]:
+        """Return the members that provably computed from a step's recorded state."""
+        made, posted = step.record, self._posted[step.digest]
+        claimed = {peer for peer, (_, entry) in posted.items() if entry.state == made.state_digest}
+        return claimed.intersection(made.members) if len(made.members) > 1 else set(made.members)
+
+    def _recorded_state(self, step: Step) -> bytes:
+        # Members do not know their digest in a log's first step, so a minority could have any digest certified.
+        made = step.record
+        unchecked = made.step == self.carry.head.first_step and 2 * len(self._confirming(step)) <= len(made.members)
+        return b"" if unchecked else made.state_digest
+
+    def _resolve(self, auditor: Auditor, step: Step, peer: str) -> bool:
+        """Record the verdict on a contribution, or return False if it must wait for its post or its evidence."""
+        account, samples = self.account(peer), step.samples(peer)
+        if not (verdict := self._verdict(auditor, step, peer)):
+            return False
+        inconclusive = account.verdicts.get("inconclusive", 0) + (verdict == "inconclusive")
+        if verdict in {"inconclusive", "undrawn"} and inconclusive + ("capped" in account.verdicts) > MAX_INCONCLUSIVE:
+            verdict, account.ejected = "capped", True
+        count(account.verdicts, verdict)
+        account.strikes += verdict == "diverged" or (verdict == "unposted" and step.sum_drawn)
+        if verdict == "contradicted":
+            self._convict(peer, f"sent a false gradient in step {step.record.step}")
+        if verdict in {"verified", "undrawn", "inconclusive", "diverged"}:
+            period = account.periods.setdefault(step.claims[peer].period, Period())
+            period.accepted += samples
+            # Anyone can claim to have had another state, so that must cost as much as withholding.
+            period.diverged |= verdict == "diverged"
+        else:
+            count(account.lost, verdict, samples)
+        return True
+
+    def _verdict(self, auditor: Auditor, step: Step, peer: str) -> str:
+        account, made, claim = self.account(peer), step.record, step.claims.get(peer)
+        if account.offence:
+            return "forfeited"
+        if claim is None:
+            # Trainers post in order, so a step before the latest claim was lost in a crash.
+            gone = made.step < account.claimed or peer in self.facts.left
+            return "unposted" if gone and peer not in self.behind else ""
+        if made.samples[made.contributors.index(peer)] != step.samples(peer):
+            return "contradicted"
+        if (claim.drawn or step.sum_drawn) and not self.evidence.has(claim.source, step.signed[peer]):
+            return ""
+        return self._recompute(auditor, step, peer) if claim.drawn else "undrawn"
+
+    def _recompute(self, auditor: Auditor, step: Step, peer: str) -> str:
+        cid, digest = step.parameters
+        if cid and not self.evidence.has(Source("", cid), digest):
+            return ""
+        self.recomputed.append((peer, found := auditor.recompute(step, peer)))
+        misled = found.verdict == "contradicted" and step.claims[peer].state not in {b"", step.state}
+        return "diverged" if misled else found.verdict
+
+    def _check_sum(self, auditor: Auditor, step: Step) -> None:
+        made, has = step.record, self.evidence.has
+        peers = [peer for peer, samples in zip(made.contributors, made.samples, strict=True) if samples]
+        complete = peers and all(p in step.claims and has(step.claims[p].source, step.signed[p]) for p in peers)
+        if step.sum_drawn and complete and has(step.result, made.result_digest):
+            for owner in auditor.false_shards(step):
+                count(self.account(owner).verdicts, "false sum")
+                if owner in step.accountable:
+                    self._convict(owner, f"signed a false sum in step {made.step}")
+
+    def _convict(self, peer: str, offence: str) -> None:
+        self.account(peer).offence = self.account(peer).offence or offence
+
+    def _eject(self) -> None:
+        """Eject the trainers that keep working while their evidence is overdue, which bounds the open steps."""
+        due = self.facts.time - self.facts.job.notice_seconds
+        overdue = {peer for step in self.carry.open if step.since < due for peer in step.owed}
+        working = {peer for step in self.new for peer in step.signed}
+        for peer, account in self.carry.accounts.items():
+            account.ejected |= account.strikes > MAX_STRIKES or (peer in overdue and peer in working)
 
 
-def _first_claim(promises: Sequence[Promise], step: Step) -> int:
-    return next(n for n, promise in enumerate(promises) if (promise.records or {}).get(step.step) == step.digest)
-
-
-def _offences(log: CertifiedLog, steps: Sequence[Step], replay: Replay) -> dict[str, str]:
-    offences = {peer: f"voted for two records at height {height}" for peer, height in log.double_votes().items()}
-    for step, owner in replay.false_sums:
-        if log.vouched(steps[step], owner):
-            offences.setdefault(owner, f"signed a false sum in step {step}")
-    for (step, peer), judgement in replay.judgements.items():
-        if judgement.verdict is Verdict.CONTRADICTED:
-            offences.setdefault(peer, f"sent a false gradient in step {step}")
-    return offences
-
-
-def _held(
-    steps: Sequence[Step],
-    shown: Mapping[Key, Shown],
-    promises: Sequence[Promise],
-    replay: Replay,
-    rate: float,
-    *,
-    uncertified: Iterable[Promise],
-) -> dict[Key, tuple[str, int]]:
-    replayed = replay.steps
-    # Anyone can claim to have had another state, so that must cost as much as withholding.
-    diverged = {(key[1], shown[key].period) for key, j in replay.judgements.items() if j.verdict is Verdict.DIVERGED}
-    closed = {(each.peer, each.period) for each in promises if each.closes}
-    closed -= {(each.peer, each.period) for each in promises if each.steps.stop > replayed}
-    blocked = {
-        (peer, each.period)
-        for (step, peer), each in shown.items()
-        if not (each.here and step < replayed) and each.gradient_drawn(step, peer, rate)
-    }
-    blocked |= {(each.peer, each.period) for each in uncertified}
-    # A missing document also blocks later periods, or its author could choose between two sets of draws for them.
-    unread = {each.peer: each.period for each in reversed(promises) if each.records is None}
-
-    def reason(step: int, peer: str) -> str:
-        if (each := shown.get((step, peer))) is None:
-            return "missing" if peer in unread else "unposted"
-        if (peer, each.period) in diverged:
-            return "diverged"
-        if (peer, each.period) in blocked or (peer in unread and each.period >= unread[peer]):
-            return "missing"
-        if step >= replayed or (not each.here and each.sums_drawn(step, rate)):
-            return "missing"
-        return "" if (peer, each.period) in closed else "pending"
-
-    return {
-        (step.step, peer): (why, samples)
-        for step in steps
-        for peer, samples in step.weights.items()
-        if (why := reason(step.step, peer))
-    }
-
-
-def left_out(steps: Iterable[Step]) -> dict[str, dict[str, int]]:
-    """Count how often each peer was left out by each leader."""
-    found: dict[str, dict[str, int]] = {}
-    for step in steps:
-        for peer, ranges in step.ranges.items():
-            if ranges and peer not in step.contributors:
-                by_leader = found.setdefault(peer, {})
-                by_leader[step.leader] = by_leader.get(step.leader, 0) + 1
-    return found
+def _needed(step: Step) -> list[Source]:
+    late = step.parameters[0] and any(claim.drawn and peer in step.owed for peer, claim in step.claims.items())
+    return step.sources() + ([Source("", step.parameters[0])] if late else [])

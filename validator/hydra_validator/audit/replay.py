@@ -1,342 +1,187 @@
-"""Replay a job from its spec and certified steps, and recompute the drawn contributions and sums.
+"""Replay certified steps from a verified checkpoint, and recompute drawn gradients and sums. Imports torch."""
 
-Each state follows from the initial one and the certified results, so no trainer's state is trusted. Gradients must
-match within the job's tolerance, and sums bit for bit.
-"""
-
-from __future__ import annotations
-
+import hashlib
+import math
 import tempfile
-import time
 import weakref
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from enum import StrEnum
-from typing import IO, TYPE_CHECKING
+from collections.abc import Iterable, Mapping, Sequence
+from typing import IO, NamedTuple
 
 import numpy as np
-from numpy.typing import NDArray
+import torch
 
 from hydra_node.collective.tensor import vectors
-from hydra_node.training.config.spec import parameter_count
+from hydra_node.collective.tensor.sharding import layout
+from hydra_node.collective.tensor.vectors import Vector
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.sampler_state import InvalidPlanError, Ranges, length
-from hydra_node.training.data.samples import SampleSource
-from hydra_validator.audit.sampling import drawn, remaining_rate
+from hydra_node.training.data.sampler_state import InvalidPlanError, SamplerState
+from hydra_node.training.data.samples import Samples, SampleSource
+from hydra_node.training.engine import calibration, compute, evaluate, profiler, verification
+from hydra_node.training.engine.state import TrainState
+from hydra_node.training.tasks.base import Task
+from hydra_validator.audit.carryover import Step
+from hydra_validator.audit.evidence import Store
+from hydra_validator.committee.judge import WITNESS_TOLERANCE
 
-if TYPE_CHECKING:
-    from hydra_node.training.engine.state import TrainState
-    from hydra_node.training.tasks.base import Task
-
-Vector = NDArray[np.float32]
-
-PROGRESS_SECONDS = 15.0
-KEPT_STATES = 3  # late evidence resumes from one of these instead of step 0
-MAX_INCONCLUSIVE = 3  # inconclusive contributions that a trainer is paid for in one job
-
-
-class Verdict(StrEnum):
-    """The outcome of auditing one contribution. Only those in PAID earn a reward."""
-
-    VERIFIED = "verified"
-    UNDRAWN = "undrawn"
-    INCONCLUSIVE = "inconclusive"
-    CAPPED = "capped"  # inconclusive or undrawn, after its sender exceeded MAX_INCONCLUSIVE
-    UNAVAILABLE = "unavailable"
-    WITHHELD = "withheld"
-    DIVERGED = "diverged"  # wrong, but computed from another state, which a malicious donor may have supplied
-    CONTRADICTED = "contradicted"
-    FORFEITED = "forfeited"  # not checked, because an earlier gradient of its sender is contradicted
+KEPT_STATES = 3  # a later audit resumes from one of these instead of the checkpoint
+FEATURES = 16
+WITNESS_DRIFT = {"fp32": 2e-3, "bf16": 0.1}  # the relative change of activations that equals WITNESS_TOLERANCE
 
 
-PAID = frozenset({Verdict.VERIFIED, Verdict.UNDRAWN, Verdict.INCONCLUSIVE})
+class Recomputed(NamedTuple):
+    """The verdict on a gradient, whether another machine might reach another one, and values for the witness."""
 
-
-@dataclass(frozen=True, slots=True)
-class Step:
-    """One committed step. Maps are by peer id, and `contributors` are in the order of summation."""
-
-    step: int
-    leader: str  # planned the step and selected its contributors
-    digest: bytes  # of the record, which commits to all earlier ones
-    ranges: Mapping[str, Ranges]
-    contributors: tuple[str, ...]
-    weights: Mapping[str, int]  # samples that each contributor signed for
-    clips: Mapping[str, float]
-    digests: Mapping[str, bytes]  # of the contributions whose senders signed for them
-    sums: Mapping[str, tuple[int, int]]  # the (start, stop) shard of the result that each owner summed
-    state_digest: bytes  # of the training state before the step, as recorded; may be empty
-    result: bytes  # the digest of the agreed gradient
-
-
-@dataclass(frozen=True, slots=True)
-class Shown:
-    """A posted contribution.
-
-    Attributes:
-        seeds: Seeds that draw its gradient.
-        sums: Seeds that draw the sums of its step; empty for an unconfirmed claim.
-        here: Whether its vector was fetched.
-        period: Number of its pay period.
-        share: Its fraction of the period's samples at the time of the post.
-        picked: Whether one of the period's draws selected it.
-        possible_sums: Seeds of earlier posts whose documents are missing. One of them may yet replace `sums`.
-        candidate: Whether it could be picked after a rollback of later steps.
-        state: Digest of the state from which its sender says it was computed.
-    """
-
-    seeds: tuple[bytes, ...]
-    sums: tuple[bytes, ...]
-    here: bool = False
-    period: int = 0
-    share: float = 0.0
-    picked: bool = False
-    possible_sums: tuple[bytes, ...] = ()
-    candidate: bool = False
-    state: bytes = b""
-
-    def gradient_drawn(self, step: int, peer: str, rate: float) -> bool:
-        """Return whether the gradient is recomputed."""
-        return rate > 0 and (self.picked or drawn(self.seeds, step, peer, remaining_rate(rate, self.share)))
-
-    def sums_drawn(self, step: int, rate: float) -> bool:
-        """Return whether the step's sums are recomputed."""
-        return drawn(self.sums, step, "", rate, of="sum")
-
-    def needed(self, step: int, peer: str, rate: float) -> bool:
-        """Return whether the audit needs the vector."""
-        return self.gradient_drawn(step, peer, rate) or self.sums_drawn(step, rate)
-
-
-@dataclass(frozen=True, slots=True)
-class Judgement:
-    """The verdict on one contribution; `error` is the relative distance where it was recomputed, else -1."""
-
-    verdict: Verdict
-    samples: int
-    error: float = -1.0
-
-
-@dataclass(frozen=True, slots=True)
-class Replay:
-    """Verdicts by (step, peer), the number of replayed steps, and other faults."""
-
-    judgements: Mapping[tuple[int, str], Judgement]
-    steps: int
-    false_sums: tuple[tuple[int, str], ...] = ()  # the step, and the owner whose shard of its result is not the mean
-    wrong_states: tuple[int, ...] = ()  # steps whose recorded state is not the one replayed
-    stopped: str = ""  # why the replay ended before the last given step
-
-    def counts(self, peer: str = "") -> dict[str, int]:
-        """Count the verdicts of one peer, or of all."""
-        found = Counter(str(j.verdict) for (_, who), j in self.judgements.items() if not peer or who == peer)
-        return dict(sorted(found.items()))
+    verdict: str
+    borderline: bool
+    features: tuple[float, ...]
 
 
 class Auditor:
-    """Judges the contributions to one job. Repeated calls reuse earlier results.
+    """The numerical part of a job's audits. Results are cached by record digest. Not thread-safe.
 
-    `vector` gives contributions and results by digest, each of the length of the parameters. During long
-    replays, `progress` periodically receives the current step and the number of steps.
+    Raises:
+        UnauditableJobError, InsufficientMemoryError, ModelFailedError: This machine cannot audit the job.
     """
 
-    def __init__(
-        self,
-        task: Task,
-        samples: SampleSource,
-        vector: Callable[[bytes], Vector],
-        device: str = "cpu",
-        *,
-        progress: Callable[[int, int], None] = lambda step, steps: None,
-    ) -> None:
-        # Imported lazily, so that an idle validator does not load torch.
-        from hydra_node.training.engine import calibration, compute, profiler
-        from hydra_node.training.engine.state import TrainState
-
+    def __init__(self, task: Task, samples: SampleSource, store: Store, device: str = "cpu") -> None:
         compute.single_threaded()
-        self.spec = spec = task.spec
+        self.model = profiler.build_model_within_memory(task, samples, device, None)
+        calibration.check_calibration(self.model, samples)
+        self._spec = task.spec
         self._samples = samples
-        self._vector = vector
-        self._progress = progress
-        self._model = profiler.build_model_within_memory(task, samples, device, None)
-        calibration.check_calibration(self._model, samples)
-        self._order = Sampler(spec.seed, len(samples))
-        # States are several times the model's size, so they wait in temporary files.
-        self._states: dict[bytes, tuple[int, IO[bytes]]] = {}  # by the digest of the preceding record
-        weakref.finalize(self, _close, self._states)
-        self._save(b"", TrainState.start(spec, self._model))
-        # Results are cached by record digest, which determines all their inputs.
-        self._recomputed: dict[tuple[bytes, str, bytes], Judgement] = {}  # also by peer and audit seed
-        self._false_sums: dict[bytes, tuple[str, ...]] = {}
-        self._right_state: dict[bytes, bool] = {}
+        self._store = store
+        self._order = Sampler(task.spec.seed, len(samples))
+        self._checkpoint = ""
+        self._steps: Sequence[Step] = ()
+        self._state: TrainState | None = None
+        self._index = 0
+        # States are several times the model's size, so they wait in temporary files, by the preceding record's digest.
+        self._saved: dict[bytes, IO[bytes]] = {}
+        weakref.finalize(self, _close, self._saved)
+        self._save(b"", TrainState.start(task.spec, self.model))
+        self._digests: dict[bytes, bytes | None] = {}
+        self._gradients: dict[tuple[bytes, str, bytes], Recomputed] = {}
+        self._sums: dict[bytes, list[str]] = {}
 
-    def judge(self, steps: Sequence[Step], shown: Mapping[tuple[int, str], Shown]) -> Replay:
-        """Judge every contribution of `steps`, which must be all steps from 0 on in order."""
-        stopped = self._walk(steps, shown)
-        steps = [step for step in steps if step.digest in self._right_state]
-        for step in steps:
-            self._check_sums(step, shown)
-        return Replay(
-            judgements=self._judgements(steps, shown),
-            steps=len(steps),
-            false_sums=tuple((step.step, owner) for step in steps for owner in self._false_sums.get(step.digest, ())),
-            wrong_states=tuple(step.step for step in steps if not self._right_state[step.digest]),
-            stopped=stopped,
-        )
+    def select(self, checkpoint: str = "", steps: Sequence[Step] = ()) -> None:
+        """Move the current state to disk, and choose the steps to replay from the state with CID `checkpoint`."""
+        if self._state is not None and self._index:
+            self._save(self._steps[self._index - 1].digest, self._state)
+        self._checkpoint, self._steps, self._state = checkpoint, steps, None
 
-    def _judgements(
-        self, steps: Sequence[Step], shown: Mapping[tuple[int, str], Shown]
-    ) -> dict[tuple[int, str], Judgement]:
-        """Judge in step order, so that the result does not depend on the order in which evidence arrived."""
-        judgements = {}
-        convicted = self._convictions(steps, shown)
-        inconclusive: Counter[str] = Counter()
-        for step in steps:
-            for peer in step.contributors:
-                if step.step > convicted.get(peer, step.step):
-                    found = Judgement(Verdict.FORFEITED, length(step.ranges.get(peer, ())))
-                else:
-                    found = self._judgement(step, peer, shown.get((step.step, peer)))
-                inconclusive[peer] += found.verdict is Verdict.INCONCLUSIVE
-                if inconclusive[peer] > MAX_INCONCLUSIVE and found.verdict in {Verdict.INCONCLUSIVE, Verdict.UNDRAWN}:
-                    found = Judgement(Verdict.CAPPED, found.samples, found.error)
-                judgements[step.step, peer] = found
-        return judgements
+    def state(self, index: int) -> TrainState:
+        """Return the state before the selected step `index`, valid until the next call. Fastest in ascending order."""
+        state, self._state = self._state, None  # an error must not leave a half-updated state behind
+        if state is None or not 0 <= index - self._index <= 1:
+            start = next((n for n in range(index, 0, -1) if self._steps[n - 1].digest in self._saved), 0)
+            if state is None or not start <= self._index <= index:
+                del state
+                state, self._index = self._load(start), start
+        for step in self._steps[self._index : index]:
+            state.apply(self._store.vector(step.result.cid, step.record.result_digest), self._after(state, step))
+        self._state, self._index = state, index
+        return state
 
-    def _convictions(self, steps: Sequence[Step], shown: Mapping[tuple[int, str], Shown]) -> dict[str, int]:
-        """Return, by peer, the first step whose gradient has been recomputed and contradicted."""
-        return {
-            peer: step.step
-            for step in reversed(steps)
-            for peer, seed in self._auditable(step, shown).items()
-            if (found := self._recomputed.get((step.digest, peer, seed))) and found.verdict is Verdict.CONTRADICTED
-        }
-
-    def _judgement(self, step: Step, peer: str, shown: Shown | None) -> Judgement:
-        count = length(step.ranges.get(peer, ()))
-        if shown is None or peer not in step.digests:
-            return Judgement(Verdict.UNAVAILABLE, count)
-        # A signed sample count that contradicts the plan needs no recomputation.
-        if step.weights.get(peer) != count:
-            return Judgement(Verdict.CONTRADICTED, count, float("inf"))
-        if not shown.gradient_drawn(step.step, peer, self.spec.audit_rate):
-            # A missing input of a sum costs only itself, because another trainer's post draws it.
-            lacks = not shown.here and shown.sums_drawn(step.step, self.spec.audit_rate)
-            return Judgement(Verdict.UNAVAILABLE if lacks else Verdict.UNDRAWN, count)
-        if not shown.here:
-            return Judgement(Verdict.WITHHELD, count)
-        if not self._right_state[step.digest]:
-            # After a takeover with a false state, honest gradients differ from the replayed ones.
-            return Judgement(Verdict.UNAVAILABLE, count)
-        return self._recomputed[step.digest, peer, min(shown.seeds) + shown.state]
-
-    def _auditable(self, step: Step, shown: Mapping[tuple[int, str], Shown]) -> dict[str, bytes]:
-        """Return the audit seed of each peer whose gradient is drawn and can be checked."""
-        return {
-            peer: min(held.seeds) + held.state
-            for peer in step.contributors
-            if (held := shown.get((step.step, peer))) is not None
-            and held.here
-            and peer in step.digests
-            and step.weights.get(peer) == length(step.ranges.get(peer, ()))
-            and self._right_state.get(step.digest, True)
-            and held.gradient_drawn(step.step, peer, self.spec.audit_rate)
-        }
-
-    def _walk(self, steps: Sequence[Step], shown: Mapping[tuple[int, str], Shown]) -> str:
-        """Replay the steps with unchecked states or gradients. Return the reason if the replay stops early."""
-        convicted = self._convictions(steps, shown)
-
-        def pending(step: Step) -> list[tuple[str, bytes]]:
-            return [
-                (peer, seed)
-                for peer, seed in self._auditable(step, shown).items()
-                if (step.digest, peer, seed) not in self._recomputed and step.step <= convicted.get(peer, step.step)
-            ]
-
-        places = [n for n, step in enumerate(steps) if step.digest not in self._right_state or pending(step)]
-        if not places:
-            return ""
-        state, stopped = self._state_before(steps, places[0]), ""
-        reported = time.monotonic()
-        for step in steps[state.step : places[-1] + 1]:
-            if time.monotonic() > reported + PROGRESS_SECONDS:
-                self._progress(step.step, len(steps))
-                reported = time.monotonic()
+    def state_digest(self, index: int) -> bytes | None:
+        """Return the digest of the state before a selected step, or None if the step's plan is invalid."""
+        step = self._steps[index]
+        if step.digest not in self._digests:
+            state = self.state(index)
             try:
-                sampler_state = state.sampler_state.after(step.ranges, step.contributors, self.spec.global_batch)
-            except InvalidPlanError as bad:
-                stopped = str(bad)
-                break
-            if step.digest not in self._right_state:
-                self._right_state[step.digest] = step.state_digest in {b"", state.digest()}
-            for peer, seed in pending(step):
-                found = self._recompute(state, step, peer, seed)
-                if found.verdict is Verdict.CONTRADICTED and shown[step.step, peer].state not in {b"", state.digest()}:
-                    found = Judgement(Verdict.DIVERGED, found.samples, found.error)
-                self._recomputed[step.digest, peer, seed] = found
-                if found.verdict is Verdict.CONTRADICTED:
-                    convicted[peer] = step.step
-            state.apply(self._vector(step.result), sampler_state)
-        if state.step:
-            self._save(steps[state.step - 1].digest, state)
-        return stopped
+                self._after(state, step)
+            except InvalidPlanError:
+                self._digests[step.digest] = None
+            else:
+                self._digests[step.digest] = state.digest()
+        return self._digests[step.digest]
 
-    def parameters_after(self, steps: Sequence[Step]) -> Vector:
-        """Return the parameters after `steps`, which must have been judged."""
-        state = self._state_before(steps, len(steps))
-        for step in steps[state.step :]:
-            state.apply(self._vector(step.result), state.sampler_state)
-        return state.parameters
+    def model_file(self, index: int) -> list[memoryview]:
+        """Return the exported parameters before a selected step."""
+        state = self.state(index)
+        return evaluate.checkpoint_buffers(self.model.task, state.parameters, state.step)
+
+    def recompute(self, step: Step, peer: str) -> Recomputed:
+        """Judge a claimed gradient of a selected step, or of an earlier one whose parameters were fetched."""
+        claim = step.claims[peer]
+        if (key := (step.digest, peer, claim.seed)) not in self._gradients:
+            if step.parameters[0]:
+                self.model.load(self._store.vector(*step.parameters))
+            else:
+                self.model.load(self.state(step.record.step - self._steps[0].record.step).parameters)
+            batch, seed = self._samples.draw(self._order, step.record.ranges[peer]), claim.seed + step.digest
+            replayed, loss = self.model.gradient(batch)
+            submitted = self._store.vector(claim.source.cid, step.signed[peer])
+            verdict, error = verification.verify(self.model, batch, submitted, seed, replayed)
+            gross = verdict == "contradicted" and error > verification.GROSS_ERROR
+            features = (math.log1p(abs(loss)), *self._activations(batch, seed))
+            self._gradients[key] = Recomputed(verdict, error > self._spec.tolerance.accept / 2 and not gross, features)
+        return self._gradients[key]
+
+    def false_shards(self, step: Step) -> list[str]:
+        """Return the owners whose shard of a result is not the mean of the contributions, which must be fetched."""
+        made = step.record
+        if step.digest not in self._sums:
+            mean = np.zeros(self.model.size, vectors.DTYPE)
+            weights = vectors.weights(made.samples, made.clip_factors)
+            for peer, samples, weight in zip(made.contributors, made.samples, weights, strict=True):
+                if samples:  # one at a time, to bound memory
+                    part = self._store.vector(step.claims[peer].source.cid, step.signed[peer])
+                    vectors.sum_into(mean, [part], [weight], initial=mean)
+            wrong = mean != self._store.vector(step.result.cid, made.result_digest)
+            shards = layout(made.members, made.owners).results(len(mean))
+            self._sums[step.digest] = [owner for owner, shard in shards.items() if wrong[slice(*shard)].any()]
+        return self._sums[step.digest]
+
+    def witness(self, recomputed: Iterable[Recomputed], vote_id: int) -> int:
+        """Project the losses and activations of recomputed contributions onto a direction that `vote_id` seeds."""
+        values = np.nan_to_num([value for each in recomputed for value in each.features], posinf=0, neginf=0)
+        projection = values @ _signs(b"witness %d" % vote_id, len(values)) / math.sqrt(max(1, len(values)))
+        return round(float(projection) * WITNESS_TOLERANCE / WITNESS_DRIFT[self._spec.precision])
+
+    def _activations(self, batch: Samples, seed: bytes) -> list[float]:
+        """Sketch the last linear layer's input for one sample, which does not depend on the micro-batch size."""
+        seen = [torch.zeros(1)]
+
+        def keep(_layer: torch.nn.Module, inputs: tuple[torch.Tensor, ...]) -> None:
+            seen[:] = inputs[:1] or seen
+
+        layers = [layer for layer in self.model.module.modules() if isinstance(layer, torch.nn.Linear)]
+        hooks = [layer.register_forward_pre_hook(keep) for layer in layers]
+        try:
+            with torch.no_grad():
+                self.model.loss(batch.take(np.array([int.from_bytes(seed) % len(batch)])))
+        finally:
+            for hook in hooks:
+                hook.remove()
+        values = seen[0].cpu().double().flatten().nan_to_num(0, 0, 0).numpy()
+        values = values * _signs(seed, len(values)) * math.sqrt(FEATURES) / (1 + np.linalg.norm(values))
+        return [float(values[start::FEATURES].sum()) for start in range(FEATURES)]
+
+    def _after(self, state: TrainState, step: Step) -> SamplerState:
+        return state.sampler_state.after(step.record.ranges, step.record.contributors, self._spec.global_batch)
+
+    def _load(self, index: int) -> TrainState:
+        if self._checkpoint and not index:
+            return TrainState.from_bytes(self._spec, self._store.read(self._checkpoint))
+        file = self._saved[self._steps[index - 1].digest if index else b""]
+        file.seek(0)
+        return TrainState.from_bytes(self._spec, np.fromfile(file, np.uint8).data)
 
     def _save(self, after: bytes, state: TrainState) -> None:
-        if after in self._states:
+        if after in self._saved:
             return
-        if len(self._states) > KEPT_STATES:
-            self._states.pop(list(self._states)[1])[1].close()  # the first one is the initial state
+        if len(self._saved) > KEPT_STATES:
+            self._saved.pop(list(self._saved)[1]).close()  # the first one is the initial state
         file = tempfile.TemporaryFile()  # noqa: SIM115  closed on eviction or with the auditor
         file.writelines(state.buffers())
         file.flush()
-        self._states[after] = state.step, file
-
-    def _state_before(self, steps: Sequence[Step], place: int) -> TrainState:
-        """Load the latest saved state from which step `place` can be reached."""
-        from hydra_node.training.engine.state import TrainState
-
-        known = {
-            n: f for after, (n, f) in self._states.items() if not n or (n <= place and steps[n - 1].digest == after)
-        }
-        file = known[max(known)]
-        file.seek(0)
-        return TrainState.from_bytes(self.spec, np.fromfile(file, np.uint8).data)
-
-    def _recompute(self, state: TrainState, step: Step, peer: str, seed: bytes) -> Judgement:
-        from hydra_node.training.engine.verification import verify
-
-        batch = self._samples.draw(self._order, step.ranges.get(peer, ()))
-        self._model.load(state.parameters)
-        verdict, error = verify(self._model, batch, self._vector(step.digests[peer]), seed + step.digest)
-        return Judgement(Verdict(verdict), len(batch), error)
-
-    def _check_sums(self, step: Step, shown: Mapping[tuple[int, str], Shown]) -> None:
-        """Recompute a drawn step's sums if all its contributions are available."""
-        held = [each for peer in step.contributors if (each := shown.get((step.step, peer))) is not None and each.here]
-        if (
-            step.digest in self._false_sums
-            or len(held) < len(step.contributors)
-            or not any(each.sums_drawn(step.step, self.spec.audit_rate) for each in held)
-        ):
-            return
-        peers = step.contributors
-        weights = vectors.weights([step.weights[peer] for peer in peers], [step.clips[peer] for peer in peers])
-        mean = np.zeros(parameter_count(self.spec), vectors.DTYPE)
-        for peer, weight in zip(peers, weights, strict=True):  # one at a time, to bound memory
-            vectors.sum_into(mean, [self._vector(step.digests[peer])], [weight], initial=mean)
-        wrong = mean != self._vector(step.result)
-        self._false_sums[step.digest] = tuple(owner for owner, shard in step.sums.items() if wrong[slice(*shard)].any())
+        self._saved[after] = file
 
 
-def _close(states: Mapping[bytes, tuple[int, IO[bytes]]]) -> None:
-    for _, file in states.values():
+def _signs(seed: bytes, size: int) -> Vector:
+    return (np.frombuffer(hashlib.shake_128(seed).digest(size), np.uint8) % 2).astype(np.float32) * 2 - 1
+
+
+def _close(files: Mapping[bytes, IO[bytes]]) -> None:
+    for file in files.values():
         file.close()

@@ -19,7 +19,7 @@ def drawn(seeds: Iterable[bytes], step: int, peer: str, rate: float, *, of: str 
     return any(_uniform(seed, of, step, peer) < rate for seed in seeds)
 
 
-def period_draws(seed: bytes, peer: str, earlier: int, samples: Mapping[int, int]) -> tuple[set[int], set[int]]:
+def period_draws(seed: bytes, peer: str, earlier: int, samples: Mapping[int, int]) -> set[int]:
     """Draw from a pay period by weighted reservoir sampling, with replacement.
 
     Args:
@@ -27,16 +27,15 @@ def period_draws(seed: bytes, peer: str, earlier: int, samples: Mapping[int, int
         samples: The post's samples by step, in ascending order.
 
     Returns:
-        The drawn steps of the post, and all steps that would be drawn if a rollback shortened it.
+        The drawn steps of the post.
     """
-    picked, candidates, total = {}, set(), earlier
+    picked, total = {}, earlier
     for step, count in samples.items():
         total += count
         for draw in range(PERIOD_DRAWS):
             if _uniform(seed, f"period/{draw}", step, peer) * total < count:
                 picked[draw] = step
-                candidates.add(step)
-    return set(picked.values()), candidates
+    return set(picked.values())
 
 
 def remaining_rate(rate: float, share: float) -> float:

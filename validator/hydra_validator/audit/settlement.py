@@ -1,170 +1,211 @@
-"""Compute a round's cumulative rewards and bans. Deterministic, so that honest validators attest the same outcome."""
+"""A round's result, as a pure function of its facts, the previous final result and the available inputs."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
+import msgspec
+
+from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.rewards.tree import Reward, RewardTree
-from hydra_node.datasets import merkle
+from hydra_node.collective.tensor import vectors
+from hydra_node.settlements import SettlementDocument, TrainerStatement
 from hydra_node.storage.ipld import dag
+from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.training.config.spec import TrainingSpec
+from hydra_validator.audit.carryover import Account, Branch, Carryover, Source, count
+from hydra_validator.audit.certified_log import advanced, steps_of
+from hydra_validator.audit.evidence import Evidence, Fetch, Store
+from hydra_validator.audit.findings import Findings
+from hydra_validator.audit.rounds import Facts
 from hydra_validator.rewards import split
 
-MAX_CHEATS = 32  # of one attestation, as in the contract; more wait for the next round
-# These keep the document within one block.
-MAX_UNDRAWN = 20_000
-MAX_MISSING = 10_000
+if TYPE_CHECKING:
+    from hydra_validator.audit.replay import Auditor
+
+MAX_PENALTIES = 64  # of one result, as in the contract; more wait for the next round
+# Voided work cannot be verified and may be the culprit's under another name, so the rest of its stake is burned.
+COMPENSATION_PERCENT = 50
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
-    """The terms that determine rewards. Amounts are in wei."""
+class Round:
+    """A round to audit. `store` holds the carryover and checkpoint of `previous`. All methods block."""
 
-    chain_id: int
-    job_id: int
-    rate_per_sample: int
-    audit_fee: int
-    reserved: int = 0  # the pay for all of the job's samples, which fees may not use
+    spec: TrainingSpec
+    facts: Facts
+    previous: SettlementDocument
+    store: Store
+
+    def prepare(self, fetch: Fetch, invalid: int | None = None) -> Findings:
+        """Draw and fetch the evidence, without computing anything."""
+        cid = self.previous.carryover
+        carry = msgspec.msgpack.decode(self.store.read(cid), type=Carryover) if cid else Carryover()
+        evidence = Evidence(self.spec, self.facts, carry, self.store, fetch)
+        return Findings(self.spec, self.facts, carry, evidence, invalid)
+
+    def audit(self, fetch: Fetch, auditor: Auditor, progress: Callable[[int], None] = lambda step: None) -> Settlement:
+        """Fetch and judge the evidence. `progress` receives the number of each step."""
+        found = self.prepare(fetch)
+        auditor.select(self.previous.checkpoint, found.new)
+        try:
+            if (invalid := found.judge(auditor, progress)) is not None:
+                step, plan_holds = found.new[invalid], auditor.state_digest(invalid) is not None
+                found = self.prepare(fetch, invalid)
+                auditor.select(self.previous.checkpoint, found.new)
+                found.judge(auditor, progress)
+                if plan_holds and found.steps == step.record.step:
+                    found.blame(step)
+        finally:
+            auditor.select()
+        return Settlement(found, self.previous)
 
 
-@dataclass(frozen=True, slots=True)
-class Work:
-    """A trainer's audited work.
+class Settlement:
+    """The payments that follow from judged findings. Cumulative `rewards`, in wei by wallet, never decrease.
 
-    `credited` and `pending` count the accepted samples of closed and open pay periods by step, and `unpaid` all others
-    by reason. `offence` describes proven cheating. `undrawn` lists the record IDs of deletable contributions.
+    `deadline` is the final deadline once all steps are verified, and otherwise the end of work.
     """
 
-    wallet: str
-    peer: str
-    credited: Mapping[int, int]
-    counts: Mapping[str, int]  # contributions by verdict
-    offence: str = ""
-    pending: Mapping[int, int] = field(default_factory=dict)
-    unpaid: Mapping[str, int] = field(default_factory=dict)
-    undrawn: Sequence[int] = ()
-    left_out: Mapping[str, int] = field(default_factory=dict)  # in how many steps, by leader
+    def __init__(self, found: Findings, previous: SettlementDocument) -> None:
+        self.found, self.previous = found, previous
+        self._facts, self._carry = facts, carry = found.facts, found.carry
+        cheats = {peer for peer, account in carry.accounts.items() if account.offence}
+        # Comparing with the chain names a cheater again if an undecided appeal dropped its penalty.
+        unpunished = sorted(int(facts.wallets[peer], 16) for peer in cheats - facts.banned)
+        self.penalties = unpunished[:MAX_PENALTIES]
+        unpaid = {peer for peer, account in carry.accounts.items() if any(p.accepted for p in account.periods.values())}
+        self.awaited = ({peer for step in carry.open for peer in step.owed} | (unpaid & found.behind)) - cheats
+        trained = found.steps == found.spec.steps
+        self.deadline = facts.final_deadline(found.spec, carry.progress_at) if trained else facts.job.work_end
+        deserted = bool(facts.job.cancelled_at) and not (found.waiting() or found.behind or found.rollback)
+        done = (trained or deserted) and (not self.awaited or facts.time > self.deadline)
+        self.last = facts.closing or (done and unpunished == self.penalties)
+        self.rewards = self._rewards()
+        self.statements = tuple(self._statement(*each) for each in sorted(carry.accounts.items()))
+        self.ejected = tuple(sorted(facts.wallets[peer] for peer, each in carry.accounts.items() if each.ejected))
 
     @property
-    def samples(self) -> int:
-        return sum(self.credited.values())
+    def changes_anything(self) -> bool:
+        changed = (self.found.steps, self.statements) != (self.previous.steps, self.previous.trainers)
+        return bool(changed or self.last or self.found.rollback or self.penalties)
+
+    def publish(self, auditor: Auditor, add: Callable[[Iterable[memoryview]], str]) -> tuple[Result, bytes]:
+        """Store the result's files with `add`, which returns a CID. Return the result and its dag-cbor document."""
+        facts, found = self._facts, self.found
+        auditor.select(self.previous.checkpoint, found.new)
+        try:
+            checkpoint, carryover = ("", "") if self.last else self._carry_over(auditor, add)
+            trained = found.steps == found.spec.steps
+            model = add(auditor.model_file(len(found.new))) if trained or (self.last and found.steps) else ""
+        finally:
+            auditor.select()
+        paid = {each.account: each.samples_paid for each in self.statements}
+        rewards = (Reward(who, wei, paid.get(who, 0).to_bytes(32)) for who, wei in self.rewards.items())
+        tree = RewardTree(facts.job_id, rewards)
+        document = SettlementDocument(
+            leaves=tree.leaves(),
+            trainers=self.statements,
+            steps=found.steps,
+            checkpoint=checkpoint,
+            carryover=carryover,
+            model=model,
+            ejected=self.ejected,
+            rollback=found.rollback,
+        )
+        block = dag.encode(msgspec.msgpack.decode(msgspec.msgpack.encode(document)))
+        cid, rollback = str(Cid.of(Codec.DAG_CBOR, block)), bool(found.rollback) and not self.last
+        compensation = min(self._compensation, tree.total)
+        return Result(tree.root, tree.total, compensation, self.last, rollback, self.penalties, cid), block
+
+    @property
+    def _compensation(self) -> int:
+        # Stake is slashed only when a result is final, so the escrow advances the compensation for one round.
+        return min(int(self._carry.compensated), self._facts.slashed)
+
+    def _carry_over(self, auditor: Auditor, add: Callable[[Iterable[memoryview]], str]) -> tuple[str, str]:
+        carry, new = self._carry, self.found.new
+        for index, step in enumerate(new):
+            if step.owed and self.found.spec.audit_rate:
+                parameters = auditor.state(index).parameters
+                step.parameters = add([vectors.raw(parameters)]), vectors.vector_digest(parameters)
+        sources = {each for step in carry.open for each in (*step.sources(), Source("", step.parameters[0]))}
+        carry.retained = sorted(source for source in sources if source.cid)
+        checkpoint = add(auditor.state(len(new)).buffers()) if new else self.previous.checkpoint
+        return checkpoint, add([memoryview(msgspec.msgpack.encode(carry, order="deterministic"))])
+
+    def _rewards(self) -> dict[str, int]:
+        facts, earned = self._facts, self._compensate()
+        if self.found.rollback:
+            stake = facts.terms.stake * len(set(self.found.culprits) - facts.released - facts.banned)
+            self._carry.fund = str(stake * COMPENSATION_PERCENT // 100)
+            self._carry.voided, self._carry.head = self._carry.head, Branch(first_step=self.found.steps)
+            earned += self._compensate()
+        for peer, account in self._carry.accounts.items():
+            earned[peer] += self._close_periods(peer, account) * facts.terms.rate_per_sample
+        rewards = Counter(self.previous.rewards())
+        funds = facts.job.reward - facts.job.validator_fee + self._compensation - rewards.total()
+        rewards.update({facts.wallets[peer]: wei for peer, wei in _within(funds, earned).items()})
+        return dict(+rewards)
+
+    def _compensate(self) -> Counter[str]:
+        """Pay for newly posted steps of the voided log, which keeps growing until the rollback is final."""
+        carry, owed = self._carry, Counter[str]()
+        entries = self.found.evidence.records.extend(carry.voided) if carry.voided.swarm else []
+        steps = steps_of(entries)
+        for step in steps:
+            for peer in step.signed:
+                account, samples = self.found.account(peer), min(step.samples(peer), self.found.spec.global_batch)
+                count(account.lost, "voided", max(0, samples))
+                owed[peer] += 0 if account.offence else max(0, samples) * self._facts.terms.rate_per_sample
+        paid = Counter(_within(int(carry.fund), owed))
+        carry.voided = advanced(carry.voided, entries, len(steps))
+        carry.fund, carry.compensated = str(int(carry.fund) - paid.total()), str(int(carry.compensated) + paid.total())
+        return paid
+
+    def _blocked(self, peer: str, account: Account) -> set[int]:
+        """Return the pay periods that lack a drawn contribution or, at the end, a document."""
+        claims = (step.claims.get(peer) for step in self._carry.open if peer in step.owed)
+        hidden = {account.period} if self.last and peer in self.found.behind else set()
+        return hidden | {claim.period for claim in claims if claim and claim.drawn}
+
+    def _close_periods(self, peer: str, account: Account) -> int:
+        """Settle the pay periods that are complete, and return their paid samples."""
+        before, blocked = account.paid, self._blocked(peer, account)
+        finished = self.last or peer in self._facts.left or self.found.steps == self.found.spec.steps
+        closed = account.period + (finished and peer not in self.found.behind)
+        for number in [number for number in account.periods if number < closed and number not in blocked]:
+            period = account.periods.pop(number)
+            if period.diverged or account.offence:
+                count(account.lost, "diverged", period.accepted)
+            else:
+                account.paid += period.accepted
+        return account.paid - before
+
+    def _statement(self, peer: str, account: Account) -> TrainerStatement:
+        unpaid, blocked = Counter(account.lost), self._blocked(peer, account)
+        hidden = any(post.peer == peer for post in self.found.evidence.unread)
+        for number, period in account.periods.items():
+            unpaid["missing" if number in blocked else "pending"] += period.accepted
+        for step in self._carry.open:
+            if peer in step.owed:
+                unpaid["missing" if peer in step.claims or hidden else "unposted"] += step.samples(peer)
+        return TrainerStatement(
+            account=self._facts.wallets[peer],
+            peer=peer,
+            samples=account.paid + unpaid.total(),
+            samples_paid=account.paid,
+            unpaid={"banned": unpaid.total()} if account.offence else dict(+unpaid),
+            offence=account.offence,
+            posts=account.posts,
+            verdicts=account.verdicts,
+            left_out=account.left_out,
+        )
 
 
-@dataclass(frozen=True, slots=True)
-class Settlement:
-    """The outcome that a validator attests, and its document."""
-
-    round_number: int
-    tree: RewardTree
-    cheats: tuple[str, ...]
-    last: bool
-    document: dict[str, Any]
-
-
-def settle(
-    terms: Terms,
-    round_number: int,
-    work: Sequence[Work],
-    auditors: Sequence[Collection[str]],
-    *,
-    previous: Mapping[str, int],
-    cap: int,
-    banned: Collection[str],
-    last: bool,
-    covered: int,
-    missing: Sequence[bytes] = (),
-) -> Settlement:
-    """Settle round `round_number`.
-
-    Cumulative rewards never decrease. A cheater keeps what was already settled and earns nothing more. Fees are
-    reduced first if funds are short, then all new rewards in proportion.
-
-    Args:
-        auditors: The validators that earn each round's fee.
-        previous: Cumulative rewards of the previous round, in wei by account.
-        cap: The job's total funds, in wei.
-        banned: Wallets that are already banned on chain.
-        last: Whether this round ends the job, which closes all pay periods.
-        covered: Number of replayed steps.
-        missing: Digests of the evidence that could not be fetched.
-    """
-    out = {wallet.lower() for wallet in banned}
-    cheats = out | {entry.wallet.lower() for entry in work if entry.offence}
-    work = sorted(work, key=lambda entry: entry.wallet.lower())
-    if last:
-        work = [replace(entry, credited={**entry.credited, **entry.pending}, pending={}) for entry in work]
-    earned: dict[str, int] = {}
-    reasons: dict[str, list[bytes]] = {}
-
-    def earn(who: str, amount: int, reason: list[str | int]) -> None:
-        if who not in cheats:
-            earned[who] = earned.get(who, 0) + amount
-            reasons.setdefault(who, []).append(dag.encode(list(reason)))
-
-    for entry in work:
-        for step, samples in sorted(entry.credited.items()):
-            earn(entry.wallet.lower(), samples * terms.rate_per_sample, ["samples", step, samples])
-    budget = max(0, cap - terms.reserved)
-    for number, paid in enumerate(auditors):
-        fee = min(terms.audit_fee, budget // max(1, len(paid)))
-        budget -= fee * len(paid)
-        for auditor in paid if fee else ():
-            earn(auditor.lower(), fee, ["audit", number, str(fee)])
-    amounts = _affordable(earned, previous, cap)
-    tree = RewardTree(
-        terms.job_id, [Reward(who, amount, merkle.root(reasons.get(who, []))) for who, amount in amounts.items()]
-    )
-    fresh = sorted(cheats - out)[:MAX_CHEATS]
-    document = {
-        "version": 1,
-        "kind": "training",
-        "chain": terms.chain_id,
-        "job": terms.job_id,
-        "round": round_number,
-        "steps": covered,
-        "last": last,
-        "rate": str(terms.rate_per_sample),
-        "fee": str(terms.audit_fee),
-        "trainers": [_statement(entry, cheats, amounts, terms, MAX_UNDRAWN // len(work)) for entry in work],
-        "auditors": dict(Counter(who.lower() for each in auditors for who in each)),
-        "missing": list(missing[:MAX_MISSING]),
-        "cheats": fresh,
-        "leaves": tree.leaves(),
-        "total": str(tree.total),
-    }
-    return Settlement(round_number, tree, tuple(fresh), last, document)
-
-
-def _affordable(earned: Mapping[str, int], previous: Mapping[str, int], cap: int) -> dict[str, int]:
-    """Return cumulative rewards that are at least the previous ones and total at most `cap`."""
-    accounts = sorted({*earned, *previous})
-    rises = [max(0, earned.get(who, 0) - previous.get(who, 0)) for who in accounts]
-    left = max(0, cap - sum(previous.values()))
-    if sum(rises) > left:
-        rises = split(left, rises)
-    return {who: previous.get(who, 0) + rise for who, rise in zip(accounts, rises, strict=True)}
-
-
-def _statement(
-    entry: Work, cheats: Collection[str], amounts: Mapping[str, int], terms: Terms, max_undrawn: int
-) -> dict[str, Any]:
-    account = entry.wallet.lower()
-    unpaid = Counter({**entry.unpaid, "pending": sum(entry.pending.values())})
-    samples = entry.samples + unpaid.total()
-    paid = amounts.get(account, 0) // terms.rate_per_sample if terms.rate_per_sample else entry.samples
-    paid = min(paid, samples if account in cheats else entry.samples)
-    unpaid["unfunded"] = entry.samples - paid
-    return {
-        "account": account,
-        "peer": entry.peer,
-        "cheat": account in cheats,
-        "offence": entry.offence,
-        "samples": samples,
-        "samples_paid": paid,
-        "unpaid": {"banned": samples - paid} if account in cheats else dict(+unpaid),
-        "undrawn": list(entry.undrawn)[-max_undrawn:],
-        "verdicts": dict(entry.counts),
-        "left_out": dict(entry.left_out),
-    }
+def _within(funds: int, amounts: Mapping[str, int]) -> dict[str, int]:
+    """Scale `amounts` down so that they total at most `funds`."""
+    return dict(zip(amounts, split(min(max(0, funds), sum(amounts.values())), list(amounts.values())), strict=True))

@@ -58,9 +58,13 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
     latest steps remain to be downloaded.
     """
     size = parameter_count(spec)
-    replay = _drawn(spec) * spec.global_batch / samples_per_s + spec.steps * size / PARAMETERS_PER_SECOND
     download = (input_bytes + (_backlog(spec) + _STATE_VECTORS) * 4 * size) / spec.min_link_speed
-    return math.ceil(max(replay, download))
+    return math.ceil(max(audit_seconds(spec, samples_per_s), download))
+
+
+def audit_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
+    """Return the computation time of all of a job's audits."""
+    return _drawn(spec) * spec.global_batch / samples_per_s + spec.steps * parameter_count(spec) / PARAMETERS_PER_SECOND
 
 
 def with_margin(seconds: int, limit: int) -> int:

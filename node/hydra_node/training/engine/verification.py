@@ -44,7 +44,9 @@ class Comparison(NamedTuple):
     error: float
 
 
-def verify(model: FlatModel, batch: Samples, submitted: Vector, seed: bytes) -> Comparison:
+def verify(
+    model: FlatModel, batch: Samples, submitted: Vector, seed: bytes, replayed: Vector | None = None
+) -> Comparison:
     """Judge a gradient. Clear cases are decided in the job's precision, all others in float64.
 
     Args:
@@ -52,12 +54,13 @@ def verify(model: FlatModel, batch: Samples, submitted: Vector, seed: bytes) -> 
         batch: The samples that the gradient was computed on.
         submitted: The gradient, of shape (model.size,).
         seed: Selects the perturbations. Must be common to all auditors and unpredictable for trainers and sponsors.
+        replayed: This machine's gradient of the batch, if it has been computed already.
 
     Returns:
         The verdict and the error.
     """
     spec = model.task.spec
-    replayed = model.gradient(batch).vector
+    replayed = model.gradient(batch).vector if replayed is None else replayed
     error = relative_error(submitted, replayed)
     if error <= spec.tolerance.accept / 2:
         return Comparison("verified", error)

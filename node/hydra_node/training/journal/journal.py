@@ -26,6 +26,8 @@ MAX_SEGMENT = 1 << 26  # a document holds no vectors, so its size does not depen
 FILE_BYTES = 1 << 20
 MAX_UNCONFIRMED = 4  # per segment, because each one is audited
 
+_Cid = Annotated[str, msgspec.Meta(max_length=128)]
+_Digest = Annotated[bytes, msgspec.Meta(max_length=32)]
 _log = logging.getLogger(__name__)
 
 
@@ -80,7 +82,7 @@ class SegmentEntry(msgspec.Struct, frozen=True):
     record: bytes
     certificate: bytes
     sent: bool
-    pre_digest: bytes
+    pre_digest: _Digest
     post_digest: bytes
 
 
@@ -88,9 +90,9 @@ class UnconfirmedClaim(msgspec.Struct, frozen=True):
     """Claims the contribution with `digest`, stored under `cid`, in case the record of `step` includes it."""
 
     step: int
-    pre_digest: bytes
+    pre_digest: _Digest
     digest: bytes
-    cid: str
+    cid: _Cid
 
 
 class SegmentDocument(msgspec.Struct, frozen=True):
@@ -109,8 +111,8 @@ class SegmentDocument(msgspec.Struct, frozen=True):
     last: int
     views: tuple[JournalView, ...]
     entries: tuple[SegmentEntry, ...]
-    results: tuple[str, ...]
-    contributions: tuple[str, ...]
+    results: tuple[_Cid, ...]
+    contributions: tuple[_Cid, ...]
     checkpoint: str = ""
     unconfirmed: Annotated[tuple[UnconfirmedClaim, ...], msgspec.Meta(max_length=MAX_UNCONFIRMED)] = ()
 
@@ -330,15 +332,15 @@ class Journal:
             rounds.setdefault(step // round_steps, []).append(step)
         return [(steps[0], steps[-1]) for number, steps in sorted(rounds.items()) if ended or number < complete]
 
-    def files(self, first: int, last: int, kind: Literal["result", "contribution"]) -> Iterator[dict[int, memoryview]]:
-        """Yield the vectors of each of a segment's files by `record_id`, one file at a time."""
-        file: dict[int, memoryview] = {}
+    def files(self, first: int, last: int, kind: Literal["result", "contribution"]) -> Iterator[list[memoryview]]:
+        """Yield the vectors of each of a segment's files, one file at a time."""
+        file: list[memoryview] = []
         for entry in self.entries(first, last):
             if vector := getattr(entry, kind):
-                file[record_id(hashlib.sha256(entry.record).digest())] = vector
+                file.append(vector)
                 if len(file) >= vectors_per_file(len(vector)):
                     yield file
-                    file = {}
+                    file = []
             del entry, vector
         if file:
             yield file
@@ -395,11 +397,6 @@ class Journal:
             self._offsets[record.step] = offset
             if size := memoryview(record.result).nbytes + memoryview(record.contribution).nbytes:
                 self._unposted[record.step] = size
-
-
-def record_id(digest: bytes) -> int:
-    """Abbreviate a step record's digest. Unlike the step number, the result is not reused after a rollback."""
-    return int.from_bytes(digest[:8])
 
 
 def vectors_per_file(width: int) -> int:

@@ -1,0 +1,139 @@
+"""The state that one round of audits hands to the next, so that no settled evidence is needed again."""
+
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.protocol.record import StepRecord
+from hydra_node.training.data.sampler_state import length
+
+
+class Source(NamedTuple):
+    """A file of vectors and the peer that must provide it; no peer for a file that validators produced."""
+
+    peer: str
+    cid: str
+
+
+class Claim(Struct, frozen=True):
+    """A posted contribution. `state` is the digest of the state from which its sender says it was computed."""
+
+    source: Source
+    period: int
+    seed: bytes
+    drawn: bool
+    state: bytes
+
+
+class Step(Struct):
+    """A certified step and the progress of its audit. It is *open* while any contribution is `owed`.
+
+    Attributes:
+        digest: Of the record, which commits to all earlier ones.
+        signed: The digests of the contributions that have samples and a valid signature, by peer.
+        owed: Peers whose contributions have no verdict yet.
+        result: The file with the aggregated gradient.
+        sum_drawn: Whether the result is recomputed from the contributions.
+        accountable: If so, the shard owners that provably produced their part of it.
+        since: Chain time of the round that replayed the step.
+        state: Digest of the replayed state before the step.
+        parameters: The CID and digest of that state's parameters, once the checkpoint has passed an open step.
+    """
+
+    record: StepRecord
+    digest: bytes
+    signed: dict[str, bytes]
+    owed: list[str]
+    claims: dict[str, Claim] = {}
+    result: Source = Source("", "")
+    sum_drawn: bool = False
+    accountable: tuple[str, ...] = ()
+    since: int = 0
+    state: bytes = b""
+    parameters: tuple[str, bytes] = ("", b"")
+
+    def samples(self, peer: str) -> int:
+        return length(self.record.ranges.get(peer, ()))
+
+    def sources(self) -> list[Source]:
+        """Return the posted files that the step's audit still needs."""
+        if self.sum_drawn:
+            return [self.result, *(claim.source for claim in self.claims.values())]
+        return [claim.source for peer, claim in self.claims.items() if claim.drawn and peer in self.owed]
+
+
+class Period(Struct):
+    """A pay period: its posted steps, and its claimed and accepted samples."""
+
+    steps: int = 0
+    claimed: int = 0
+    accepted: int = 0
+    diverged: bool = False
+
+
+class Account(Struct):
+    """A trainer's cumulative record.
+
+    Attributes:
+        posts: How many of its posts have been processed.
+        period: Number of its current pay period.
+        periods: Its unpaid periods, by number.
+        paid: Paid samples.
+        lost: Forfeited samples, by a key of `settlements.REASONS`.
+        claimed: The step after the latest one that it claimed.
+        applied: The same, counting only claims from the recorded state.
+        strikes: Drawn sums that it left unclaimed, and drawn gradients from a wrong state.
+        left_out: How often each leader excluded its assigned work. This exposes censorship.
+    """
+
+    posts: int = 0
+    period: int = 0
+    periods: dict[int, Period] = {}
+    paid: int = 0
+    lost: dict[str, int] = {}
+    verdicts: dict[str, int] = {}
+    claimed: int = -1
+    applied: int = -1
+    strikes: int = 0
+    offence: str = ""
+    ejected: bool = False
+    left_out: dict[str, int] = {}
+
+
+class Branch(Struct, frozen=True):
+    """A position in a log: its swarm ID, the fields of its `Ruling`, and a proof for `Log.from_proof`."""
+
+    swarm: bytes = b""
+    founders: tuple[str, ...] = ()
+    anchor: tuple[str, ...] = ()
+    first_step: int = 0
+    proof: tuple[Entry, ...] = ()
+
+
+class Carryover(Struct):
+    """Everything besides the settlement document and its checkpoint that the next round starts from.
+
+    Attributes:
+        head: The log after the last verified step.
+        progress_at: Chain time of the first post of that step.
+        retained: The files that the `open` steps need.
+        voided: The end of the log that the latest rollback abandoned.
+        fund: Wei that remain to pay for work in that log, in decimal.
+        compensated: Wei paid for voided work so far, in decimal.
+    """
+
+    head: Branch = Branch()
+    progress_at: int = 0
+    accounts: dict[str, Account] = {}
+    open: list[Step] = []
+    retained: list[Source] = []
+    voided: Branch = Branch()
+    fund: str = "0"
+    compensated: str = "0"
+
+
+def count(counts: dict[str, int], key: str, amount: int = 1) -> None:
+    """Add to a counter without creating entries of zero."""
+    if amount:
+        counts[key] = counts.get(key, 0) + amount

@@ -1,0 +1,378 @@
+"""The judge of a training job: it fetches evidence, audits ahead of each vote, and deletes what is settled."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
+from concurrent.futures import CancelledError, ThreadPoolExecutor, wait
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from hydra_node import settlements
+from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.bindings.structs import Ballot, Result
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.storage.blockstore import tags
+from hydra_node.storage.errors import ContentNotFoundError
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_validator.audit import suitability
+from hydra_validator.audit.downloads import Downloads
+from hydra_validator.audit.evidence import Fetch, File, decode_report, encode_report
+from hydra_validator.audit.rounds import facts_at
+from hydra_validator.audit.settlement import Round, Settlement
+from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services, reimburse
+from hydra_validator.watch import DeadlinePassedError
+
+if TYPE_CHECKING:
+    from hydra_validator.audit.replay import Auditor
+
+RECHECK_SECONDS = 5  # minimum chain time between attempts to fetch missing evidence
+PROGRESS_SECONDS = 15.0
+STATE_VECTORS = 3  # the parameters and at most two optimizer slots
+T = TypeVar("T")
+AsyncFetch = Callable[[Mapping[File, int]], Coroutine[Any, Any, Collection[File]]]
+
+
+class _InputsLostError(Exception):
+    """A contested result rests on a file that its jury has excluded."""
+
+
+class TrainingJudge(Judge):
+    """Audits a training job round by round, each time from the previous final result."""
+
+    def __init__(self, services: Services, job_id: int) -> None:
+        super().__init__(services, job_id)
+        self._watch, self._ipfs, self._tag = services.watch, services.host.ipfs, f"audit/{job_id}"
+        self._loaded: tuple[TrainingSpec, Downloads] | None = None
+        self._auditor: Auditor | None = None
+        self._compute = ThreadPoolExecutor(1, "audit")  # the only thread that uses the auditor
+        self._drawing = ThreadPoolExecutor(2, "draws")
+        self._preview: Settlement | None = None
+        self._requested: tuple[object, int] = None, 0  # the latest preview that was worth a round, and that round
+        self._votes = 0  # calls in progress that take precedence over the preview
+        self._reported: dict[str, str] = {}
+
+    async def run(self) -> None:
+        def latest() -> Event | None:
+            finals = (self._find(name, final=True) for name in ("JobEnded", "RoundSettled"))
+            return next((events[-1] for events in finals if events), None)
+
+        pruned = None
+        try:
+            while pruned is None or pruned.name != "JobEnded":
+                pruned = await self._watch.until(partial(_other_than, latest, pruned), "a final result")
+                await self._prune(ended=pruned.name == "JobEnded")
+            self._auditor = self._preview = None
+        finally:
+            if self._loaded:
+                downloads = self._loaded[1]
+                await downloads.forget(lambda file: file not in downloads.finished)
+
+    async def assess(self) -> float:
+        def work() -> float:
+            self._auditor, seconds = suitability.assess(self.services, self.job_id, downloads)
+            return seconds
+
+        _, downloads = await self._load()
+        return await asyncio.get_running_loop().run_in_executor(self._compute, work)
+
+    async def prefetch(self) -> None:
+        _, downloads = await self._load()
+
+        async def fetch() -> None:  # on its own, because a trainer may leave while an audit is computing
+            await self._in_thread(self._drawing, (await self._round(self._watch.now)).prepare, downloads.fetch)
+
+        async def preview() -> None:
+            self._preview = await self._audit(await self._round(self._watch.now), downloads.fetch)
+
+        def inputs() -> object:
+            seeded = sum(post.timestamp < self._watch.now for post in self._find("RecordPosted"))
+            return seeded, len(downloads.finished), len(self._find("TrainerLeft")), len(self._find("RoundSettled"))
+
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._repeat(fetch, inputs, lambda: False))
+            group.create_task(self._repeat(preview, inputs, lambda: self._votes > 0))
+
+    async def wants_round(self) -> bool:
+        now, preview, opened = self._watch.now, self._preview, self._find("RoundOpened")
+        if preview is None:
+            return False
+        facts, since = preview.found.facts, opened[-1].timestamp if opened else 0
+        if facts.previous != next(reversed(self._find("RoundSettled")), None):
+            return False
+        retry = bool(self._find("RoundFailed", round=len(opened))) and now > since + facts.job.window
+        for left in self._find("TrainerLeft"):
+            staked = left.args["trainer"].lower() in map(facts.wallets.get, facts.left - facts.released - facts.banned)
+            if staked and (0 if retry else since) < left.timestamp + facts.job.window <= now:
+                return True
+        if preview.awaited and preview.found.steps == facts.terms.steps:
+            text = f"waiting for posts or evidence until {format_timestamp(preview.deadline)} at the latest"
+            self._report("awaiting_evidence", text, deadline=preview.deadline, peers=sorted(preview.awaited))
+        summary = preview.previous, preview.statements, preview.last, preview.found.rollback
+        in_vain = summary == self._requested[0] and self._requested[1] <= len(opened)
+        if not preview.changes_anything or (in_vain and now <= since + facts.job.window):
+            return False
+        self._requested = summary, len(opened) + 1
+        oldest = min((post.time for post in facts.posts if post.time >= since), default=0)
+        complete = preview.found.new and not any(step.owed for step in preview.found.new)
+        return preview.last or bool(complete) or facts.time >= oldest + facts.terms.post_seconds
+
+    async def holdings(self, opened: Event, deadline: int) -> bytes:
+        # Without the previous result's files this raises, so every report implies that they are held.
+        round_, (_, downloads) = await self._round(opened), await self._load()
+        wanted: dict[File, int] = {}
+
+        async def fetch(files: Mapping[File, int]) -> Collection[File]:
+            wanted.update(files)
+            return await downloads.fetch(files)
+
+        async def collect() -> None:
+            found = await self._in_thread(self._drawing, round_.prepare, fetch)
+            facts, spec, since = round_.facts, round_.spec, found.carry.progress_at
+            overdue = found.steps == spec.steps and facts.time > facts.final_deadline(spec, since)
+            if facts.closing or overdue or found.rollback:
+                # What is missing now is forfeited, so ask again. An invalid step would also change the draws.
+                downloads.retry_offline()
+                await self._audit(round_, fetch)
+
+        with self._voting():
+            await self._unless(collect, lambda: self._watch.now >= deadline)
+        return encode_report(bit for file, bit in wanted.items() if downloads.finished.get(file))
+
+    async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
+        with self._voting():
+            round_, fault = await self._round(inputs.opened), False
+            settlement = await self._audit(round_, self._included(inputs))
+            if contested is not None:
+                try:
+                    theirs = await self._audit(round_, self._included(contested.inputs, within=inputs))
+                except _InputsLostError:
+                    before = round_.previous.rewards()
+                else:
+                    before, fault = theirs.rewards, await self._compare(theirs, contested.result) is Check.FALSE
+                fee = round_.facts.job.validator_fee
+                settlement.rewards = reimburse(settlement.rewards, before, contested.challenger, fee)
+            result = await self._publish(settlement)
+        self._report_audit(settlement)
+        assert self._auditor is not None
+        witness = self._auditor.witness((each for _, each in settlement.found.recomputed), inputs.vote_id)
+        return Ballot(result, witness, fault)
+
+    async def check(self, proposal: Proposal, deadline: int) -> Check:
+        async def work() -> Check:
+            round_, (_, downloads) = await self._round(proposal.inputs.opened), await self._load()
+            try:
+                theirs = await self._audit(round_, self._included(proposal.inputs))
+            except ContentNotFoundError:
+                return Check.WITHHELD
+            self._report_audit(theirs)
+            check = await self._compare(theirs, proposal.result)
+            if check is Check.HOLDS and (theirs.last or theirs.found.rollback):  # otherwise a later round pays
+                omitted = Counter((await self._audit(round_, downloads.fetch)).rewards) - Counter(theirs.rewards)
+                if omitted.total() > 2 * round_.facts.job.validator_fee:
+                    return Check.CENSORED
+            return check
+
+        with self._voting():
+            return await self._unless(work, lambda: self._watch.now > deadline) or Check.UNKNOWN
+
+    async def _compare(self, own: Settlement, result: Result) -> Check:
+        """Compare a result with its recomputation, excusing what borderline verdicts could explain."""
+        if (expected := await self._publish(own)) == result:
+            return Check.HOLDS
+        facts = own.found.facts
+        doubtful = {facts.wallets[peer] for peer, each in own.found.recomputed if each.borderline}
+        accused = {f"0x{number:040x}" for number in set(expected.penalties) ^ set(result.penalties)}
+        if not doubtful or accused - doubtful:
+            return Check.FALSE
+        try:
+            document = await asyncio.to_thread(settlements.fetch, self._ipfs, self.job_id, result)
+        except ContentNotFoundError:
+            return Check.WITHHELD
+        except settlements.InvalidSettlementError:
+            return Check.FALSE
+        most = {each.account: each.samples * facts.terms.rate_per_sample for each in own.statements}
+        differing = document.rewards().items() ^ own.rewards.items()
+        excused = all(who in doubtful and wei <= max(most[who], own.rewards.get(who, 0)) for who, wei in differing)
+        return Check.UNKNOWN if excused and document.steps == own.found.steps else Check.FALSE
+
+    def _included(self, inputs: Inputs, within: Inputs | None = None) -> AsyncFetch:
+        """Return a fetcher of exactly the files that a vote included, all of which `within` must also include."""
+        excluded, lost = inputs.exclusion(decode_report), (within or inputs).exclusion(decode_report)
+
+        async def fetch(files: Mapping[File, int]) -> Collection[File]:
+            _, downloads = await self._load()
+            included = [file for file, bit in files.items() if not excluded(partial(_lacks, bit))]
+            if any(lost(partial(_lacks, files[file])) for file in included):
+                raise _InputsLostError
+            return [file for file in included if await downloads.require(file)]
+
+        return fetch
+
+    async def _load(self) -> tuple[TrainingSpec, Downloads]:
+        if self._loaded is None:
+            spec = await asyncio.to_thread(suitability.checked_spec, self.services, self.job_id)
+            width, report = 4 * parameter_count(spec), self.services.report
+            self._loaded = self._loaded or (spec, Downloads(self._ipfs, self._tag, width, spec.min_link_speed, report))
+        return self._loaded
+
+    async def _round(self, moment: Event | int) -> Round:
+        """Return a round with the files of the previous result. Raises ContentNotFoundError."""
+        spec, downloads = await self._load()
+        facts = await asyncio.to_thread(facts_at, self._watch.client, self.job_id, moment)
+        previous, downloads.speed = settlements.SettlementDocument([]), facts.speed(spec)
+        if facts.previous is not None:
+            previous = await asyncio.to_thread(settlements.read, self._ipfs, facts.previous)
+            limit = 4 * STATE_VECTORS * parameter_count(spec) + settlements.MAX_CARRYOVER_BYTES
+            for cid in filter(None, (previous.carryover, previous.checkpoint)):
+                if not await downloads.require(File("", facts.previous.args["round"], cid, limit)):
+                    raise settlements.InvalidSettlementError(f"the previous result names the invalid file {cid}")
+        return Round(spec, facts, previous, downloads)
+
+    async def _audit(self, round_: Round, fetch: AsyncFetch) -> Settlement:
+        reported = time.monotonic()
+
+        def progress(fetch: Fetch, step: int) -> None:
+            nonlocal reported
+            fetch({})  # raises once the audit is canceled
+            if time.monotonic() > reported + PROGRESS_SECONDS:
+                self._report("replaying", f"replaying step {step} of {round_.spec.steps}", step=step)
+                reported = time.monotonic()
+
+        def work(fetch: Fetch) -> Settlement:
+            self._auditor = self._auditor or suitability.build_auditor(self.services, self.job_id, round_.store)[0]
+            return round_.audit(fetch, self._auditor, partial(progress, fetch))
+
+        return await self._in_thread(self._compute, work, fetch)
+
+    async def _publish(self, settlement: Settlement) -> Result:
+        _, downloads = await self._load()
+
+        def add(buffers: Iterable[memoryview]) -> str:
+            cid = str(self._ipfs.add(buffers, pin=False))
+            downloads.pin(File("", settlement.found.facts.number, cid, 0))
+            return cid
+
+        def work() -> Result:
+            assert self._auditor is not None
+            result, block = settlement.publish(self._auditor, add)
+            self._ipfs.put_block(Cid.parse(result.evidence_cid), block, pin=True)
+            return result
+
+        return await asyncio.get_running_loop().run_in_executor(self._compute, work)
+
+    async def _prune(self, *, ended: bool) -> None:
+        """Delete the files that the latest final result makes obsolete. Only the model outlasts the job."""
+        store, prefix = self.services.host.store, f"{self._tag}/"
+        if not await asyncio.to_thread(lambda: any(tags.read(store, p)[0].startswith(prefix) for p in store.pins())):
+            return
+        processed, keep = dict[str, int](), set[str]()
+        for settled in self._find("RoundSettled", final=True)[-1:]:
+            document = await asyncio.to_thread(settlements.read, self._ipfs, settled)
+            processed = {each.peer: each.posts for each in document.trainers} | {"": settled.args["round"] + 1}
+            keep = {document.model}
+            if not ended:
+                retained = await asyncio.to_thread(document.retained, self._ipfs)
+                keep |= {document.checkpoint, document.carryover, *retained}
+
+        def obsolete(peer: str, post: int | str, cid: str) -> bool:
+            return cid not in keep and (ended or int(post) < processed.get(peer, 0))
+
+        def matches(name: str) -> bool:
+            return name.startswith(prefix) and obsolete(*name.removeprefix(prefix).split("/"))
+
+        if self._loaded:
+            await self._loaded[1].forget(lambda file: obsolete(*file[:3]))
+        if freed := await asyncio.to_thread(tags.discard, store, matches):
+            self._report("evidence_deleted", f"freed {freed:,} bytes", bytes=freed, ended=ended)
+
+    async def _repeat(
+        self, work: Callable[[], Awaitable[None]], inputs: Callable[[], object], paused: Callable[[], bool]
+    ) -> None:
+        """Run `work` whenever its inputs change, and periodically. A pause or a new final result interrupts it."""
+
+        def state() -> int:
+            job = job_state(self._watch.client.history, self.job_id)
+            return len(self._find("RoundSettled")) + 1 if job.has_work and not (job.ended_at or paused()) else 0
+
+        while True:
+            began = await self._watch.until(lambda: state() or None, "work")
+            before, started = (inputs(), began), time.process_time()
+            await self._unless(work, partial(lambda began: state() != began, began))
+            recheck = self._watch.now + min(60, max(RECHECK_SECONDS, int(10 * (time.process_time() - started))))
+            with contextlib.suppress(DeadlinePassedError):
+                await self._watch.until(partial(_other_than, lambda: (inputs(), state()), before), "news", recheck)
+
+    async def _unless(self, work: Callable[[], Awaitable[T]], stop: Callable[[], bool]) -> T | None:
+        """Return the result of `work`, or cancel it and return None once `stop` holds."""
+        working = asyncio.ensure_future(work())
+        tasks: list[asyncio.Future[Any]] = [working, asyncio.create_task(self._watch.until(lambda: stop() or None, ""))]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        return None if working.cancelled() else working.result()
+
+    @staticmethod
+    async def _in_thread(pool: ThreadPoolExecutor, work: Callable[[Fetch], T], fetch: AsyncFetch) -> T:
+        """Run `work` with a blocking form of `fetch`, which raises once this call is canceled."""
+        loop, stop = asyncio.get_running_loop(), threading.Event()
+
+        def blocking(files: Mapping[File, int]) -> Collection[File]:
+            if stop.is_set():
+                raise CancelledError
+            if not files:
+                return ()
+            future = asyncio.run_coroutine_threadsafe(fetch(files), loop)
+            while not (stop.is_set() or future.done()):
+                wait([future], 0.1)
+            future.cancel()
+            return future.result()
+
+        try:
+            return await loop.run_in_executor(pool, work, blocking)
+        finally:
+            stop.set()
+
+    @contextlib.contextmanager
+    def _voting(self) -> Iterator[None]:
+        self._votes += 1
+        try:
+            yield
+        finally:
+            self._votes -= 1
+
+    def _find(self, name: str, **args: Any) -> list[Event]:
+        return self._watch.find(name, jobId=self.job_id, **args)
+
+    def _report_audit(self, settlement: Settlement) -> None:
+        found, missing = settlement.found, len(settlement.found.evidence.missing)
+        verdicts = dict(sorted(sum((Counter(each.verdicts) for each in settlement.statements), Counter()).items()))
+        parts = [f"{pluralize(found.steps, 'step')} replayed", *(f"{n} {verdict}" for verdict, n in verdicts.items())]
+        notes = [missing and f"files missing: {missing}", found.rollback and f"rollback: {found.rollback}"]
+        text = "; ".join([f"round {found.facts.number}: {', '.join(parts)}", *map(str, filter(None, notes))])
+        offences = {each.peer: each.offence for each in settlement.statements if each.offence}
+        fields = {"round": found.facts.number, "steps": found.steps, "verdicts": verdicts, "missing": missing}
+        self._report("audited", text, **fields, offences=offences, rollback=found.rollback)
+
+    def _report(self, kind: str, text: str, /, **fields: object) -> None:
+        if self._reported.get(kind) != text:
+            self._reported[kind] = text
+            self.services.report(kind, f"job {self.job_id}: {text}", {"job": self.job_id, **fields})
+
+
+def _lacks(bit: int, bitmap: int) -> bool:
+    return not bitmap >> bit & 1
+
+
+def _other_than(probe: Callable[[], T], old: object) -> T | None:
+    return new if (new := probe()) != old else None

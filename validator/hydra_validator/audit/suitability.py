@@ -1,0 +1,70 @@
+"""Whether this validator can audit a training job. All functions block and may raise UnsuitableJobError."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
+from hydra_node.errors import HydraError
+from hydra_node.jobs.job import Job, input_bytes, load, load_spec
+from hydra_node.jobs.planning import estimate
+from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
+from hydra_node.training.config.spec import TrainingSpec
+from hydra_validator.audit.evidence import Store
+from hydra_validator.committee.judge import Services, UnsuitableJobError
+
+if TYPE_CHECKING:
+    from hydra_validator.audit.replay import Auditor
+
+
+@contextlib.contextmanager
+def _declining() -> Iterator[None]:
+    """Treat every error as permanent, except an unavailable chain, store or file."""
+    try:
+        yield
+    except estimate.InsufficientDiskError as error:  # its message names a local path, and reasons are published
+        raise UnsuitableJobError("not enough disk space") from error
+    except HydraError as error:
+        invalid = isinstance(error, InvalidCidError | MalformedNodeError | TooLargeError)
+        if isinstance(error, StorageError | RpcError | RpcUnavailableError) and not invalid:
+            raise
+        raise UnsuitableJobError(error.what) from error
+
+
+@_declining()
+def checked_spec(services: Services, job_id: int) -> TrainingSpec:
+    """Return a job's spec."""
+    return load_spec(services.watch.client, services.host.ipfs, job_id)[0]
+
+
+def build_auditor(services: Services, job_id: int, store: Store) -> tuple[Auditor, Job]:
+    """Fetch a job's inputs, build its model and repeat its calibration."""
+    # Imported lazily, so that an idle validator does not load torch.
+    from hydra_node.training.engine.profiler import check_memory
+    from hydra_validator.audit.replay import Auditor
+
+    spec, ipfs = checked_spec(services, job_id), services.host.ipfs
+    check_memory(spec, None)
+    if {spec.dataset, spec.weights} - {"", *map(str, ipfs.pins())}:
+        estimate.check_disk(spec, 2 * input_bytes(ipfs, spec), services.host.directory)
+    job = load(services.watch.client, ipfs, job_id)
+    return Auditor(job.task, job.samples, store, services.device), job
+
+
+@_declining()
+def assess(services: Services, job_id: int, store: Store) -> tuple[Auditor, float]:
+    """Return a job's auditor and the seconds that it needs for the whole job."""
+    from hydra_node.training.engine.profiler import measure
+
+    state = job_state(services.watch.client.history, job_id)
+    auditor, job = build_auditor(services, job_id, store)
+    speed = measure(auditor.model, job.spec, job.samples).samples_per_s
+    if not state.started_at:  # a juror tries even a job that it would have declined
+        if job.spec.steps * job.spec.global_batch * job.terms.rate_per_sample > state.reward - state.validator_fee:
+            raise UnsuitableJobError("the reward does not cover the pay for all samples")
+        if (needed := estimate.audit_window(job.spec, speed)) > state.window:
+            raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {state.window:,} s")
+    return auditor, estimate.audit_seconds(job.spec, speed)
