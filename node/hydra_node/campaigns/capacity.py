@@ -21,7 +21,7 @@ _SMALLER = "lower --max-items, --max-submissions or the size of an item"
 
 def payload_limit(schema: ItemSchema, count: int) -> int:
     """Return the most bytes that `count` packed or sealed items may take."""
-    return min(count * (items.item_bytes(schema) + 64) + 1024, items.MAX_PAYLOAD_BYTES)
+    return min(count * (items.item_bytes(schema) + 64) + 2**16, items.MAX_PAYLOAD_BYTES)
 
 
 @dataclass(frozen=True, slots=True)

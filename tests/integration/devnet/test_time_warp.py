@@ -31,7 +31,7 @@ async def test_completed_window_is_skipped(kind: str, tmp_path: Path, monkeypatc
         end = chain_time(rpc) + WINDOW
         client = SimpleNamespace(rpc=rpc, history=SimpleNamespace(refresh=lambda: None))
         monkeypatch.setattr(TimeWarp, "skippable_deadlines", lambda _self: iter([end]))
-        turning = asyncio.create_task(TimeWarp(cast(ChainClient, client), 1, 1).run())
+        turning = asyncio.create_task(TimeWarp(cast(ChainClient, client), 1).run())
         reached = await wait_until(rpc, end, 60)
         later = await wait_until(rpc, reached + 3, 60)
         turning.cancel()
@@ -50,6 +50,6 @@ async def test_advance_is_repeated_after_a_reorg(tmp_path: Path, monkeypatch: py
         monkeypatch.setattr(rpc, "request", request)
         client = SimpleNamespace(rpc=rpc, history=SimpleNamespace(refresh=lambda: None))
         monkeypatch.setattr(TimeWarp, "skippable_deadlines", lambda _self: iter([end]))
-        turning = asyncio.create_task(TimeWarp(cast(ChainClient, client), 1, 1).run())
+        turning = asyncio.create_task(TimeWarp(cast(ChainClient, client), 1).run())
         assert end <= await wait_until(Rpc(chain.rpc_url), end, 60) < end + FAR
         turning.cancel()

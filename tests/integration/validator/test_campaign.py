@@ -13,47 +13,31 @@ from typing import Any
 
 import pytest
 
-from hydra_node.campaigns.claims import evidence_of
-from hydra_node.campaigns.keys import KeyExchange
-from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.campaigns.reading import read_items
-from hydra_node.campaigns.sponsor import Sponsor
-from hydra_node.campaigns.submit import Submitter, prepare
-from hydra_node.chain.enums import Role, State
-from hydra_node.chain.rpc.clock import wait_until
+from hydra_node.campaigns.claims import claim_job
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets.items import pack
 from hydra_node.host import Host
-from hydra_node.storage.ipld.cid import Cid
-from hydra_validator.published import fetch
-from hydra_validator.rounds import ScoringAgent
-from hydra_validator.scoring.report import verify
-from hydra_validator.watch import Watch
+from hydra_validator.campaign.published import fetch
+from hydra_validator.committee.judge import Check, Services
+from hydra_validator.validator import verify
+from tests.support.chain.committee import skip_time
 from tests.support.chain.projection_check import assert_projection_matches_contracts
+from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import (
-    HYDRA,
-    TERMS,
+    OFFER,
+    WINDOW,
     ValidatorProcess,
     World,
-    digits_files,
     eventually,
     quiet,
     running_world,
 )
 
-SCHEMA = ItemSchema(modality="image", dtype="u1", shape=(8, 8), scale=16.0, classes=10)
 NAMES = ("sponsor", "honest", "noise", "validator-a", "validator-b", "validator-c")
 
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:
-    yield from running_world(tmp_path)
-
-
-async def contribute(world: World, host: Host, name: str, policy: CampaignPolicy, file: Path, campaign: int) -> int:
-    client = await asyncio.to_thread(world.client, name)
-    submitter = Submitter(host, client, SecretStore(world.folder / name / "secrets"), campaign, quiet)
-    return await submitter.submit(prepare(policy, file, "CC0-1.0"))
+    yield from running_world(tmp_path, grace_seconds=WINDOW)
 
 
 def run_explain(
@@ -81,66 +65,44 @@ def restart_with_stale_secret(validator: ValidatorProcess, restore_secret: Calla
 
 async def test_a_campaign_is_scored_and_paid(world: World) -> None:
     world.fund(*NAMES)
-    files = digits_files(world.folder)
-    async with Host.start(world.folder / "host") as host, world.time_warp(contributors=2, validators=2):
+    async with Host.start(world.folder / "host") as host, world.time_warp(contributors=2):
         address = str(host.address)
         honest = [world.validator(name, address) for name in NAMES[3:5]]
         copier = world.validator(NAMES[5], address, "--adversary", "copy-commitment")
         for validator in (*honest, copier):
             await validator.wait_for("staked")
         sponsor_client = world.client("sponsor")
-        sponsor = Sponsor(host, sponsor_client, quiet)
-        reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
-        policy = CampaignPolicy(
-            title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",),
-            consent="I agree.", max_items=1000,
-        )  # fmt: skip
-        campaign = await sponsor.open_campaign(policy, 1000 * HYDRA, TERMS)
+        opened = await open_campaign(world, host)
+        campaign, files = opened.id, opened.files
         submissions = await asyncio.gather(
-            *(contribute(world, host, name, policy, files[name], campaign) for name in ("honest", "noise"))
+            *(opened.submitter(host, name).submit(opened.data(name)) for name in NAMES[1:3])
         )
 
         await honest[0].wait_for("committed")
         honest[0].kill()
         secrets = SecretStore(world.folder / "validator-a" / "data" / "secrets")
-        ((key, secret),) = secrets.pending("round-").items()
+        ((key, secret),) = secrets.pending("ballot-").items()
         honest[0].start()
 
+        assert (await copier.wait_for("reveal_refused"))["error"] == "BallotMismatch"
         history = sponsor_client.history
-
-        def tallied() -> list[object]:
-            history.refresh()
-            return list(history.find("Tallied", jobId=campaign))
-
-        await eventually(tallied, "the tally", monitor=honest[1])
-        final = history.find("Tallied", jobId=campaign)[0]
-        document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(evidence_of(history, final)))
-        report = verify(document, bytes(final.args["root"]), int(final.args["total"]))
+        await history.wait_for(lambda h: h.find("BallotRevealed")[1:], "the reveals", 300)
+        skip_time(sponsor_client, WINDOW)
+        await honest[0].wait_for("round_settled")
+        report = (await fetch(sponsor_client, host, campaign)).report
         scores = {entry.id: [bool(b) for b in entry.buckets] for entry in report.submissions}
         assert sum(scores[submissions[0]]) >= 0.9 * 120
         assert sum(scores[submissions[1]]) <= 0.05 * 40
-        assert int(final.args["total"]) <= 1000 * HYDRA - 3 * TERMS.validator_fee
+        assert await claim_job(world.client("honest"), host.ipfs, campaign) == OFFER.reward - OFFER.validator_fee
 
-        stakes = {v.name: sponsor_client.stakes.stake_of(Role.VALIDATOR, world.client(v.name).address)
-                  for v in world.validators}  # fmt: skip
-        assert stakes == {"validator-a": 300 * HYDRA, "validator-b": 300 * HYDRA, "validator-c": 260 * HYDRA}
-        assert (await copier.wait_for("reveal_refused"))["error"] == "CommitmentMismatch"
-        assert sponsor_client.escrow.job(campaign).state == State.CHALLENGE
-        revealed = {str(e.args["validator"]) for e in history.find("Revealed", "QualityRounds")}
-        assert revealed == {world.client(name).address for name in NAMES[3:5]}, "the killed one revealed too"
+        fees = {event.args["account"]: event.args["amount"] for event in history.find("FeePaid")}
+        share = OFFER.validator_fee // 3
+        assert [fees.get(world.client(name).address) for name in NAMES[3:]] == [share, share, None]
         assert len(honest[0].events("scored")) == 1, "the committed vote is not recomputed after the crash"
-        await honest[0].wait_for("round_settled")
-        assert not secrets.pending("round-")
+        await eventually(lambda: not secrets.pending("ballot-"), "the deletion of the ballot")
         await asyncio.to_thread(restart_with_stale_secret, honest[0], lambda: secrets.put(key, secret))
-        await eventually(lambda: len(honest[0].events("round_settled")) == 2, "the second report", monitor=honest[0])
-        assert not secrets.pending("round-"), "the stale secret is deleted"
-        active_at = sponsor_client.rewards.current(campaign)[2]
-        await wait_until(sponsor_client.rpc, active_at, 60)
-        published = await fetch(sponsor_client, host, campaign)
-        assert published.report == report
-        exchange, own = KeyExchange(host, sponsor_client), SecretStore(world.folder / "juror")
-        juror = ScoringAgent(Watch(sponsor_client, quiet), host.ipfs, exchange, own, quiet)
-        assert await juror.holds(campaign), "a juror reproduces the result"
+        await eventually(lambda: not secrets.pending("ballot-"), "the deletion of the stale ballot", monitor=honest[0])
+        assert (await verify(Services.create(host, sponsor_client, quiet), campaign))[1] is Check.HOLDS
     # The sponsor and contributors are offline, so the validators must serve the data.
     facts = await asyncio.to_thread(run_explain, world, honest[0], campaign, submissions[0], files["honest"])
     (honest_one,) = (entry for entry in report.submissions if entry.id == submissions[0])

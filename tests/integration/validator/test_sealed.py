@@ -26,8 +26,9 @@ from hydra_node.datasets import dataset, sealing
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.items import pack
 from hydra_node.host import Host
+from tests.support.chain.committee import skip_time
 from tests.support.storage.datasets import load
-from tests.support.validator.validators import HYDRA, TERMS, World, digits_files, eventually, quiet, running_world
+from tests.support.validator.validators import OFFER, TERMS, World, digits_files, eventually, quiet, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
 SCHEMA = ItemSchema(dtype="u1", shape=(8, 8), scale=16.0, classes=10)
@@ -42,7 +43,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
     world.fund("sponsor", "honest", "stranger", "validator-a", "validator-b")
     files = digits_files(world.folder)
     node = world.folder / "sponsor" / "node"
-    async with Host.start(node) as host, world.time_warp(contributors=1, validators=2):
+    async with Host.start(node) as host, world.time_warp(contributors=1):
         bootstrap = [str(host.address)]
         for name in ("validator-a", "validator-b"):
             await world.validator(name, bootstrap[0]).wait_for("staked")
@@ -52,7 +53,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
             title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",),
             consent="I agree.", max_items=1000, sealed=True,
         )  # fmt: skip
-        campaign = await sponsor.open_campaign(policy, 1000 * HYDRA, TERMS)
+        campaign = await sponsor.open_campaign(policy, OFFER, TERMS)
 
         contributor = await asyncio.to_thread(world.client, "honest")
         async with Host.start(world.folder / "honest" / "node", bootstrap=bootstrap) as own:
@@ -61,6 +62,8 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
             submission = await submitter.submit(prepare(policy, files["honest"], "CC0-1.0"))
             assert (await submitter.outcome(submission)).accepted >= 100
         # The contributor is offline, so the keys must come from the validators.
+        # Revoking after the reveal window cannot withhold data that was paid for.
+        assert await asyncio.to_thread(forget_submission, contributor, own.directory, secrets, submission) == 1
         cid = await sponsor.build_dataset(campaign)
 
         manifest = await asyncio.to_thread(dataset.load_manifest, host.ipfs, cid)
@@ -79,13 +82,12 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         async with Host.start(world.folder / "stranger" / "node", bootstrap=bootstrap) as other:
             exchange = KeyExchange(other, world.client("stranger"))
             with pytest.raises(KeyMissingError):
-                await exchange.obtain(campaign, entry.payload, 3, sealing.unpack(payload).open)
+                await exchange.obtain(campaign, entry.payload, 3, lambda _keys: b"")
             ring.grant(entry.payload, world.client("stranger").address)
             assert await exchange.unlock(manifest, 30) == 1
             assert exchange.ring.get_keys(entry.payload) == keys
 
-        own_folder = world.folder / "honest" / "node"
-        assert await asyncio.to_thread(forget_submission, contributor, own_folder, secrets, submission) == 1
+        skip_time(contributor, contributor.escrow.job(campaign).notice_seconds)
         key_stores = [SecretStore(world.folder / name / "data" / "keys") for name in ("validator-a", "validator-b")]
         await eventually(lambda: not any(store.pending() for store in key_stores), "the validators to destroy the keys")
     assert await asyncio.to_thread(run_renew, world, node, str(cid)) == {

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from hydra_node.campaigns import keys
-from hydra_node.campaigns.access import Access, get_access
+from hydra_node.campaigns.access import Access, get_access, is_revoked
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.chain.enums import State
 from hydra_node.chain.wallet.keystore import Wallet
@@ -23,15 +23,35 @@ PAYLOAD = Cid.of(Codec.RAW, b"payload")
 SPONSOR, VALIDATOR, JUROR, STRANGER = ("0x" + digit * 40 for digit in "aBcD")
 
 FakeEvent = tuple[str, dict[str, Any]]
-OPENED: FakeEvent = ("JobOpened", {"jobId": 1, "sponsor": SPONSOR})
-REVEALED: FakeEvent = ("Revealed", {"jobId": 1, "submissionId": 7, "cid": str(PAYLOAD)})
-DRAWN: FakeEvent = ("RoundOpened", {"jobId": 1, "committee": [VALIDATOR]})
-SETTLED: FakeEvent = ("StateChanged", {"jobId": 1, "state": State.SETTLED})
-DISPUTED: list[FakeEvent] = [
-    ("Challenged", {"jobId": 1, "disputeId": 3}),
-    ("JurySeated", {"disputeId": 3, "jurors": [JUROR]}),
-]
-REVOKED: FakeEvent = ("Revoked", {"jobId": 1, "submissionId": 7})
+ROOT = b"r" * 32
+NOTICE_END = 130
+
+
+def job(state: State) -> FakeEvent:
+    times = {"started_at": int(state > State.FORMING), "ended_at": 100 * (state > State.ACTIVE), "notice_seconds": 30}
+    return "JobUpdated", {"job": SimpleNamespace(sponsor=SPONSOR, state=state, **times)}
+
+
+def drawn(draw: int, *weights: int) -> FakeEvent:
+    return "CommitteeDrawn", {
+        "committee": SimpleNamespace(draw=draw),
+        "validators": [VALIDATOR, JUROR],
+        "weights": weights,
+    }
+
+
+def accepted(draw: int, job_id: int = 1) -> FakeEvent:
+    return "Accepted", {"jobId": job_id, "validator": VALIDATOR, "draw": draw}
+
+
+def revoked(submission: int, *, deferred: bool) -> FakeEvent:
+    return "Revoked", {"submissionId": submission, "deferred": deferred}
+
+
+ACTIVE, SETTLED = job(State.ACTIVE), job(State.SETTLED)
+REVEALED: FakeEvent = ("Revealed", {"submissionId": 7, "cid": str(PAYLOAD), "itemsRoot": ROOT})
+COPY: FakeEvent = ("Revealed", {"submissionId": 6, "cid": str(PAYLOAD), "itemsRoot": bytes(32)})
+JURY: FakeEvent = ("VoteOpened", {"vote": SimpleNamespace(snapshot=5)})
 
 
 def fake_find(*events: FakeEvent) -> Any:
@@ -41,7 +61,7 @@ def fake_find(*events: FakeEvent) -> Any:
         return [
             SimpleNamespace(args=values)
             for kind, values in events
-            if kind == name and all(values[key] == value for key, value in args.items())
+            if kind == name and all({"jobId": 1, **values}[key] == value for key, value in args.items())
         ]
 
     return find
@@ -50,22 +70,52 @@ def fake_find(*events: FakeEvent) -> Any:
 @pytest.mark.parametrize(
     ("events", "wallet", "access"),
     [
-        ([OPENED, REVEALED], VALIDATOR, Access.NONE),
-        ([OPENED, REVEALED, DRAWN], VALIDATOR.lower(), Access.ALL),
-        ([OPENED, REVEALED, DRAWN], SPONSOR, Access.NONE),
-        ([OPENED, REVEALED, DRAWN, SETTLED], SPONSOR, Access.ACCEPTED),
-        ([OPENED, REVEALED, DRAWN, SETTLED], STRANGER, Access.NONE),
-        ([OPENED, REVEALED, DRAWN, *DISPUTED], JUROR, Access.ALL),
-        ([OPENED, REVEALED, DRAWN, SETTLED, REVOKED], SPONSOR, Access.NONE),
-        ([OPENED, REVEALED, DRAWN, REVOKED], VALIDATOR, Access.NONE),
+        ([], VALIDATOR, Access.NONE),
+        ([accepted(1)], VALIDATOR, Access.ALL),
+        ([accepted(1, job_id=2)], VALIDATOR, Access.NONE),
+        ([accepted(1), job(State.FORMING)], VALIDATOR, Access.NONE),
+        ([accepted(1), drawn(2, 1, 17)], VALIDATOR, Access.NONE),
+        ([drawn(3, 1, 300), accepted(3)], VALIDATOR, Access.NONE),
+        ([drawn(3, 10, 300), accepted(3)], VALIDATOR, Access.ALL),
+        ([], JUROR, Access.NONE),
+        ([JURY], JUROR, Access.ALL),
+        ([JURY], STRANGER, Access.NONE),
+        ([], SPONSOR, Access.NONE),
+        ([job(State.REFUNDED)], SPONSOR, Access.NONE),
+        ([SETTLED], SPONSOR, Access.ACCEPTED),
+        ([SETTLED], STRANGER, Access.NONE),
     ],
 )
 def test_access_follows_the_chain(events: list[FakeEvent], wallet: str, access: Access) -> None:
-    assert get_access(fake_find(*events), 1, str(PAYLOAD), wallet) is access
+    client: Any = SimpleNamespace(
+        history=SimpleNamespace(find=fake_find(ACTIVE, drawn(1, 1, 17), *events)),
+        stakes=SimpleNamespace(validators_at=lambda _time: ([STRANGER, JUROR], [1, 300], 301)),
+    )
+    assert get_access(client, 1, wallet) is access
 
 
-def test_committees_of_other_campaigns_have_no_access() -> None:
-    assert get_access(fake_find(OPENED, REVEALED, DRAWN), 2, str(PAYLOAD), VALIDATOR) is Access.NONE
+@pytest.mark.parametrize(
+    ("events", "now", "destroyed"),
+    [
+        ([revoked(7, deferred=False)], 0, True),
+        ([revoked(7, deferred=True)], NOTICE_END, False),
+        ([revoked(7, deferred=True), SETTLED], NOTICE_END - 1, False),
+        ([revoked(7, deferred=True), SETTLED], NOTICE_END, True),
+        ([COPY, revoked(6, deferred=False)], 0, False),
+        ([COPY, revoked(6, deferred=True), SETTLED], NOTICE_END, False),
+        ([COPY, revoked(7, deferred=True), SETTLED], NOTICE_END, True),
+    ],
+)
+def test_only_the_owner_revokes_and_not_before_delivery(events: list[FakeEvent], now: int, destroyed: bool) -> None:
+    history: Any = SimpleNamespace(find=fake_find(ACTIVE, REVEALED, *events))
+    assert is_revoked(history, KeyRecord(PAYLOAD, 1, Keys(), ROOT), now) == destroyed
+
+
+def test_keys_are_kept_per_campaign(tmp_path: Path) -> None:
+    ring = KeyRing(SecretStore(tmp_path))
+    for number in (1, 11):
+        ring.add(KeyRecord(PAYLOAD, number, Keys.new()))
+    assert ring.forget(PAYLOAD, 1) and ring.get(PAYLOAD, 1) is None and ring.get(PAYLOAD, 11)
 
 
 def test_key_ring_persists_keys_until_destroyed(tmp_path: Path) -> None:
@@ -86,6 +136,7 @@ def test_key_ring_persists_keys_until_destroyed(tmp_path: Path) -> None:
 
 async def test_revocation_watcher_survives_a_corrupt_key_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keys, "REVOCATION_SECONDS", 0.01)
+    monkeypatch.setattr(keys, "chain_time", lambda _rpc: 0)
     unpinned = asyncio.Event()
     loop = asyncio.get_running_loop()
     host: Any = SimpleNamespace(
@@ -95,9 +146,10 @@ async def test_revocation_watcher_survives_a_corrupt_key_file(tmp_path: Path, mo
     )
     refreshed = asyncio.Semaphore(0)
     history = SimpleNamespace(
-        refresh=lambda: loop.call_soon_threadsafe(refreshed.release), find=fake_find(REVEALED, ("Revoked", REVOKED[1]))
+        refresh=lambda: loop.call_soon_threadsafe(refreshed.release),
+        find=fake_find(ACTIVE, REVEALED, revoked(7, deferred=False)),
     )
-    exchange = keys.KeyExchange(host, SimpleNamespace(history=history))  # type: ignore[arg-type]
+    exchange = keys.KeyExchange(host, SimpleNamespace(history=history, rpc=None))  # type: ignore[arg-type]
     exchange.ring.add(KeyRecord(PAYLOAD, 1, Keys.new()))
     (file,) = (tmp_path / KEYS_FOLDER).iterdir()
     damaged = file.with_name(file.name.replace(str(PAYLOAD), "damaged"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import math
 import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -12,7 +13,7 @@ from functools import partial
 import psutil
 
 from hydra_node.campaigns.access import Access, eligible_members, get_access
-from hydra_node.campaigns.capacity import Capacity, payload_limit
+from hydra_node.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.campaigns.scores import submission_bit
 from hydra_node.campaigns.terms import InvalidTermsError
@@ -43,7 +44,7 @@ from hydra_validator.scoring.score import (
 MIN_STALL_SECONDS, MAX_STALL_SECONDS = 15.0, 300.0
 MEMORY_SHARE = 0.6
 DOUBT_PERCENT = 1
-"""The share of the rewards that may move without fault, since library releases may score borderline items differently."""
+"""Share of the rewards that may move without fault, since library releases may differ on borderline items."""
 _TRIAL_ITEMS = 32
 _UNUSABLE = (
     InvalidCidError,
@@ -104,7 +105,9 @@ class CampaignJudge(Judge):
         payloads = (await self._load()).payloads
         while True:
             await self._watch.until(lambda: set(self._reveals()) - payloads.held or None, "a reveal")
-            await payloads.fetch(self._reveals())
+            # Transfers resume, so restarting them keeps a slow one from delaying later reveals.
+            seconds = len(reveals := self._reveals()) / FETCHES_PER_SECOND + 2 * self._stall_seconds
+            await self._fetch_until(reveals, self._watch.now + math.ceil(seconds))
 
     async def holdings(self, opened: Event, deadline: int) -> bytes:
         await self._require_keys()

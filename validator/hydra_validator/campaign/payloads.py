@@ -136,7 +136,7 @@ class Payloads:
             found = await self._unpack(cid, packed)
         except TooLargeError:
             return reveal.rejected(TOO_LARGE)
-        except (MalformedNodeError, MalformedSubmissionError):
+        except (InvalidCidError, MalformedNodeError, MalformedSubmissionError):
             return reveal.rejected(MALFORMED)
         if len(found) != reveal.item_count:
             return reveal.rejected(COUNT_DIFFERS)

@@ -10,8 +10,8 @@ import pytest
 from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.datasets import items
 from hydra_node.storage.ipld import dag
-from hydra_validator.explanation import NoSuchItemError, measures, verdict
-from hydra_validator.published import Published
+from hydra_validator.campaign.explanation import NoSuchItemError, measures, verdict
+from hydra_validator.campaign.published import Published
 from hydra_validator.scoring import report
 from hydra_validator.scoring.page import page, summary
 from hydra_validator.scoring.score import score_campaign, seed_of

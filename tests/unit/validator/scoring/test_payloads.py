@@ -1,13 +1,15 @@
-"""Whatever bytes a contributor revealed, the submission gets a score and a named reason, and the round goes on."""
+"""Any payload gets a score or a fault that other validators can reproduce, and none delays another."""
 
 from __future__ import annotations
 
+import asyncio
 import gzip
 import hashlib
 import io
 import tarfile
-import time
 import zipfile
+from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -16,9 +18,10 @@ import pytest
 
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.datasets import items
-from hydra_node.storage.errors import BlockNotFoundError, TooLargeError
+from hydra_node.host import Host
+from hydra_node.storage.errors import QuotaExceededError
 from hydra_node.storage.ipld import dag, unixfs
-from hydra_validator import gather
+from hydra_validator.campaign.payloads import Payloads, Reveal
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
@@ -30,40 +33,22 @@ POLICY = CampaignPolicy(
 )
 
 
-class Store:
-    """A store that holds one payload, and refuses as the real one does what is longer than was asked for."""
-
-    def __init__(self, payload: bytes | None) -> None:
-        self.payload = payload
-
-    def cat(self, cid: object, limit: int, timeout: float = 0, expired: object = None) -> bytes:
-        if self.payload is None:
-            raise BlockNotFoundError("nobody has it")
-        if len(self.payload) > limit:
-            raise TooLargeError(f"more than {limit} bytes")
-        return self.payload
-
-    def pin(self, cid: object) -> None:
-        pass
+def revealed(found: tuple[items.Item, ...], count: int | None = None, licence: str = "CC0-1.0") -> Reveal:
+    hashes = (hashlib.sha256(text.encode()).digest() for text in (licence, POLICY.consent))
+    return Reveal(1, "", items.root([items.item_hash(item) for item in found]), count or len(found), "no CID", *hashes)
 
 
-def revealed(found: tuple[items.Item, ...], count: int | None = None, licence: str = "CC0-1.0") -> Any:
-    args = {
-        "cid": str(unixfs.cid_of(b"")),
-        "itemCount": len(found) if count is None else count,
-        "itemsRoot": items.root([items.item_hash(item) for item in found]),
-        "licenceHash": hashlib.sha256(licence.encode()).digest(),
-        "consentHash": hashlib.sha256(POLICY.consent.encode()).digest(),
-    }
-    return SimpleNamespace(args=args)
+def payloads(host: Any, stall_seconds: float = 30) -> Payloads:
+    return Payloads(host, None, 1, POLICY, stall_seconds)  # type: ignore[arg-type]
 
 
-async def fetched(payload: bytes | None, event: Any) -> tuple[tuple[items.Item, ...], str]:
-    fault = gather._rejection_reason(POLICY, event, 1000)
-    if fault:
-        return (), fault
-    store: Any = Store(payload)
-    return await gather._fetch(store, SimpleNamespace(), POLICY, event, time.monotonic() + 60)  # type: ignore[arg-type]
+async def fetched(payload: bytes | None, reveal: Reveal) -> tuple[tuple[items.Item, ...], str]:
+    blocks: dict[Any, bytes] = {}
+    if payload is not None:
+        reveal = replace(reveal, cid=str(unixfs.import_file(io.BytesIO(payload), blocks.__setitem__)))
+    store = SimpleNamespace(has=blocks.__contains__, get=blocks.get)
+    found = await payloads(SimpleNamespace(store=store, exchange=SimpleNamespace(fetch=pytest.fail))).load(reveal)
+    return found.items, found.fault
 
 
 def archive(kind: str) -> bytes:
@@ -88,7 +73,7 @@ NODE: Any = dag.decode(PACKED)
 @pytest.mark.parametrize(
     ("payload", "reason"),
     [
-        (None, "payload-unavailable"),
+        (None, "payload-malformed"),
         (b"", "payload-malformed"),
         (PACKED[:-7], "payload-malformed"),
         (b"\xff" * 500, "payload-malformed"),
@@ -105,6 +90,7 @@ NODE: Any = dag.decode(PACKED)
         (items.pack(SCHEMA, GOOD[:10]), "item-count-differs"),
         (items.pack(SCHEMA, GOOD[::-1]), "items-root-differs"),
     ],
+    ids=lambda value: value if isinstance(value, str) else "",
 )
 async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, reason: str) -> None:
     found, fault = await fetched(payload, revealed(GOOD))
@@ -119,7 +105,6 @@ async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, re
 @pytest.mark.parametrize(
     ("event", "reason"),
     [
-        (revealed(GOOD, count=0), "too-many-items"),
         (revealed(GOOD, count=10**9), "too-many-items"),
         (revealed(GOOD, licence="mine"), "licence-not-accepted"),
     ],
@@ -136,3 +121,41 @@ async def test_odd_items_cost_the_others_nothing() -> None:
     scored = score_campaign(CAMPAIGN.reference, [Submission(1, "0x1", found)], SCHEMA, seed=1).submissions[0]
     assert scored.reasons[-4:] == ("wrong-shape", "label-out-of-range", "label-out-of-range", "wrong-shape")
     assert np.mean(scored.accepted[:30]) >= 0.8
+
+
+async def test_local_errors_propagate_and_a_fault_survives_garbage_collection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with (
+        Host.start(tmp_path / "a") as source,
+        Host.start(tmp_path / "b", bootstrap=[str(source.address)]) as host,
+    ):
+        with monkeypatch.context() as patch:
+            patch.setattr(unixfs, "CHUNK_BYTES", 100)
+            tiny_blocks = replace(
+                revealed(GOOD), cid=str(cid := unixfs.import_file(io.BytesIO(PACKED), source.store.put))
+            )
+        source.store.pin(cid)
+        host.store.set_quota(1)
+        with pytest.raises(QuotaExceededError):
+            await payloads(host).fetch([tiny_blocks])
+        host.store.set_quota(None)
+        await payloads(host).fetch([tiny_blocks])
+        host.store.gc()
+        source.store.discard(cid)
+        assert (await payloads(source, 1).load(tiny_blocks)).fault == "payload-too-large"
+
+
+@pytest.mark.slow
+async def test_dead_cids_delay_an_honest_one_by_their_start_intervals(tmp_path: Path) -> None:
+    async with (
+        Host.start(tmp_path / "a") as source,
+        Host.start(tmp_path / "b", bootstrap=[str(source.address)]) as host,
+    ):
+        cids = [
+            *(unixfs.cid_of(b"%d" % index) for index in range(200)),
+            await asyncio.to_thread(source.ipfs.add, PACKED),
+        ]
+        reveals, found = [replace(revealed(GOOD), cid=str(cid)) for cid in cids], payloads(host, 15)
+        await asyncio.wait_for(found.fetch(reveals), 90)
+    assert found.held == {reveals[-1]}

@@ -1,0 +1,176 @@
+"""Attacks on the availability and confidentiality of campaign data, against validator processes."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from hydra_node.campaigns.claims import claim_everything
+from hydra_node.campaigns.keys import KeyExchange
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.lifecycle import JobEndedError
+from hydra_node.chain.enums import Review, Role
+from hydra_node.datasets.errors import KeyMissingError
+from hydra_node.host import Host
+from hydra_node.p2p.errors import PeerBusyError
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.ipld.unixfs import cid_of
+from tests.support.chain.committee import skip_time
+from tests.support.validator.campaigns import BUDGET, open_campaign
+from tests.support.validator.validators import (
+    HYDRA,
+    OFFER,
+    TERMS,
+    WINDOW,
+    ValidatorProcess,
+    World,
+    eventually,
+    running_world,
+)
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
+Outcome = Callable[..., None]
+APPEALS = pytest.mark.parametrize("world", [WINDOW], indirect=True)
+
+
+@pytest.fixture
+def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
+    yield from running_world(tmp_path, appeal_seconds=getattr(request, "param", 0), grace_seconds=WINDOW)
+
+
+def profit(world: World, *names: str) -> int:
+    """Return the change of these accounts' tokens and stake since they were funded."""
+    clients = map(world.client, names)
+    return sum(
+        c.token.balance_of(c.address) + c.stakes.stake_of(Role.VALIDATOR, c.address) - 10_000 * HYDRA for c in clients
+    )
+
+
+def unpaid(world: World, submission: int) -> int:
+    """Return how much less than the entire budget the only honest contributor has made, after its submission fee."""
+    fee = world.client("honest").submissions.submission_fee(*divmod(submission, 2**32))
+    return BUDGET - fee - profit(world, "honest")
+
+
+async def start(world: World, host: Host, names: list[str], *options: str) -> list[ValidatorProcess]:
+    validators = [world.validator(name, str(host.address), *options) for name in names]
+    for validator in validators:
+        await validator.wait_for("staked")
+    return validators
+
+
+async def claim(world: World, host: Host, *names: str) -> None:
+    await asyncio.gather(*(claim_everything(world.client(name), host.ipfs) for name in names))
+
+
+async def test_sponsor_withholds_the_reference(world: World, outcome: Outcome) -> None:
+    world.fund("sponsor", "val")
+    async with Host.start(world.folder / "host") as host:
+        (validator,) = await start(world, host, ["val"])
+        campaign = await open_campaign(world, host, reference=str(cid_of(b"withheld")))
+        assert "reference set is unavailable" in (await validator.wait_for("declined"))["message"]
+        skip_time(world.client("sponsor"), 8 * WINDOW)
+        with pytest.raises(JobEndedError, match="reference set is unavailable"):
+            await campaign.sponsor.wait_for_committee(campaign.id)
+    outcome(
+        "the sponsor withholds the reference", attacker_gain=profit(world, "sponsor"), honest_loss=-profit(world, "val")
+    )
+
+
+async def test_dead_cids_and_payloads_for_one_validator(
+    world: World, outcome: Outcome, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world.fund("sponsor", "honest", "dead", "selective", "val-a", "val-b")
+    async with (
+        Host.start(world.folder / "host") as host,
+        Host.start(world.folder / "selective" / "host", bootstrap=[str(host.address)]) as hostile,
+        world.time_warp(contributors=11),
+    ):
+        validators = await start(world, host, ["val-a", "val-b"])
+
+        async def serve_one_validator(peer: Any, _size: int) -> None:
+            if str(peer) != validators[0].events("validator_started")[0]["peer"]:
+                raise PeerBusyError("withheld")
+
+        monkeypatch.setattr(hostile.exchange.uploads, "acquire", serve_one_validator)
+        campaign = await open_campaign(world, host)
+        await campaign.sponsor.wait_for_committee(campaign.id)
+        noise, dead, selective = campaign.data("noise"), world.client("dead"), world.client("selective")
+        cids = [await asyncio.to_thread(hostile.ipfs.add, data) for data in (noise.payload, bytes(10**6))]
+        ahead, partial = await asyncio.gather(
+            campaign.commit(dead, campaign.dead(8)),
+            campaign.commit(selective, [noise.reveal_args(str(cid)) for cid in cids]),
+        )
+        honest = campaign.submitter(host, "honest")
+        submission, _ = await asyncio.gather(honest.submit(campaign.data()), campaign.reveal(dead, ahead | partial))
+        await honest.outcome(submission)
+        await claim(world, host, "honest", "dead", "selective")
+    for validator in validators:
+        reasons = [event["reason"] for event in validator.events("submission_refused")]
+        assert sorted(reasons) == ["payload-too-large", *["payload-unavailable"] * 8]
+    assert profit(world, "dead") < -8 * TERMS.bond and len(dead.history.find("VoteOpened")) == 1
+    outcome(
+        "8 dead CIDs ahead of an honest submission",
+        attacker_gain=profit(world, "dead"),
+        honest_loss=unpaid(world, submission),
+    )
+    outcome(
+        "a payload served to part of the committee",
+        attacker_gain=profit(world, "selective"),
+        honest_loss=OFFER.validator_fee - profit(world, "val-a", "val-b"),
+    )
+
+
+@APPEALS
+async def test_dead_cid_does_not_protect_a_false_result(world: World, outcome: Outcome) -> None:
+    world.fund("sponsor", "honest", "dead", "liar", "juror")
+    async with Host.start(world.folder / "host") as host, world.time_warp(contributors=2):
+        await start(world, host, ["liar"], "--adversary", "false-result")
+        campaign, dead = await open_campaign(world, host), world.client("dead")
+        await campaign.sponsor.wait_for_committee(campaign.id)
+        (juror,) = await start(world, host, ["juror"], "--stake", "700 HYDRA", "--appeal-budget", "500 HYDRA")
+        honest, ahead = campaign.submitter(host, "honest"), await campaign.commit(dead, campaign.dead(1))
+        submission, _ = await asyncio.gather(honest.submit(campaign.data()), campaign.reveal(dead, ahead))
+        await juror.wait_for("appealed")
+        await honest.outcome(submission)
+        await claim(world, host, "honest", "dead", "liar")
+    assert dead.history.find("RoundSettled", review=Review.FAULTED) and profit(world, "juror") > 0
+    outcome(
+        "one dead CID in an appealed campaign with a false result",
+        attacker_gain=profit(world, "liar", "dead") - OFFER.validator_fee,
+        honest_loss=unpaid(world, submission),
+    )
+
+
+@APPEALS
+async def test_small_stake_gets_no_keys_even_as_a_juror(world: World, outcome: Outcome) -> None:
+    world.fund("sponsor", "honest", "spy", "val")
+    async with (
+        Host.start(world.folder / "host") as host,
+        Host.start(world.folder / "spy" / "host", bootstrap=[str(host.address)]) as hostile,
+        world.time_warp(contributors=1),
+    ):
+        (validator,), spy = await start(world, host, ["val"]), world.client("spy")
+        campaign = await open_campaign(world, host, sealed=True)
+        await campaign.sponsor.wait_for_committee(campaign.id)
+        await asyncio.to_thread(actions.stake, spy, Role.VALIDATOR, HYDRA)
+        honest = campaign.submitter(host, "honest")
+        submission = await honest.submit(campaign.data())
+        await spy.history.wait_for(lambda history: history.find("ResultProposed"), "a result", 120)
+        vote = (await asyncio.to_thread(actions.appeal, spy, campaign.id, 1)).event("VoteOpened").args["voteId"]
+        await asyncio.to_thread(spy.voting.report, vote, b"")
+        payload = Cid.parse(spy.history.find("Revealed")[0].args["cid"])
+        with pytest.raises(KeyMissingError):
+            await KeyExchange(hostile, spy).obtain(campaign.id, payload, 5, lambda _keys: b"")
+        await eventually(lambda: len(validator.events("committed")) == 2, "the juror's ballot", monitor=validator)
+        skip_time(spy, WINDOW)
+        await honest.outcome(submission)
+        await claim(world, host, "honest")
+    assert profit(world, "val") > OFFER.validator_fee
+    outcome(
+        "1 HYDRA of stake asks for sealed keys",
+        attacker_gain=profit(world, "spy"),
+        honest_loss=unpaid(world, submission),
+    )

@@ -1,0 +1,106 @@
+"""A campaign's judge and a relayed submission, with votes cast by direct calls."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.host import Host
+from hydra_node.storage.ipld.cid import Cid
+from hydra_validator.campaign.judge import CampaignJudge
+from hydra_validator.committee.judge import Check, Inputs, Proposal, Services, UnsuitableJobError
+from hydra_validator.scoring.report import verify
+from tests.support.chain.committee import decide, form_committee, skip_time
+from tests.support.validator.campaigns import BUDGET, open_campaign
+from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, eventually, quiet, running_world
+
+CHALLENGER = "0x" + "c" * 40
+NEVER = 2**40
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
+    monkeypatch.setattr("hydra_validator.campaign.judge.MAX_STALL_SECONDS", 0.05)
+    yield from running_world(tmp_path, block_time=0)
+
+
+@contextlib.asynccontextmanager
+async def validator(world: World) -> AsyncIterator[Services]:
+    world.fund("sponsor", "val")
+    async with Host.start(world.folder / "host") as host:
+        yield Services.create(host, world.client("val"), quiet)
+
+
+async def assess(services: Services, job: int) -> float:
+    services.watch.client.history.refresh()
+    return await CampaignJudge(services, job).assess()
+
+
+async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> None:
+    async with validator(world) as services:
+        campaign = await open_campaign(world, services.host)
+        assert 0 < await assess(services, campaign.id) < WINDOW
+        garbage = str(await campaign.sponsor.add(b"garbage"))
+        for changes, max_items, reason in (
+            ({"reference": garbage}, 200, "payload"),
+            ({}, 5000, "too short"),
+            ({}, 10**5, "do not fit"),
+        ):
+            policy = campaign.policy.model_copy(update={"max_items": max_items, **changes})
+            job = await campaign.sponsor.open_campaign(policy, OFFER, replace(TERMS, max_items=max_items))
+            with pytest.raises(UnsuitableJobError, match=reason):
+                await assess(services, job)
+        services.host.store.set_quota(10**6)
+        with pytest.raises(UnsuitableJobError, match="disk"):
+            await assess(services, campaign.id)
+
+
+async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World) -> None:
+    async with validator(world) as services:
+        host, client, phone, sponsor = services.host, services.watch.client, Wallet.create(), world.client("sponsor")
+        campaign = await open_campaign(world, host)
+        form_committee(client, campaign.id)
+        dead, data = await campaign.commit(client, campaign.dead(1)), campaign.data()
+        relayer = campaign.submitter(host, "sponsor", contributor=phone.address)
+        submitting = asyncio.create_task(relayer.submit(data, phone.sign_typed_data(await relayer.authorization(data))))
+        await eventually(lambda: submitting.done() or client.submissions.submission_count(campaign.id) == 2, "a commit")
+        skip_time(client, WINDOW)
+        submission, _ = await asyncio.gather(submitting, campaign.reveal(client, dead))
+        skip_time(client, WINDOW)
+        lifecycle.advance(client, campaign.id)
+        client.history.refresh()
+        (opened,), judge = client.history.find("RoundOpened"), CampaignJudge(services, campaign.id)
+
+        def inputs(*reports: int) -> Inputs:
+            return Inputs(opened, len(reports), 2, tuple((1, bitmap.to_bytes(8, "little")) for bitmap in reports))
+
+        assert await judge.holdings(opened, NEVER) == (0b10).to_bytes(8, "little")
+        ballot = await judge.ballot(honest := inputs(0b10, 0b10), None)
+        assert (ballot.result.total, ballot.result.penalties) == (BUDGET, [0b01])
+        again = await judge.ballot(inputs(0b10, 0b10, 0b01), Proposal(honest, ballot.result, CHALLENGER))
+        assert again.result == ballot.result and again.witness != ballot.witness and not again.fault
+
+        empty = (await judge.ballot(inputs(0, 0), None)).result
+        assert (empty.total, empty.penalties) == (0, [0b11])
+        for claimed, result, check, fault, reimbursed in (
+            (honest, ballot.result, Check.HOLDS, False, 0),
+            (honest, empty, Check.FALSE, True, 0),
+            (inputs(0, 0), empty, Check.CENSORED, False, OFFER.validator_fee),
+            (inputs(0b11, 0b11), empty, Check.WITHHELD, False, OFFER.validator_fee),
+        ):
+            assert await judge.check(proposal := Proposal(claimed, result, CHALLENGER), NEVER) is check
+            jury = await judge.ballot(honest, proposal)
+            document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(jury.result.evidence_cid))
+            paid = {leaf.account: int(leaf.cumulative) for leaf in verify(document, jury.result.root, BUDGET).leaves}
+            assert (jury.fault, paid.get(CHALLENGER, 0)) == (fault, reimbursed)
+
+        decide(client, campaign.id, ballot.result)
+        assert (await relayer.outcome(submission)).amount == await relayer.claim() == BUDGET
+    assert client.token.balance_of(phone.address) == BUDGET
+    costs = OFFER.reward + client.escrow.opening_fee(OFFER.reward) + client.submissions.submission_fee(campaign.id, 2)
+    assert sponsor.token.balance_of(sponsor.address) == 10_000 * HYDRA - costs, "the bond came back"

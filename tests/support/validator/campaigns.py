@@ -1,0 +1,70 @@
+"""Campaigns on the digits in a `World`, with honest and hostile submissions."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from hydra_node.campaigns.policy import CampaignPolicy
+from hydra_node.campaigns.reading import read_items
+from hydra_node.campaigns.sponsor import Sponsor
+from hydra_node.campaigns.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of, prepare
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc.clock import wait_until
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets.items import pack
+from hydra_node.host import Host
+from hydra_node.storage.ipld.unixfs import cid_of
+from tests.support.validator.digits_campaign import SCHEMA
+from tests.support.validator.validators import HUNG_SECONDS, OFFER, TERMS, World, digits_files, quiet
+
+BUDGET = OFFER.reward - OFFER.validator_fee
+SALT = bytes(32)
+
+
+@dataclass
+class Campaign:
+    """An open campaign, and the files of `digits_files`."""
+
+    world: World
+    id: int
+    sponsor: Sponsor
+    policy: CampaignPolicy
+    files: dict[str, Path]
+
+    def data(self, name: str = "honest") -> PreparedSubmission:
+        return prepare(self.policy, self.files[name], "CC0-1.0")
+
+    def submitter(self, host: Host, name: str, report: Any = quiet, **options: Any) -> Submitter:
+        secrets = SecretStore(self.world.folder / name / "secrets")
+        return Submitter(host, self.world.client(name), secrets, self.id, report, **options)
+
+    def dead(self, count: int) -> list[RevealArgs]:
+        """Return reveals of CIDs that nobody serves."""
+        return [self.data().reveal_args(str(cid_of(b"dead %d" % index))) for index in range(count)]
+
+    async def commit(self, client: ChainClient, reveals: Sequence[RevealArgs]) -> dict[int, RevealArgs]:
+        """Commit without storing anything, and return the reveals by submission ID."""
+        await asyncio.to_thread(client.token.approve, client.submissions.address, OFFER.reward)
+        commitments = (commitment_of(client, self.id, client.address, each, SALT) for each in reveals)
+        ids = [await asyncio.to_thread(actions.commit_submission, client, self.id, each) for each in commitments]
+        return dict(zip(ids, reveals, strict=True))
+
+    async def reveal(self, client: ChainClient, committed: dict[int, RevealArgs]) -> None:
+        await wait_until(client.rpc, client.submissions.deadlines(self.id).commit_end, HUNG_SECONDS)
+        await asyncio.gather(
+            *(asyncio.to_thread(client.submissions.reveal, n, *args, SALT) for n, args in committed.items())
+        )
+
+
+async def open_campaign(world: World, host: Host, name: str = "sponsor", **changes: Any) -> Campaign:
+    """Open a campaign with the default terms and these changes to its policy."""
+    files, sponsor = digits_files(world.folder), Sponsor(host, world.client(name), quiet)
+    reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
+    policy = CampaignPolicy(
+        title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",), consent="I agree.",
+        max_items=TERMS.max_items,
+    ).model_copy(update=changes)  # fmt: skip
+    return Campaign(world, await sponsor.open_campaign(policy, OFFER, TERMS), sponsor, policy, files)
