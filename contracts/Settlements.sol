@@ -4,10 +4,10 @@ pragma solidity 0.8.28;
 import {ERC20Burnable} from "@openzeppelin/contracts/token/ERC20/extensions/ERC20Burnable.sol";
 import {SafeERC20} from "@openzeppelin/contracts/token/ERC20/utils/SafeERC20.sol";
 import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
-import {Committees} from "./Committees.sol";
+import {Committee, Committees} from "./Committees.sol";
 import {IRegistry} from "./interfaces/IRegistry.sol";
 import {Job, JobEscrow, Kind, State} from "./JobEscrow.sol";
-import {Result, Vote, Voter, Voting} from "./Voting.sol";
+import {Result, Vote, Voting} from "./Voting.sol";
 
 enum Stage {
     Idle,
@@ -114,13 +114,14 @@ contract Settlements {
         else if (round_.stage == Stage.Idle) _openRound(jobId, job, 0);
     }
 
-    /// @notice Open interim round `number` of a training job. Non-members burn the minimum opening fee.
+    /// @notice Open interim round `number` of a training job. This burns the minimum opening fee, unless the caller
+    /// is a committee member with stake allocated to the job.
     function openRound(uint256 jobId, uint32 number) external {
         (Job memory job, Round storage round_) = (escrow.job(jobId), _rounds[jobId]);
         bool running = job.kind == Kind.Training && job.state == State.Active && block.timestamp < job.workEnd;
         bool ready = round_.stage == Stage.Idle && block.timestamp >= round_.openedAt + job.appealSeconds;
         if (!running || !ready || !job.hasWork || number != round_.number + 1) revert CannotOpenRound(jobId, number);
-        uint256 fee = committees.weightOf(jobId, msg.sender) == 0 ? escrow.limits().minOpeningFee : 0;
+        uint256 fee = committees.seat(jobId, msg.sender).allocation == 0 ? escrow.limits().minOpeningFee : 0;
         if (fee != 0) token.burnFrom(msg.sender, fee);
         _openRound(jobId, job, fee);
     }
@@ -301,21 +302,13 @@ contract Settlements {
         escrow.end(jobId, state);
     }
 
-    /// @dev Members that had voted for the jury's result keep their shares; those of the other members pay the jury.
+    /// @dev The jury earns what the committee would have. If members that voted correctly kept their shares, they
+    /// would gain as jurors by making the others abstain.
     function _payAfterFallback(uint256 jobId, uint256 amount) private {
-        Round storage round_ = _rounds[jobId];
-        (bytes32 winner, uint256 total) = (voting.vote(round_.voteId).winner, committees.committee(jobId).total);
-        address[] memory members = committees.members(jobId);
-        (uint256 rest, uint256 juryFee) = (amount, 0);
-        for (uint256 i = 0; i < members.length; ++i) {
-            uint256 share = amount * committees.weightOf(jobId, members[i]) / total;
-            Voter memory voter = voting.voter(round_.committeeVoteId, members[i]);
-            rest -= share;
-            if (voter.revealed && voter.content == winner) _pay(jobId, members[i], share);
-            else juryFee += share;
-        }
-        _payBackers(jobId, round_.voteId, juryFee);
-        _pay(jobId, address(0), rest);
+        Committee memory committee = committees.committee(jobId);
+        uint256 juryFee = amount * committee.accepted / committee.total;
+        _payBackers(jobId, _rounds[jobId].voteId, juryFee);
+        _pay(jobId, address(0), amount - juryFee);
     }
 
     function _payBackers(uint256 jobId, uint64 voteId, uint256 amount) private {
