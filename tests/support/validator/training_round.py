@@ -26,7 +26,6 @@ from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, to_segment_entry
 from hydra_node.training.tasks.registry import load_task
-from hydra_validator.audit.certified_log import Promise
 
 SWARM = b"swarm-of-job-7"
 Vector = vectors.Vector
@@ -93,10 +92,11 @@ class Swarm:
     head: bytes = b""
     height: int = 0
     view: int = 0
+    start: TrainState | None = None
 
     def __post_init__(self) -> None:
         self.here = self.identities
-        self.state = TrainState.start(self.job, FlatModel(load_task(self.job)))
+        self.state = self.start or TrainState.start(self.job, FlatModel(load_task(self.job)))
         self.model = compute.FlatModel(load_task(self.job))
         self.sampler = Sampler(self.job.seed, len(self.data))
         self.entries = {peer: [] for peer in self.peers}
@@ -149,12 +149,6 @@ class Swarm:
     def segment(self, peer: str, first: int = 0, last: int | None = None) -> Posted:
         last = self.job.steps - 1 if last is None else last
         return self.posted(peer, [entry for entry in self.entries[peer] if first <= entry.step <= last], first, last)
-
-    def promise(self, peer: str, steps: range, seed: bytes) -> Promise:
-        """Return the peer's posted record digests for `steps`, with the audit seed."""
-        entries = self.entries[peer]
-        records = {entry.step: hashlib.sha256(entry.record).digest() for entry in entries if entry.step in steps}
-        return Promise(peer, steps, seed, records)
 
     def posted(self, peer: str, entries: list[JournalEntry], first: int = 0, last: int | None = None) -> Posted:
         """Build a segment from the entries without validating them."""

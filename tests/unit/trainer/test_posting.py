@@ -1,13 +1,13 @@
 """Segments are stored and posted exactly once, despite failures and restarts."""
 
 import asyncio
-import hashlib
 import os
 import tracemalloc
 from collections.abc import Iterable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -15,8 +15,8 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.storage.ipld.unixfs import FileWriter, cid_of
-from hydra_node.trainer.posting import JournalInfo, PostRefusedError, SegmentPoster, discard_evidence
-from hydra_node.training.journal.journal import FILE_BYTES, Journal, JournalEntry, read_segment, record_id
+from hydra_node.trainer.posting import JournalInfo, PostRefusedError, SegmentPoster, discard_evidence, discard_settled
+from hydra_node.training.journal.journal import FILE_BYTES, Journal, JournalEntry, read_segment
 
 INFO = JournalInfo(7, "12D3", 12, 4)
 
@@ -54,8 +54,11 @@ def fill(journal: Journal, steps: range) -> None:
         journal.append(JournalEntry(step, b"record%d" % step, b"", b"sent", b"result", bytes(32), bytes(32)))
 
 
-def ids(*records: bytes) -> list[int]:
-    return [record_id(hashlib.sha256(record).digest()) for record in records]
+def settle_first_post(host: Host, chain: FakeBackend, *retained: bytes) -> int:
+    client, document = MagicMock(), MagicMock(retained=lambda _: {str(cid_of(data)) for data in retained})
+    client.history.find.return_value = [MagicMock(args={"cid": post[3]}) for post in chain.posts]
+    document.statement().posts = 1
+    return discard_settled(host, client, INFO.job_id, document)
 
 
 def poster(backend: Any, journal: Journal) -> SegmentPoster:
@@ -208,8 +211,8 @@ async def test_disk_space_is_freed_as_evidence_becomes_unnecessary(tmp_path: Pat
             await SegmentPoster(host.ipfs, chain, journal, INFO, lambda *_: None).finish("")
         assert (tmp_path / "journal").stat().st_size < 2000
         assert discard_evidence(host.store, INFO.job_id + 1) == 0
-        assert discard_evidence(host.store, INFO.job_id, ids(b"0", b"1", b"3")) // FILE_BYTES == 2
-        assert discard_evidence(host.store, INFO.job_id) // FILE_BYTES == 5
+        assert settle_first_post(host, chain, sent, result) // FILE_BYTES == 5
+        assert discard_evidence(host.store, INFO.job_id) // FILE_BYTES == 2
         assert host.store.usage().blocks == 1, "only the segment document remains"
 
 
@@ -237,5 +240,5 @@ async def test_a_settlement_from_before_a_rollback_does_not_delete_the_repeated_
                 journal.roll_back(0)
                 journal.append(JournalEntry(0, version, b"", version, b"result", bytes(32), bytes(32)))
                 await SegmentPoster(host.ipfs, chain, journal, INFO, lambda *_: None).finish("")
-        discard_evidence(host.store, INFO.job_id, ids(b"old"))
+        settle_first_post(host, chain)
         assert host.store.has(cid_of(b"new")) and not host.store.has(cid_of(b"old"))

@@ -14,7 +14,7 @@ from hydra_validator.audit.carryover import Account, Carryover, Claim, Period, S
 from hydra_validator.audit.certified_log import advanced, steps_of
 from hydra_validator.audit.evidence import Evidence, PostedStep, Segment
 from hydra_validator.audit.rounds import Facts, Post
-from hydra_validator.audit.sampling import drawn, period_draws, remaining_rate
+from hydra_validator.audit.sampling import draw_post, drawn
 
 if TYPE_CHECKING:
     from hydra_validator.audit.replay import Auditor, Recomputed
@@ -192,12 +192,11 @@ class Findings:
                 shortened = True
         period = account.periods.setdefault(account.period, Period())
         samples = {step.record.step: step.samples(peer) for step, *_ in claims}
-        picked = period_draws(seed, peer, period.claimed, samples)
+        picked = draw_post(seed, peer, period.claimed, samples, rate)
         period.claimed += sum(samples.values())
         for step, state, source in claims:
             number = step.record.step
-            chance = remaining_rate(rate, samples[number] / max(1, period.claimed))
-            audited = rate > 0 and (shortened or number in picked or drawn([seed], number, peer, chance))
+            audited = rate > 0 and (shortened or number in picked)
             step.claims[peer] = Claim(source, account.period, seed, audited, state)
             account.claimed = max(account.claimed, number + 1)
             if state and state == step.record.state_digest:

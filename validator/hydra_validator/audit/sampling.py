@@ -19,8 +19,8 @@ def drawn(seeds: Iterable[bytes], step: int, peer: str, rate: float, *, of: str 
     return any(_uniform(seed, of, step, peer) < rate for seed in seeds)
 
 
-def period_draws(seed: bytes, peer: str, earlier: int, samples: Mapping[int, int]) -> set[int]:
-    """Draw from a pay period by weighted reservoir sampling, with replacement.
+def draw_post(seed: bytes, peer: str, earlier: int, samples: Mapping[int, int], rate: float) -> set[int]:
+    """Draw from a pay period by weighted reservoir sampling, with replacement, and then up to the audit `rate`.
 
     Args:
         earlier: The period's samples before this post.
@@ -35,10 +35,11 @@ def period_draws(seed: bytes, peer: str, earlier: int, samples: Mapping[int, int
         for draw in range(PERIOD_DRAWS):
             if _uniform(seed, f"period/{draw}", step, peer) * total < count:
                 picked[draw] = step
-    return set(picked.values())
+    rates = {step: _remaining_rate(rate, count / max(1, total)) for step, count in samples.items()}
+    return {*picked.values(), *(step for step in samples if drawn([seed], step, peer, rates[step]))}
 
 
-def remaining_rate(rate: float, share: float) -> float:
+def _remaining_rate(rate: float, share: float) -> float:
     """Return the rate that raises the audit probability to `rate` for this `share` of a pay period."""
     missed = (1 - share) ** PERIOD_DRAWS
     return 1 - (1 - rate) / missed if missed > 1 - rate else 0.0

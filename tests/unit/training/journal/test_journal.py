@@ -305,8 +305,8 @@ def test_segment_round_trip(tmp_path: Path) -> None:
 def test_vectors_are_in_the_files_and_not_in_the_document(tmp_path: Path) -> None:
     filled(tmp_path / "journal", 3)
     with Journal(tmp_path / "journal") as journal:
-        assert [list(file.values()) for file in journal.files(0, 2, "result")] == [[b"result" * 10] * 3]
-        assert [list(file.values()) for file in journal.files(0, 2, "contribution")] == [[b"sent", b"sent" * 2]]
+        assert list(journal.files(0, 2, "result")) == [[b"result" * 10] * 3]
+        assert list(journal.files(0, 2, "contribution")) == [[b"sent", b"sent" * 2]]
         segment = segment_of(journal, 0, 2)
     assert b"result" * 10 not in segment.document
     sent = [entry.sent for entry in read_segment(segment.document, segment.digest).entries]

@@ -7,35 +7,27 @@ Trainers and auditors are the real ones, in virtual time: who is caught in a rou
 from __future__ import annotations
 
 import gzip
-import hashlib
 import os
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cache
 
 import numpy as np
 import pytest
 from sklearn.datasets import load_digits
 
-from hydra_node.jobs.admission import Roster
-from hydra_node.p2p.identity import PeerId
 from hydra_node.testing.adversaries.gradients import ATTACKS
-from hydra_node.training.config.deterrence import period_steps, rounds_until_caught
+from hydra_node.training.config.deterrence import rounds_until_caught
 from hydra_node.training.config.model_config import MlpSpec
 from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.engine.evaluate import accuracy
 from hydra_node.training.tasks.registry import load_task
-from hydra_validator.audit.certified_log import CertifiedLog, Promise, assign_periods
-from hydra_validator.audit.findings import Findings, find
-from hydra_validator.audit.replay import Auditor
-from hydra_validator.audit.rounds import work_of
-from hydra_validator.audit.settlement import Terms, settle
-from hydra_validator.audit.spool import Spool
 from tests.support.paths import SHARED_DATA
+from tests.support.validator.audit_rounds import Audits
 from tests.support.validator.simulated_trainers import VirtualSwarm, VirtualTimeAdversary
-from tests.support.validator.training_round import identities, wallet_of
+from tests.support.validator.training_round import Posted, identities, wallet_of
 
 MNIST = SHARED_DATA
 EVERYTHING = "HYDRA_CHEATS" in os.environ
@@ -43,8 +35,6 @@ SWARM = b"swarm-of-job-7"
 MEMBERS = sorted(identities(8), key=lambda member: str(member.peer_id))
 PEERS = tuple(str(member.peer_id) for member in MEMBERS)
 CHEATING = (PEERS[0], PEERS[3])  # the first one leads
-ROSTER = Roster({PeerId(peer): wallet_of(peer) for peer in PEERS}, {})
-TERMS = Terms(chain_id=1, job_id=7, rate_per_sample=10, audit_fee=0)
 LEFT_OUT = {"equivocate", "slow"}
 """Their contributions never count: they lose the pay, and no stake."""
 KINDS = sorted(ATTACKS) if EVERYTHING else ["censor", "equivocate", "false-sum"]
@@ -72,50 +62,6 @@ def job() -> tuple[TrainingSpec, Samples, Samples]:
     return spec, data.take(np.arange(rest)), data.take(np.arange(rest, len(targets)))
 
 
-@dataclass
-class Court:
-    """One auditor, round after round; `paid` and `banned` are what the chain would hold."""
-
-    spec: TrainingSpec
-    data: Samples
-    spool: Spool
-    paid: dict[str, int] = field(default_factory=dict)
-    banned: dict[str, int] = field(default_factory=dict)
-    promises: list[Promise] = field(default_factory=list)
-
-    def __post_init__(self) -> None:
-        self.material = CertifiedLog(SWARM, PEERS, self.spec.steps, self.spool)
-        self.auditor = Auditor(load_task(self.spec), self.data, self.spool.get)
-
-    def unaudited(self) -> dict[str, int]:
-        """The samples that everybody would be paid for if nothing were drawn."""
-        blind = Auditor(load_task(self.spec.model_copy(update={"audit_rate": 0.0})), self.data, self.spool.get)
-        work = work_of(find(blind, self.material, assign_periods(self.promises, 1)), ROSTER)
-        return {entry.peer: entry.samples for entry in work}
-
-    def settle(self, number: int, swarm: VirtualSwarm) -> Findings:
-        """Judges what was posted of a round, and bans the cheats."""
-        size = self.spec.round_steps
-        for document, files in swarm.segments(number * size, (number + 1) * size - 1):
-            contents = self.material.add(document)
-            assert contents.faults == ()
-            self.spool.add(files.results)
-            self.spool.add(files.contributions)
-            records = {entry.step: hashlib.sha256(entry.record).digest() for entry in document.entries}
-            steps, seed = range(document.first, document.last + 1), hashlib.sha256(bytes([number])).digest()
-            self.promises.append(Promise(document.peer, steps, seed, records))
-        found = find(self.auditor, self.material, assign_periods(self.promises, period_steps(self.spec.audit_rate)))
-        work = work_of(found, ROSTER)
-        last = (number + 1) * size == self.spec.steps
-        settlement = settle(
-            TERMS, number, work, [], previous=self.paid, cap=10**12, banned=list(self.banned), last=last,
-            covered=found.replay.steps,
-        )  # fmt: skip
-        self.paid = {reward.account: reward.cumulative for reward in settlement.tree.rewards}
-        self.banned |= dict.fromkeys(settlement.cheats, number)
-        return found
-
-
 @dataclass(frozen=True, slots=True)
 class Outcome:
     """How a job went. `caught` and `paid` are by wallet, the round and the pay; `unaudited` are the samples by peer
@@ -138,16 +84,23 @@ def trained(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Outcome
         cheats = {peer: VirtualTimeAdversary(kind) for peer in CHEATING} if kind else {}
         folder = tmp_path_factory.mktemp(kind or "honest")
         with VirtualSwarm(spec, data, SWARM, MEMBERS, folder, cheats) as swarm:
-            court, unaudited = Court(spec, data, Spool(parameter_count(spec))), {}
-            for number in range(spec.steps // spec.round_steps):
-                known = {peer for peer in PEERS if wallet_of(peer) in court.banned}
-                swarm.train((number + 1) * spec.round_steps)
-                found = court.settle(number, swarm)
-                unaudited = unaudited or court.unaudited()
-                swarm.banned |= known
-            parameters = swarm.trainers[PEERS[-1]].workload.training.parameters
+            audits, caught = Audits(spec, data, PEERS), dict[str, int]()
+            blind = Audits(spec.model_copy(update={"audit_rate": 0.0}), data, PEERS)
+            for number, first in enumerate(range(0, spec.steps, spec.round_steps)):
+                swarm.train(first + spec.round_steps)
+                for segment in swarm.segments(first, first + spec.round_steps - 1):
+                    for each in (audits,) if number else (audits, blind):
+                        each.post(Posted(*segment))
+                swarm.banned |= audits.facts.banned
+                audits.settle()
+                caught = dict.fromkeys(map(wallet_of, audits.facts.banned), number) | caught
+            blind.settle()
             return Outcome(
-                accuracy(load_task(spec), parameters, test), court.banned, court.paid, unaudited, found.left_out
+                accuracy(load_task(spec), swarm.trainers[PEERS[-1]].workload.training.parameters, test),
+                caught,
+                audits.document.rewards(),
+                {peer: blind[peer].samples_paid for peer in PEERS},
+                {peer: audits[peer].left_out for peer in PEERS if audits[peer].left_out},
             )
 
     return train

@@ -1,34 +1,30 @@
-"""Auditors fetch no more files than they need, and one that is missing or false costs only its author."""
+"""Auditors fetch only the files that they need, and a missing or false one costs only its author."""
 
 from __future__ import annotations
 
-import hashlib
 import itertools
+import random
 import time
+import zlib
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-import msgspec
 import pytest
 
-from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.events.logs import Event
-from hydra_node.jobs.job import Job
 from hydra_node.storage.errors import ContentNotFoundError, TooLargeError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.trainer.posting import JournalInfo, SegmentPoster
-from hydra_node.training.config.spec import parameter_count
-from hydra_node.training.journal.journal import FILE_BYTES, Journal, read_segment
-from hydra_node.training.tasks.registry import load_task
-from hydra_validator.audit.downloads import Downloads, File
-from hydra_validator.audit.evidence import Evidence
-from hydra_validator.audit.spool import Spool
-from tests.support.validator.training_round import SWARM, Posted, Swarm, identities, samples, spec
+from hydra_node.training.journal.journal import Journal, read_segment
+from hydra_validator.audit.downloads import Downloads
+from hydra_validator.audit.evidence import REPORT_BITS, File, decode_report, encode_report
+from hydra_validator.committee.judge import MAX_REPORT_BYTES
+from tests.support.validator.audit_rounds import RATE, Audits
+from tests.support.validator.training_round import Posted, files_of
 from tests.unit.trainer.test_posting import FakeBackend
-
-DATA = samples()
+from tests.unit.validator.audit.test_replay import ANN, BEN, EVE, trained
 
 
 class Store:
@@ -64,230 +60,125 @@ class Store:
         self.pinned.add(cid)
 
 
-class Audit:
-    """One auditor of a small job, and the trainers' posts."""
-
-    def __init__(self, rate: float = 1.0, **options: Any) -> None:
-        self.swarm = Swarm(spec(audit_rate=rate), DATA, identities(3), **options)
-        self.swarm.train(8)
-        self.store = Store()
-        self.told: list[tuple[str, str]] = []
-        self.posts: list[Event] = []
-        job = Job(7, load_task(self.swarm.job), TrainingTerms(1, 1, 1, 1, 8, 4, 5), DATA, DATA)
-        spool = Spool(parameter_count(self.swarm.job))
-        store: Any = self.store
-
-        def report(kind: str, text: str, _fields: object) -> None:
-            self.told.append((kind, text))
-
-        self.evidence = Evidence(
-            job, SWARM, Downloads(store, spool, "tag", lambda _: 0.2, report), report, seed=seed_of
-        )
-
-    def post(self, posted: Posted, *, wallet: str = "") -> None:
-        document = msgspec.msgpack.encode(posted.document, order="deterministic")
-        args = {
-            "trainer": wallet or wallet_of(posted.document.peer),
-            "firstStep": posted.document.first,
-            "lastStep": posted.document.last,
-            "cid": str(self.store.add(document)),
-            "digest": hashlib.sha256(document).digest(),
-        }
-        self.posts.append(Event("TrainingRegistry", "RecordPosted", args, 1, b"h" * 32, b"", 0, len(self.posts), 1))
-
-    def upload(self, posted: Posted) -> None:
-        self.store.add(posted.files.results)
-        self.store.add(posted.files.contributions)
-
-    async def fetch(self) -> int:
-        peers = {peer: wallet_of(peer) for peer in self.swarm.peers}
-        self.evidence.downloads.retry_offline()
-        await self.evidence.fetch(self.posts, peers)
-        return len((await self.evidence.judge()).missing)
-
-    async def counts(self) -> dict[str, int]:
-        return (await self.evidence.judge()).replay.counts()
+@pytest.fixture
+def store() -> Store:
+    return Store()
 
 
-def seed_of(post: Event) -> bytes:
-    return bytes([post.log_index])
+@pytest.fixture
+def downloads(store: Any) -> Downloads:
+    return Downloads(store, "tag", 4, 1000, lambda *_: None)
 
 
-def wallet_of(peer: str) -> str:
-    return "0x" + hashlib.sha256(peer.encode()).hexdigest()[:40]
-
-
-async def test_results_that_all_share_are_fetched_once_and_everything_used_is_kept() -> None:
-    audit = Audit()
-    for peer in audit.swarm.peers:
-        posted = audit.swarm.segment(peer)
-        audit.upload(posted)
-        audit.post(posted)
-    assert await audit.fetch() == 0
-    assert await audit.counts() == {"verified": 24}
-    results = cid_of(audit.swarm.segment(audit.swarm.peers[0]).files.results)
-    assert audit.store.asked.count(results) == 1
-    assert audit.store.pinned == set(audit.store.content)
-    asked = len(audit.store.asked)
-    assert await audit.fetch() == 0
-    assert len(audit.store.asked) == asked, "what is here is not asked for again"
-
-
-async def test_results_of_one_who_missed_steps_are_not_needed_when_another_has_them_all() -> None:
-    audit = Audit()
-    first, second, _ = audit.swarm.peers
-    whole = audit.swarm.segment(first)
-    part = audit.swarm.posted(second, audit.swarm.entries[second][3:])
-    for posted in (whole, part):
-        audit.upload(posted)
-        audit.post(posted)
-    assert await audit.fetch() == 0
-    assert cid_of(part.files.results) not in audit.store.asked
-    assert await audit.counts() == {"verified": 8 + 5, "unavailable": 3 + 8}
-
-
-async def test_results_that_are_false_or_nowhere_are_replaced_by_anothers() -> None:
-    audit = Audit()
-    first, second, third = audit.swarm.peers
-    true = audit.swarm.segment(third)
-    false = [msgspec.structs.replace(e, result=bytes(len(e.result))) for e in audit.swarm.entries[first]]
-    nowhere = [msgspec.structs.replace(e, result=b"\1" * len(e.result)) for e in audit.swarm.entries[second]]
-    for posted in (audit.swarm.posted(first, false), audit.swarm.posted(second, nowhere), true):
-        audit.upload(posted)
-        audit.post(posted)
-    del audit.store.content[cid_of(b"".join(e.result for e in nowhere))]
-    assert await audit.fetch() == 0
-    assert {kind for kind, _ in audit.told} == {"file_refused", "file_missing"}
-    assert await audit.counts() == {"verified": 24}, "what they contributed is theirs all the same"
-
-
-async def test_results_that_nobody_has_are_missed_until_they_come() -> None:
-    audit = Audit()
-    posted = audit.swarm.segment(audit.swarm.peers[0])
-    audit.store.add(posted.files.contributions)
-    audit.post(posted)
-    assert await audit.fetch() == 1
-    assert (await audit.evidence.judge()).replay.steps == 0
-    audit.store.add(posted.files.results)
-    assert await audit.fetch() == 0
-    assert (await audit.evidence.judge()).replay.steps == 8
-
-
-async def test_contributions_that_are_nowhere_are_unavailable_until_they_come() -> None:
-    audit = Audit()
-    late = audit.swarm.peers[0]
-    for peer in audit.swarm.peers:
-        posted = audit.swarm.segment(peer)
-        audit.post(posted)
-        audit.store.add(posted.files.results)
-        if peer != late:
-            audit.store.add(posted.files.contributions)
-    assert await audit.fetch() == 8
-    assert await audit.counts() == {"verified": 16, "withheld": 8}
-    audit.store.add(audit.swarm.segment(late).files.contributions)
-    assert await audit.fetch() == 0
-    assert await audit.counts() == {"verified": 24}
-
-
-async def test_a_file_larger_than_its_steps_is_refused_for_good() -> None:
-    audit = Audit()
-    first, second, _ = audit.swarm.peers
-    posted = audit.swarm.segment(first)
-    cid = str(audit.store.add(posted.files.results + bytes(FILE_BYTES)))
-    audit.post(Posted(msgspec.structs.replace(posted.document, results=(cid,)), posted.files))
-    audit.upload(audit.swarm.segment(second))
-    audit.post(audit.swarm.segment(second))
-    audit.store.add(posted.files.contributions)
-    assert await audit.fetch() == 0
-    assert await audit.counts() == {"unavailable": 8, "verified": 16}
-    assert Cid.parse(cid) not in audit.store.pinned
-
-
-async def test_a_contribution_that_is_not_the_recorded_one_is_asked_for_once() -> None:
-    audit = Audit()
-    liar = audit.swarm.peers[0]
-    for peer in audit.swarm.peers:
-        posted = audit.swarm.segment(peer)
-        audit.upload(posted)
-        if peer == liar:
-            cid = str(audit.store.add(bytes(len(posted.files.contributions))))
-            posted = Posted(msgspec.structs.replace(posted.document, contributions=(cid,)), posted.files)
-        audit.post(posted)
-    assert await audit.fetch() == 8
-    assert await audit.counts() == {"verified": 16, "withheld": 8}
-    asked = len(audit.store.asked)
-    assert await audit.fetch() == 8
-    assert len(audit.store.asked) == asked
-
-
-async def test_only_drawn_contributions_are_fetched_and_the_others_may_be_deleted(
-    monkeypatch: pytest.MonkeyPatch,
+async def test_a_shared_file_is_fetched_once_and_an_oversized_one_is_refused(
+    store: Store, downloads: Downloads
 ) -> None:
-    monkeypatch.setattr("hydra_node.training.journal.journal.FILE_BYTES", 1)
-    audit, files = Audit(rate=0.1), {}
-    for peer, entries in audit.swarm.entries.items():
-        files |= {(entry.step, peer): audit.store.add(bytes(entry.contribution)) for entry in entries}
-        results = tuple(str(audit.store.add(bytes(entry.result))) for entry in entries)
-        sent, posted = tuple(str(files[step, peer]) for step in range(8)), audit.swarm.segment(peer)
-        audit.post(Posted(msgspec.structs.replace(posted.document, results=results, contributions=sent), posted.files))
-    assert await audit.fetch() == 0
-    undrawn = set((await audit.evidence.judge()).undrawn)
-    unfetched = {key for key, cid in files.items() if cid not in audit.store.asked}
-    assert 12 <= len(unfetched) <= 21
-    assert undrawn <= unfetched and 2 * len(undrawn) >= len(unfetched), "the rest could be drawn after a rollback"
+    cid, large = store.add(bytes(8)), store.add(bytes(12))
+    for peer in ("ann", "ben", "ben"):
+        files = [File(peer, 0, str(cid), 8), File(peer, 0, str(large), 8), File(peer, 0, "no CID", 8)]
+        assert await downloads.fetch(files) == files[:1]
+    assert store.asked == [cid, large, large] and store.pinned == {cid}
 
 
-async def test_a_trickling_trainer_delays_only_its_own_pay(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_local_error_is_raised_instead_of_counting_as_missing(store: Any, downloads: Downloads) -> None:
+    files, store.pinned = [File("ann", 0, str(store.add(b"data")), 8)], None
+    with pytest.raises(AttributeError):
+        await downloads.fetch(files)
+    store.pinned = set()
+    assert await downloads.fetch(files) == files
+
+
+async def test_a_trickling_trainer_delays_only_itself(
+    store: Store, downloads: Downloads, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("hydra_validator.audit.downloads.STALL_SECONDS", 0)
-    audit = Audit()
-    for peer in audit.swarm.peers:
-        audit.upload(posted := audit.swarm.segment(peer))
-        audit.post(posted)
-    audit.store.trickled.add(cid_of(posted.files.contributions))
-    async with audit.evidence.downloads:
-        assert await audit.fetch() == 8
-        found = await audit.evidence.judge()
-    assert {who for _, who in found.held} == found.awaited == {peer} and not found.offences
+    files = [File(peer, 0, str(store.add(peer.encode())), 100) for peer in ("eve", "ann")]
+    store.trickled.add(cid_of(b"eve"))
+    assert await downloads.fetch(files) == files[1:]
 
 
-async def test_a_hidden_document_blocks_a_repost_from_getting_new_draws() -> None:
-    audit = Audit()
-    eve = audit.swarm.peers[0]
-    audit.post(audit.swarm.segment(eve, 0, 3))
-    audit.store.content.clear()
-    audit.upload(audit.swarm.segment(eve))
-    audit.post(audit.swarm.segment(eve))
-    while await audit.fetch() > 1:
-        pass  # the vectors of a trainer that failed to deliver arrive in the background
-    held = (await audit.evidence.judge()).held
-    assert {held[step, eve][0] for step in range(8)} == {"missing"}
+async def test_trickling_many_files_exhausts_a_time_budget(
+    store: Store, downloads: Downloads, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = itertools.count(step=10)  # each file arrives within its own deadline
+    monkeypatch.setattr("hydra_validator.audit.downloads.time", SimpleNamespace(monotonic=lambda: next(clock)))
+    files = [File("eve", n, str(store.add(b"%d" % n)), 100) for n in range(30)]
+    assert 2 < len(await downloads.fetch(files)) < 15
+    assert await downloads.fetch([files[0]._replace(peer="honest")])
+    await downloads.forget(lambda _: True)
 
 
-async def test_nobody_posts_in_the_name_of_another() -> None:
-    audit = Audit()
-    posted = audit.swarm.segment(audit.swarm.peers[0])
-    audit.upload(posted)
-    audit.post(posted, wallet=wallet_of(audit.swarm.peers[1]))
-    assert await audit.fetch() == 0
-    assert [kind for kind, _ in audit.told] == ["segment_refused"]
-    assert (await audit.evidence.judge()).replay.steps == 0
+def test_every_report_fits_and_malformed_ones_are_ignored() -> None:
+    bits = random.Random(0).sample(range(REPORT_BITS), REPORT_BITS // 2)
+    assert 0 < len(encode_report([])) < len(encode_report(bits)) <= MAX_REPORT_BYTES
+    assert [decode_report(encode_report(each)) for each in ([], [0, 9])] == [0, 513]
+    assert {decode_report(each) for each in (b"", b"junk", zlib.compress(bytes(10**6)))} == {None}
 
 
-@pytest.mark.parametrize("misled", [False, True])
-async def test_a_trainer_that_was_given_a_false_state_is_not_slashed_and_gains_nothing(misled: bool) -> None:
-    victim = str(identities(3)[1].peer_id)
-    audit = Audit(spoil=lambda step, peer, vector: -vector if (step, peer) == (5, victim) else vector)
-    entries = audit.swarm.entries[victim]
-    if misled:
-        entries[5] = msgspec.structs.replace(entries[5], pre_digest=bytes(32))
-    for peer in audit.swarm.peers:
-        audit.upload(posted := audit.swarm.segment(peer))
-        audit.post(posted)
-    await audit.fetch()
-    found = await audit.evidence.judge()
-    assert set(found.offences) == (set() if misled else {victim})
-    assert found.held == {(step, victim): ("diverged", 4) for step in range(8) if misled}
-    assert not found.awaited
+def test_report_bits_do_not_depend_on_which_documents_a_voter_has() -> None:
+    swarm = trained()
+    audits = Audits.of(swarm).post_all(swarm)
+    audits.audit()
+    everything = audits.asked
+    audits.hidden.add(audits.facts.posts[0].cid)
+    audits.audit()
+    assert audits.asked.items() < everything.items() and len(set(everything.values())) == len(everything) == 9
+
+
+def test_spam_by_sybils_and_members_displaces_no_honest_post(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hydra_validator.audit.evidence.REPORT_BITS", 100)
+    swarm = trained()
+    audits = Audits.of(swarm).post_all(swarm, but=EVE)
+    posts = audits.facts.posts
+    spam = [replace(posts[0], peer=p, index=n, cid="dead") for p in (*map(str, range(50)), EVE) for n in range(50)]
+    audits.update(posts=(*spam, *posts))
+    assert audits.settle().total == 64 * RATE and max(audits.asked.values()) < 100
+
+
+def test_documents_beyond_the_budget_wait_for_the_next_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hydra_validator.audit.evidence.DOCUMENT_BUDGET", 100)
+    swarm = trained()
+    audits = Audits.of(swarm).post_all(swarm, 0, 3).post_all(swarm, 4)
+    assert [audits.settle().total for _ in range(2)] == [48 * RATE, 96 * RATE]
+
+
+def test_only_drawn_contributions_are_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hydra_node.training.journal.journal.FILE_BYTES", 1)
+    swarm = trained()
+    audits = Audits.of(swarm, audit_rate=0.1).post_all(swarm)
+    audits.audit()
+    assert 12 <= len(set(audits.files) - {file.cid for file in audits.asked}) <= 21
+
+
+def test_missing_results_stop_the_replay_until_they_arrive() -> None:
+    swarm = trained()
+    audits = Audits.of(swarm)
+    audits.post(swarm.segment(ANN), hide="results")
+    assert audits.settle().total == audits.document.steps == 0
+    audits.hidden.clear()
+    assert audits.settle().total == 32 * RATE
+
+
+def test_a_file_with_other_vectors_counts_as_missing() -> None:
+    swarm = trained()
+    audits = Audits.of(swarm).post_all(swarm, but=EVE)
+    audits.post(Posted(swarm.segment(EVE).document, swarm.segment(ANN).files))
+    assert not audits.settle().penalties and audits[EVE].unpaid == {"missing": 32}
+
+
+def test_a_hidden_document_blocks_a_repost_from_getting_new_draws() -> None:
+    swarm = trained()
+    audits = Audits.of(swarm)
+    audits.post(swarm.segment(EVE, 0, 3), hide="document")
+    audits.post_all(swarm).settle()
+    assert audits[EVE].unpaid == {"missing": 32}
+
+
+def test_nobody_posts_in_the_name_of_another() -> None:
+    swarm = trained()
+    audits = Audits.of(swarm)
+    audits.post(swarm.segment(ANN), author=EVE)
+    assert audits.audit().found.steps == 0
 
 
 @pytest.mark.parametrize(
@@ -298,57 +189,18 @@ async def test_a_trainer_that_was_given_a_false_state_is_not_slashed_and_gains_n
 async def test_a_contribution_sent_just_before_a_kill_is_claimed_and_always_audited(
     tmp_path: Path, journaled: tuple[int, ...], forged: bool
 ) -> None:
-    killed, backend = str(identities(3)[1].peer_id), FakeBackend()
-    audit = Audit(0.01, spoil=lambda step, peer, vector: -vector if forged and (step, peer) == (3, killed) else vector)
-    entries = audit.swarm.entries[killed]
+    swarm = trained(spoil=lambda step, peer, vector: -vector if forged and (step, peer) == (3, BEN) else vector)
+    audits, entries, backend = Audits.of(swarm, audit_rate=0.01), swarm.entries[BEN], FakeBackend()
+    audits.post_all(swarm, but=BEN).settle()
     with Journal(tmp_path / "journal") as journal:
         for step in journaled:
             journal.append(entries[step])
         for vector in (entries[0].contribution, entries[3].contribution, b""):  # only one is in the record
             journal.unconfirmed.save(3, entries[3].pre_digest, vector)
-    with Journal(tmp_path / "journal") as journal:
-        await SegmentPoster(backend, backend, journal, JournalInfo(7, killed, 8, 4), lambda *_: None).finish("")
-        assert not journal.unconfirmed.up_to(8)
-    for peer in sorted(set(audit.swarm.peers) - {killed}):
-        audit.upload(posted := audit.swarm.segment(peer))
-        audit.post(posted)
-    for data in backend.stored.values():
-        audit.store.add(data)
+        await SegmentPoster(backend, backend, journal, JournalInfo(7, BEN, 8, 4), lambda *_: None).finish("")
+    audits.files |= backend.stored
     for _, _, digest, cid in backend.posts:
-        audit.post(Posted(read_segment(backend.stored[cid], digest), posted.files))
-    assert await audit.fetch() == 0
-    found = await audit.evidence.judge()
-    assert found.replay.judgements[3, killed].verdict == ("contradicted" if forged else "verified")
-    assert found.held[3, killed][0] == "pending"
-
-
-@pytest.mark.parametrize("hidden", [False, True], ids=["served", "revealed newest first"])
-async def test_junk_posts_are_stored_only_up_to_a_budget(monkeypatch: pytest.MonkeyPatch, hidden: bool) -> None:
-    monkeypatch.setattr("hydra_validator.audit.evidence._VIEWS_BYTES", 100)
-    audit = Audit()
-    eve, honest, _ = audit.swarm.peers
-    junk = audit.swarm.posted(eve, [], 0, 0)
-    for number in range(30):
-        audit.post(Posted(msgspec.structs.replace(junk.document, checkpoint=f"{number:50000}"), junk.files))
-    content = dict(audit.store.content)
-    if hidden:
-        audit.store.content.clear()
-    for step in range(8):  # far more than the initial budget
-        audit.upload(posted := audit.swarm.segment(honest, step, step))
-        audit.post(posted)
-    async with audit.evidence.downloads:
-        for data in reversed(content.values()):
-            audit.store.add(data)
-            await audit.fetch()
-    assert len(audit.store.pinned & content.keys()) <= 3
-    assert (await audit.counts())["verified"] == 8
-
-
-async def test_trickling_many_files_exhausts_a_time_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    audit, clock = Audit(), itertools.count(step=10)  # each file arrives within its own deadline
-    monkeypatch.setattr("hydra_validator.audit.downloads.time", SimpleNamespace(monotonic=lambda: next(clock)))
-    files = [File("eve", str(audit.store.add(b"%d" % n)), 100, vectors=False) for n in range(30)]
-    async with audit.evidence.downloads as downloads:
-        waited = [await downloads.fetch(file) for file in files]
-        assert 2 < waited.count(True) < 15
-        assert await downloads.fetch(files[0]._replace(trainer="honest"))
+        document = read_segment(backend.stored[cid], digest)
+        audits.post(Posted(document, files_of(entries[each.step] for each in document.entries if each.sent)))
+    assert bool(audits.settle().penalties) == forged
+    assert audits[BEN].samples_paid == (0 if forged else 4 + 4 * len(journaled))

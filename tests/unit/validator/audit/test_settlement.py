@@ -1,220 +1,147 @@
-"""Rounds, who audits them, and what they pay: the same for every honest auditor, to the wei."""
+"""Results over several rounds: late evidence, retention, deadlines and rollbacks."""
 
-from __future__ import annotations
+from dataclasses import replace
 
-import itertools
-from typing import Any
-
-import msgspec
+import numpy as np
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from hydra_node.chain.events.logs import Event
-from hydra_node.chain.rewards.tree import RewardTree
-from hydra_node.settlements import SettlementDocument
-from hydra_node.storage.ipld import dag
-from hydra_validator.audit.settlement import Settlement, Terms, Work, settle
-from hydra_validator.audit.windows import (
-    Overturned,
-    Window,
-    active_validators,
-    contradicted,
-    due,
-    funded,
-    overturned,
-    windows,
-)
-
-ANN, BEN, EVE, VAL = ("0x" + letter * 40 for letter in "abef")
-TERMS = Terms(chain_id=1337, job_id=7, rate_per_sample=10, audit_fee=500)
+from hydra_node.collective.protocol.ruling import Ruling
+from hydra_node.training.engine.state import TrainState
+from tests.support.validator.audit_rounds import DAY, JOB, RATE, STAKE, Audits
+from tests.support.validator.training_round import Swarm, identities, spec, wallet_of
+from tests.unit.validator.audit.test_replay import ANN, BEN, DATA, EVE, scaled, settled, trained
 
 
-def event(name: str, time: int, contract: str = "TrainingRegistry", **args: Any) -> Event:
-    return Event(contract, name, args, time, time.to_bytes(32, "big"), b"", 0, 0, time)
+@pytest.mark.parametrize("hide", ["document", "contributions"])
+@pytest.mark.parametrize("ending", ["returns", "cheated", "stays away"])
+def test_a_trainer_that_goes_offline_after_posting_is_judged_when_it_returns(hide: str, ending: str) -> None:
+    swarm = trained(spoil=scaled(-1 if ending == "cheated" else 1))
+    audits = Audits.of(swarm, audit_rate=0.2).post_all(swarm, but=EVE)
+    audits.post(swarm.segment(EVE), hide=hide)
+    assert not audits.settle().last and (audits.pay(ANN), audits[EVE].unpaid) == (32 * RATE, {"missing": 32})
+    audits.update(time=audits.facts.time + DAY - 2)
+    assert not audits.audit().changes_anything, "no empty rounds, and a full day of notice"
+    audits.restart()
+    if ending != "stays away":
+        audits.hidden.clear()
+    assert audits.settle(5).last
+    assert audits.pay(EVE) == (32 * RATE if ending == "returns" else 0)
+    assert audits.facts.banned == ({EVE} if ending == "cheated" else set())
 
 
-def post(time: int, who: str = ANN) -> Event:
-    return event("RecordPosted", time, trainer=who)
+def test_retained_evidence_does_not_grow_with_an_absent_trainer_and_open_pay_periods() -> None:
+    swarm = trained(4, 64)
+    audits, sizes = Audits.of(swarm, audit_rate=0.01), []
+    swarm.change_view((EVE,))
+    swarm.train(60)
+    for first in range(0, 60, 4):
+        assert audits.post_all(swarm, first, first + 3, but=EVE).settle(DAY).total == 0
+        sizes.append(sum(map(len, audits.files.values())))
+    assert max(sizes) < sizes[1] + audits.width and not audits.document.ejected
+    audits.restart()
+    audits.post(swarm.segment(EVE, 0, 3))
+    assert audits.post_all(swarm, 60, but=EVE).settle().total == 64 * 12 * RATE
 
 
-def work(who: str, samples: dict[int, int], cheat: bool = False) -> Work:
-    return Work(who, f"peer of {who}", samples, {}, "lied" if cheat else "")
+def test_a_trainer_that_keeps_working_without_evidence_is_ejected_unslashed() -> None:
+    swarm = trained(of=12)
+    audits = Audits.of(swarm)
+    for first in (0, 4):
+        assert not audits.document.ejected
+        assert not audits.post_all(swarm, first, first + 3, but=EVE).settle(2 * DAY).penalties
+    assert audits.document.ejected == (wallet_of(EVE),)
 
 
-def settled(entries: list[Work], **changes: Any) -> Settlement:
-    fields: dict[str, Any] = {
-        "previous": {}, "cap": 10**9, "banned": [], "last": False, "covered": 4,
-    }  # fmt: skip
-    auditors = changes.pop("auditors", [[VAL]])
-    return settle(TERMS, changes.pop("round_number", 0), entries, auditors, **{**fields, **changes})
+def test_a_cheater_keeps_settled_pay_and_is_named_until_it_is_slashed() -> None:
+    swarm = trained(of=12, spoil=scaled(-1, 6))
+    audits = Audits.of(swarm)
+    audits.post_all(swarm, 0, 3).settle()
+    assert audits.post_all(swarm, 4, 7).settle(slash=False).penalties == [int(wallet_of(EVE), 16)]
+    assert audits.audit().changes_anything and audits.settle().penalties
+    assert not audits.audit().changes_anything and audits.pay(EVE) == 16 * RATE
 
 
-def amounts(outcome: Settlement) -> dict[str, int]:
-    return {reward.account: reward.cumulative for reward in outcome.tree.rewards}
+def test_a_job_stays_open_until_all_penalties_fit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hydra_validator.audit.settlement.MAX_PENALTIES", 2)
+    audits = settled(trained(spoil=lambda _step, _peer, vector: -vector))
+    assert len(audits.facts.banned) == 2 and audits.settle().last and len(audits.facts.banned) == 3
 
 
-def test_posts_are_cut_into_rounds_by_chain_time() -> None:
-    found = windows([post(10), post(12), post(16), post(17), post(30)], post_seconds=6)
-    assert [[p.timestamp for p in w.posts] for w in found] == [[10, 12, 16], [17], [30]]
-    assert [w.cutoff for w in found] == [16, 23, 36]
-    assert [w.number for w in found] == [0, 1, 2]
-    assert windows([], 6) == []
+def test_rewards_never_exceed_the_escrow() -> None:
+    swarm = trained()
+    audits = Audits.of(swarm).post_all(swarm)
+    audits.update(job=replace(JOB, reward=JOB.validator_fee + 100))
+    assert audits.settle().total == 99
 
 
-@given(st.lists(st.integers(0, 200), max_size=40), st.integers(0, 30))
-def test_every_post_counts_in_exactly_one_round(times: list[int], seconds: int) -> None:
-    posts = [post(time) for time in sorted(times)]
-    found = windows(posts, seconds)
-    assert [p for w in found for p in w.posts] == posts
-    for earlier, later in itertools.pairwise(found):
-        assert later.posts[0].timestamp > earlier.cutoff
-        assert all(p.timestamp <= earlier.cutoff for p in earlier.posts)
+def test_a_canceled_job_closes_once_its_trainers_have_left() -> None:
+    audits = settled(trained(4), audit_rate=0.01)
+    audits.update(job=replace(JOB, cancelled_at=5))
+    assert not audits.audit().changes_anything
+    audits.update(left=audits.facts.view)
+    result = audits.settle()
+    assert (result.last, result.total) == (True, 4 * 12 * RATE) and audits.document.model
 
 
-def test_a_round_is_due_after_its_cutoff_and_a_closing_round_follows_the_newest() -> None:
-    found = windows([post(10), post(30)], post_seconds=6)
-    assert due(found, 0, 16) == due(found, 1, 36) == due([], 0, 5) == []
-    assert due(found, 0, 17) == found[:1]
-    assert due(found, 2, 37) == [*found, Window(2, 36, ())]
+def test_a_lone_trainer_with_a_false_state_is_slashed_and_earns_nothing() -> None:
+    swarm = Swarm(spec(audit_rate=0.02), DATA, identities(1), lambda _step, _peer, vector: 0 * vector)
+    swarm.state.parameters += np.float32(1)
+    swarm.train(8)
+    audits = Audits.of(swarm).post_all(swarm)
+    result = audits.settle()
+    assert (result.total, result.rollback, result.last, audits.facts.banned) == (0, True, False, {ANN})
 
 
-def test_auditors_are_those_with_active_stake_at_the_cutoff() -> None:
-    def stakes(name: str, time: int, who: str, amount: int, role: int = 0) -> Event:
-        return event(name, time, "StakeManager", role=role, operator=who, amount=amount)
-
-    history = [
-        stakes("Staked", 1, ANN, 10),
-        stakes("Staked", 1, BEN, 10),
-        stakes("Staked", 1, EVE, 10, role=1),
-        stakes("WithdrawRequested", 5, ANN, 4),
-        stakes("Slashed", 6, ANN, 8),
-        stakes("Slashed", 7, BEN, 3),
-        stakes("Staked", 9, VAL, 10),
-    ]
-    assert active_validators(history, 5) == [ANN, BEN]
-    assert active_validators(history, 6) == [BEN]
-    assert active_validators(history, 9) == [BEN, VAL]
-
-
-def test_a_job_gives_out_what_it_holds() -> None:
-    history = [
-        event("JobOpened", 1, "JobEscrow", jobId=7, amount=100),
-        event("JobOpened", 1, "JobEscrow", jobId=8, amount=1000),
-        event("ToppedUp", 3, "JobEscrow", jobId=7, amount=50),
-        event("Refunded", 9, "JobEscrow", jobId=7, amount=20),
-    ]
-    assert [funded(history, 7, time) for time in (1, 3, 9)] == [100, 150, 130]
+@pytest.mark.parametrize(("voided", "compensation"), [(3, 3 * 8 * RATE), (8, STAKE // 2)])
+def test_a_founder_pays_for_its_false_state_and_training_resumes(voided: int, compensation: int) -> None:
+    swarm = trained(4, 12)
+    swarm.take_over(swarm.identities[2])
+    swarm.state.parameters += np.float32(0.1)
+    swarm.change_view(())
+    swarm.train(voided)
+    audits = Audits.of(swarm).post_all(swarm, 0, 5)
+    audits.update(ruling=replace(audits.facts.ruling, founders=(EVE,)))
+    assert audits.settle().rollback and (audits.document.steps, audits.facts.banned) == (4, {EVE})
+    audits.post_all(swarm, 6, but=EVE)  # the followers kept working until the rollback was final
+    state = TrainState.from_bytes(swarm.job, audits.files[audits.document.checkpoint])
+    resumed = Swarm(swarm.job, DATA, identities(2), swarm=audits.facts.swarm, start=state)
+    resumed.train(8)
+    audits.update(ruling=Ruling(anchor=frozenset(resumed.peers)))
+    result = audits.post_all(resumed, 4).settle()
+    assert result.last and result.compensation == compensation and audits.pay(EVE) == 0
+    assert audits.pay(ANN) == audits.pay(BEN) == (16 + 48) * RATE + compensation // 2
 
 
-def test_trainers_earn_by_the_sample_and_auditors_by_the_round() -> None:
-    outcome = settled([work(ANN, {0: 5, 1: 7}), work(BEN, {})], auditors=[[VAL], [VAL, ANN]], round_number=1)
-    assert amounts(outcome) == {ANN: 120 + 500, VAL: 1000}
-    assert outcome.cheats == () and outcome.tree.total == 1620
+def test_a_founder_that_may_have_received_the_false_state_is_ejected_unslashed() -> None:
+    swarm = trained(2)
+    swarm.change_view((EVE,))
+    swarm.train(2)
+    swarm.change_view(())
+    swarm.take_over(swarm.identities[2])
+    swarm.state.parameters += np.float32(0.1)
+    swarm.train(2)
+    audits = Audits.of(swarm).post_all(swarm)
+    audits.update(ruling=replace(audits.facts.ruling, founders=(EVE,)))
+    assert audits.settle().rollback and not audits.facts.banned
+    assert (audits.document.ejected, audits.pay(EVE)) == ((wallet_of(EVE),), 8 * RATE)
 
 
-def test_a_cheat_keeps_what_was_settled_and_earns_nothing_more() -> None:
-    entries = [work(EVE, {0: 5, 1: 7, 2: 9}, cheat=True), work(ANN, {0: 1})]
-    outcome = settled(entries, previous={EVE: 50})
-    assert amounts(outcome) == {EVE: 50, ANN: 10, VAL: 500}
-    assert outcome.cheats == (EVE,)
-    banned = settled(entries, previous={EVE: 50}, banned=[EVE.upper().replace("0X", "0x")])
-    assert amounts(banned)[EVE] == 50 and banned.cheats == ()
+def test_a_takeover_cannot_void_verified_steps() -> None:
+    audits, swarm = settled(trained(4)), trained(2)
+    swarm.take_over(swarm.identities[2])
+    swarm.train(6)
+    audits.post(swarm.segment(EVE, 2))
+    assert not audits.audit().found.rollback, "the chain knows no such takeover"
+    audits.update(ruling=replace(audits.facts.ruling, founders=(EVE,)))
+    result = audits.settle()
+    assert (result.rollback, result.total, result.penalties, audits.document.steps) == (True, 48 * RATE, [], 4)
 
 
-def test_the_last_round_pays_open_periods_and_forfeits_missing_evidence_without_a_ban() -> None:
-    entries = [Work(EVE, "peer of eve", {0: 5}, {}, pending={2: 1}, unpaid={"missing": 7})]
-    assert amounts(settled(entries))[EVE] == 50
-    outcome = settled(entries, previous={EVE: 50}, last=True)
-    assert amounts(outcome)[EVE] == 60 and outcome.cheats == ()
-    text = msgspec.convert(outcome.document, SettlementDocument).statement(EVE).explain(last=True)
-    assert "6 of 13 samples paid; 7 forfeited: validators could not fetch" in text
-
-
-def test_fees_never_use_the_pay_for_later_work() -> None:
-    terms, paid = Terms(1337, 7, rate_per_sample=10, audit_fee=500, reserved=1000), dict[str, int]()
-    for number in range(1, 11):
-        done = [work(ANN, dict.fromkeys(range(number), 10))]
-        paid = amounts(
-            settle(terms, number, done, [[VAL]] * number, previous=paid, cap=1700, banned=[], last=False, covered=1)
-        )
-    assert paid == {ANN: 1000, VAL: 700}
-
-
-def test_who_attested_something_else_than_was_settled_is_known() -> None:
-    def attested(time: int, who: str, outcome: bytes, number: int = 0) -> Event:
-        return event("Attested", time, jobId=7, round=number, validator=who, outcome=outcome)
-
-    history = [attested(1, EVE, b"x"), attested(2, ANN, b"x"), attested(3, VAL, b"y"), attested(4, ANN, b"y")]
-    assert contradicted(history, 7, 0) == set(), "evidence may have reached it later"
-    history.append(event("TrainerBanned", 4, jobId=7, trainer=BEN))
-    assert contradicted(history, 7, 0) == {EVE}, "a later attestation replaces an earlier one"
-    again = [*history, event("RoundReopened", 5, jobId=7, round=0, wrong=True), attested(6, EVE, b"x")]
-    assert contradicted(again, 7, 0) == set()
-    assert contradicted(history, 7, 1) == contradicted(history, 8, 0) == set()
-
-
-def test_who_settled_what_a_jury_found_wrong_is_known_and_whom_that_had_banned() -> None:
-    def attested(time: int, who: str, outcome: bytes) -> Event:
-        return event("Attested", time, jobId=7, round=0, validator=who, outcome=outcome)
-
-    ban = event("TrainerBanned", 4, jobId=7, trainer=ANN, slashed=1)
-    false = [
-        attested(1, BEN, b"x"),
-        attested(2, EVE, b"y"),
-        attested(3, VAL, b"y"),
-        event("RoundSettled", 3, jobId=7),
-        ban,
-    ]
-    undecided = [*false, event("RoundReopened", 5, jobId=7, round=0, wrong=False)]
-    wrong = [*false, event("RoundReopened", 5, jobId=7, round=0, wrong=True)]
-    assert (
-        overturned(false, 7) == overturned(undecided, 7) == overturned(wrong, 8) == Overturned(frozenset(), frozenset())
-    )
-    later = [attested(6, BEN, b"z"), event("RoundSettled", 6, jobId=7), event("TrainerBanned", 6, jobId=7, trainer=BEN)]
-    assert overturned([*wrong, *later], 7) == Overturned(frozenset({EVE, VAL}), frozenset({ANN}))
-
-
-def test_an_auditor_who_cheated_as_a_trainer_earns_no_fees() -> None:
-    outcome = settled([work(EVE, {0: 5}, cheat=True)], auditors=[[EVE, VAL]] * 3, previous={EVE: 7, VAL: 500})
-    assert amounts(outcome) == {EVE: 7, VAL: 1500}
-
-
-def test_what_does_not_reach_is_cut_in_proportion() -> None:
-    outcome = settled([work(ANN, {0: 30}), work(BEN, {0: 10})], auditors=[[]], cap=200, previous={ANN: 100})
-    assert amounts(outcome) == {ANN: 100 + 66, BEN: 33}
-    assert outcome.tree.total <= 200
-
-
-work_done = st.dictionaries(st.integers(0, 20), st.integers(1, 100), max_size=8)
-
-
-@given(
-    st.dictionaries(st.sampled_from([ANN, BEN, EVE]), st.tuples(work_done, st.booleans())),
-    st.dictionaries(st.sampled_from([ANN, BEN, EVE, VAL]), st.integers(1, 3000)),
-    st.integers(0, 20_000),
-)
-def test_nobody_falls_and_the_cap_holds(
-    entries: dict[str, tuple[dict[int, int], bool]], previous: dict[str, int], cap: int
-) -> None:
-    outcome = settled([work(who, c, cheat) for who, (c, cheat) in entries.items()], previous=previous, cap=cap)
-    now = amounts(outcome)
-    assert all(now[who] >= amount for who, amount in previous.items())
-    assert outcome.tree.total <= max(cap, sum(previous.values()))
-    assert all(now.get(who, 0) == previous.get(who, 0) for who, (_, cheat) in entries.items() if cheat)
-
-
-def test_the_order_of_trainers_does_not_matter_and_the_document_proves_the_root() -> None:
-    entries = [work(ANN, {0: 5}), work(BEN, {1: 7}), work(EVE, {2: 1}, cheat=True)]
-    first, second = settled(entries), settled(entries[::-1])
-    assert first.tree.root == second.tree.root
-    document = dag.decode(dag.encode(first.document))
-    assert document == dag.decode(dag.encode(second.document))
-    tree = RewardTree.from_document(7, document, first.tree.root)
-    assert tree.total == first.tree.total
-
-
-@pytest.mark.parametrize("count", [40])
-def test_more_cheats_than_one_attestation_may_name_wait(count: int) -> None:
-    crowd = [work(f"0x{i:040x}", {0: 1}, cheat=True) for i in range(1, count + 1)]
-    assert len(settled(crowd).cheats) == 32
+def test_an_idle_view_is_rolled_back_only_if_others_are_waiting() -> None:
+    audits = Audits.of(trained(0))
+    audits.update(time=11 * DAY)
+    assert not audits.audit().changes_anything
+    audits.update(view=frozenset([EVE]), time=9 * DAY)
+    assert not audits.audit().changes_anything
+    assert audits.settle(2 * DAY).rollback and audits.document.ejected == (wallet_of(EVE),)
+    assert not audits.facts.banned and not audits.audit().changes_anything
