@@ -25,7 +25,14 @@ from hydra_node.logs import bind_context
 from hydra_node.storage.errors import StorageError
 from hydra_node.trainer.availability import Availability
 from hydra_node.trainer.monitor import JobMonitor
-from hydra_node.trainer.posting import JournalInfo, PostRefusedError, Reporter, SegmentPoster, discard_evidence
+from hydra_node.trainer.posting import (
+    JournalInfo,
+    PostRefusedError,
+    Reporter,
+    SegmentPoster,
+    discard_evidence,
+    discard_settled,
+)
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
 from hydra_node.training.config.spec import describe_model, parameter_count
@@ -375,7 +382,7 @@ class Trainer:
         if me in document.ejected and me not in monitor.ejected:
             self._report("ejected", f"job {job_id} gives this trainer no more work; no stake is lost", {"job": job_id})
         monitor.ejected = document.ejected
-        await asyncio.to_thread(discard_evidence, self._host.store, job_id, document.statement(me).undrawn)
+        await asyncio.to_thread(discard_settled, self._host, self._client, job_id, document)
         await asyncio.to_thread(self._claim, document.tree(settled))
 
     def _claim(self, tree: RewardTree) -> None:

@@ -78,7 +78,7 @@ class Account(Struct):
     Attributes:
         posts: How many of its posts have been processed.
         period: Number of its current pay period.
-        periods: Its unpaid periods, by number.
+        periods: Its unpaid periods, by decimal number.
         paid: Paid samples.
         lost: Forfeited samples, by a key of `settlements.REASONS`.
         claimed: The step after the latest one that it claimed.
@@ -89,7 +89,7 @@ class Account(Struct):
 
     posts: int = 0
     period: int = 0
-    periods: dict[int, Period] = {}
+    periods: dict[str, Period] = {}
     paid: int = 0
     lost: dict[str, int] = {}
     verdicts: dict[str, int] = {}

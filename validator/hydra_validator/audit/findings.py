@@ -190,7 +190,7 @@ class Findings:
             elif source and made.ranges.get(peer):
                 # The swarm may have voided the rest of the post after seeing the seed, so all that remains is audited.
                 shortened = True
-        period = account.periods.setdefault(account.period, Period())
+        period = account.periods.setdefault(str(account.period), Period())
         samples = {step.record.step: step.samples(peer) for step, *_ in claims}
         picked = draw_post(seed, peer, period.claimed, samples, rate)
         period.claimed += sum(samples.values())
@@ -233,7 +233,7 @@ class Findings:
         if verdict == "contradicted":
             self._convict(peer, f"sent a false gradient in step {step.record.step}")
         if verdict in {"verified", "undrawn", "inconclusive", "diverged"}:
-            period = account.periods.setdefault(step.claims[peer].period, Period())
+            period = account.periods.setdefault(str(step.claims[peer].period), Period())
             period.accepted += samples
             # Anyone can claim to have had another state, so that must cost as much as withholding.
             period.diverged |= verdict == "diverged"

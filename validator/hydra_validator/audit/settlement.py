@@ -177,8 +177,8 @@ class Settlement:
         before, blocked = account.paid, self._blocked(peer, account)
         finished = self.last or peer in self._facts.left or self.found.steps == self.found.spec.steps
         closed = account.period + (finished and peer not in self.found.behind)
-        for number in [number for number in account.periods if number < closed and number not in blocked]:
-            period = account.periods.pop(number)
+        for number in [number for number in map(int, account.periods) if number < closed and number not in blocked]:
+            period = account.periods.pop(str(number))
             if period.diverged or account.offence:
                 count(account.lost, "diverged", period.accepted)
             else:
@@ -189,7 +189,7 @@ class Settlement:
         unpaid, blocked = Counter(account.lost), self._blocked(peer, account)
         hidden = any(post.peer == peer for post in self.found.evidence.unread)
         for number, period in account.periods.items():
-            unpaid["missing" if number in blocked else "pending"] += period.accepted
+            unpaid["missing" if int(number) in blocked else "pending"] += period.accepted
         for step in self._carry.open:
             if peer in step.owed:
                 unpaid["missing" if peer in step.claims or hidden else "unposted"] += step.samples(peer)
