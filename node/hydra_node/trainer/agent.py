@@ -405,7 +405,9 @@ class Trainer:
         return document
 
     async def _await_end(self, job_id: int) -> None:
-        await retry_rpc(lambda: settlements.wait_until_final(self._client, job_id), self._report)
+        await retry_rpc(
+            lambda: lifecycle.wait_for(self._client, job_id, lambda job: job.ended_at, "its end"), self._report
+        )
 
     async def _conclude(self, job_id: int) -> TrainerResult:
         """Release the stake, report the outcome, claim the reward and free the disk space."""
