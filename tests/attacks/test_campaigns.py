@@ -110,6 +110,7 @@ async def test_dead_cids_and_payloads_for_one_validator(
     for validator in validators:
         reasons = [event["reason"] for event in validator.events("submission_refused")]
         assert sorted(reasons) == ["payload-too-large", *["payload-unavailable"] * 8]
+    dead.history.refresh()
     assert profit(world, "dead") < -8 * TERMS.bond and len(dead.history.find("VoteOpened")) == 1
     outcome(
         "8 dead CIDs ahead of an honest submission",
@@ -136,6 +137,7 @@ async def test_dead_cid_does_not_protect_a_false_result(world: World, outcome: O
         await juror.wait_for("appealed")
         await honest.outcome(submission)
         await claim(world, host, "honest", "dead", "liar")
+    dead.history.refresh()
     assert dead.history.find("RoundSettled", review=Review.FAULTED) and profit(world, "juror") > 0
     outcome(
         "one dead CID in an appealed campaign with a false result",

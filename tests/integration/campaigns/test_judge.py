@@ -93,7 +93,8 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
             (inputs(0, 0), empty, Check.CENSORED, False, OFFER.validator_fee),
             (inputs(0b11, 0b11), empty, Check.WITHHELD, False, OFFER.validator_fee),
         ):
-            assert await judge.check(proposal := Proposal(claimed, result, CHALLENGER), NEVER) is check
+            proposal = Proposal(claimed, result, CHALLENGER)
+            assert await judge.check(proposal, NEVER) is check
             jury = await judge.ballot(honest, proposal)
             document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(jury.result.evidence_cid))
             paid = {leaf.account: int(leaf.cumulative) for leaf in verify(document, jury.result.root, BUDGET).leaves}

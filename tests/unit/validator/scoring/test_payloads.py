@@ -99,7 +99,7 @@ async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, re
     scored = score_campaign(CAMPAIGN.reference, [entry], SCHEMA, seed=1)
     assert (scored.submissions[0].score, scored.submissions[0].fault) == (0, reason)
     about = report.Round(chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
-    assert report.build(about, {1: report.Payload(bytes(32), "cid")}, scored)[1].total == 0
+    assert report.build(about, {1: report.Payload(bytes(32), r"\xff" * 96)}, scored)[1].total == 0
 
 
 @pytest.mark.parametrize(
