@@ -5,7 +5,6 @@ import os
 import tracemalloc
 from collections.abc import Iterable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock
 
@@ -201,7 +200,7 @@ async def test_banned_trainer_raises_post_refused(tmp_path: Path) -> None:
 
 
 async def test_disk_space_is_freed_as_evidence_becomes_unnecessary(tmp_path: Path) -> None:
-    chain: Any = SimpleNamespace(training=SimpleNamespace(post_record=lambda *_, **__: None))
+    chain: Any = FakeBackend()
     async with Host.start(tmp_path / "host") as host:
         with Journal(tmp_path / "journal") as journal:
             for step in range(4):
@@ -233,7 +232,7 @@ async def test_steps_that_are_replaced_during_a_post_are_posted_again(tmp_path: 
 
 
 async def test_a_settlement_from_before_a_rollback_does_not_delete_the_repeated_step(tmp_path: Path) -> None:
-    chain: Any = SimpleNamespace(training=SimpleNamespace(post_record=lambda *_, **__: None))
+    chain: Any = FakeBackend()
     async with Host.start(tmp_path / "host") as host:
         with Journal(tmp_path / "journal") as journal:
             for version in (b"old", b"new"):

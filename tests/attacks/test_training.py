@@ -1,0 +1,68 @@
+"""Attacks on training jobs, against real validators."""
+
+import asyncio
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from tests.support.training import trainers
+from tests.support.validator.audited_job import FEE, RATE, STAKE, audited_job
+from tests.support.validator.validators import World, running_world
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path)
+
+
+async def test_a_false_state_is_slashed_and_an_honest_trainer_resumes(world: World, outcome: Any) -> None:
+    async with audited_job(world, {"val": ()}, "eve", "ann", audit_rate=0.02, min_trainers=1, round_steps=8) as job:
+        swarm = await job.anchor("eve", spoil=lambda _step, _peer, vector: 0 * vector)
+        home = world.folder / "ann"
+        command = [
+            *(sys.executable, "-m", "hydra_node", "stake-and-train", "--json", "--yes", "--stake", f"{STAKE} wei"),
+            *("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")),
+            *("--keystore", str(home / "keystore"), "--wallet", "ann", "--password-file", str(home / "password")),
+            *("--data-dir", str(home / "data"), "--bootstrap", str(job.host.address)),
+        ]
+        ann = await trainers.run(command, home)
+        try:
+            await ann.wait_for(trainers.is_("joined"))
+            swarm.state.parameters += np.float32(1)
+            await asyncio.to_thread(swarm.train, 8)
+            await job.post(swarm)
+            assert (await job.settled(1)).rollback
+            assert await ann.end() == 0
+        finally:
+            await trainers.stop([ann])
+        gain, loss = await job.profit("eve"), 96 * RATE - await job.profit("ann")
+        outcome("a one-member view posts zeros under a false state digest", attacker_gain=gain, honest_loss=loss)
+        assert gain == -STAKE and await job.profit("sponsor") == -96 * RATE - FEE - 2 * 10**18
+
+
+async def test_dead_evidence_and_false_gradients_cost_only_their_authors(world: World, outcome: Any) -> None:
+    validators = {"val": (), "other": (), "mallory": ("--stake", "150 HYDRA", "--adversary", "dead-evidence")}
+    async with audited_job(world, validators, "ann", "eve") as job:
+        swarm = await job.anchor("ann", "eve")
+        ann, eve = swarm.peers
+        swarm.spoil = lambda step, peer, vector: -vector if peer == eve and step >= 2 else vector
+        await asyncio.to_thread(swarm.train, 4)
+        await job.post(swarm)
+        await job.settled(1)
+        swarm.change_view((eve,))
+        await asyncio.to_thread(swarm.train, 4)
+        await job.post(swarm, [ann])
+        unpaid = 72 * RATE - await job.profit("ann")
+        outcome("a trainer sends false gradients", attacker_gain=await job.profit("eve"), honest_loss=unpaid)
+        tickets = await job.event("Accepted", validator=world.client("mallory").address)
+        share = FEE * tickets.args["weight"] // 18
+        fees = await job.profit("val") + await job.profit("other")
+        loss = unpaid + max(0, FEE - share - fees - 10)  # each payment is rounded down
+        gain = await job.profit("mallory") - share
+        outcome("a copied attestation with a dead evidence CID", attacker_gain=gain, honest_loss=loss)
