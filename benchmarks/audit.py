@@ -1,11 +1,8 @@
-"""What an audit costs beside the training that it checks: `python -m benchmarks.audit [--json PATH]`.
+"""The cost of an audit relative to the training that it checks: `python -m benchmarks.audit [--json PATH]`.
 
-A few peers train a job in this process; after each round one auditor fetches from another host what it needs of their
-posts, checks the proofs and judges the round. The figure is the processor time of all this, that of the sending host
-included, over that of the trainers' gradients, on one thread each. Measured are an audit at the default rate, and one
-of nothing, which still checks all signatures, sums up the log and goes through all states. A figure is the mean of a
-job's rounds, since what is drawn differs. Larger images take more computing and hardly more bytes: there, fetching
-weighs less.
+After each round, an auditor fetches the evidence from another host, judges it and stores the result with its checkpoint.
+The figure is the mean CPU time of that, including the sender's, over that of the trainers' gradients. An audit rate of
+0 still checks all signatures and replays all states.
 """
 
 from __future__ import annotations
@@ -16,7 +13,7 @@ import contextlib
 import hashlib
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from statistics import mean
 from typing import Any
@@ -25,16 +22,19 @@ import msgspec
 from sklearn.datasets import load_digits
 
 from benchmarks.support import result
+from hydra_node.chain.bindings import structs
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.enums import Kind, State
 from hydra_node.collective.protocol import certificate, record
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.keys import IdentityKeys
 from hydra_node.collective.protocol.record import Record, StepRecord
+from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.tensor import vectors
 from hydra_node.host import Host
-from hydra_node.jobs import job as jobs
 from hydra_node.p2p.identity import Identity
+from hydra_node.settlements import SettlementDocument
+from hydra_node.storage.ipld import dag
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
@@ -52,8 +52,10 @@ from hydra_node.training.journal.journal import (
 )
 from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.downloads import Downloads
-from hydra_validator.audit.evidence import Evidence
-from hydra_validator.audit.spool import Spool
+from hydra_validator.audit.evidence import File
+from hydra_validator.audit.replay import Auditor
+from hydra_validator.audit.rounds import Facts, Post
+from hydra_validator.audit.settlement import Round
 
 SWARM = b"benchmark"
 PEERS = 4
@@ -74,7 +76,7 @@ class Job:
         self._head = record.digest(first)
         self._views = (JournalView(1, record.encode(first), self._proof(first)),)
 
-    def posts(self, ipfs: IpfsClient) -> list[Event]:
+    def posts(self, ipfs: IpfsClient) -> list[Post]:
         """Train one round, and put what each peer posts of it into the store."""
         first = self._state.step
         steps = [self._step() for _ in range(self.spec.round_steps)]
@@ -89,9 +91,8 @@ class Job:
             contributions = tuple(str(ipfs.add(entry.contribution for entry in file)) for file in files)
             document = SegmentDocument(1, "1", peer, first, last, self._views, bared, results, contributions)
             data = msgspec.msgpack.encode(document, order="deterministic")
-            facts = {"trainer": peer, "firstStep": first, "lastStep": last, "cid": str(ipfs.add(data))}
-            digest = hashlib.sha256(data).digest()
-            posted.append(Event("", "RecordPosted", {**facts, "digest": digest}, 1, digest, digest, 0, 0, 1))
+            index, digest = first // len(steps), hashlib.sha256(data).digest()
+            posted.append(Post(peer, index, range(first, last + 1), digest, str(ipfs.add(data)), first + place, 1))
         return posted
 
     def _step(self) -> list[JournalEntry]:
@@ -131,34 +132,38 @@ class Job:
         return certificate.encode(Certificate(digest, made.height, made.view, 0, votes))
 
 
-def seed_of(post: Event) -> bytes:
-    """Another for each post, as if each were in a block of its own."""
-    return post.block_hash
-
-
 async def measure(spec: TrainingSpec, data: Samples) -> list[float]:
     """For each round, the auditor's processor time over the trainers'."""
-    job, terms = Job(spec, data), TrainingTerms(1, 1, 1, 1, spec.steps, spec.round_steps, 1)
+    job, terms = Job(spec, data), TrainingTerms(1, 1, spec.steps, spec.round_steps, 1, 1)
     ratios: list[float] = []
     async with contextlib.AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         trainers = await stack.enter_async_context(Host.start(folder / "trainers"))
         auditor = await stack.enter_async_context(Host.start(folder / "auditor", bootstrap=[str(trainers.address)]))
-        downloads = await stack.enter_async_context(
-            Downloads(auditor.ipfs, Spool(parameter_count(spec)), "audit", float, lambda *_: None)
-        )
-        evidence = Evidence(
-            jobs.Job(1, load_task(spec), terms, data, data), SWARM, downloads, lambda *_: None, seed=seed_of
-        )
-        posted: list[Event] = []
-        for number in range(spec.steps // spec.round_steps):
-            before, posts = job.seconds, await asyncio.to_thread(job.posts, trainers.ipfs)
-            posted += posts
+        downloads = Downloads(auditor.ipfs, "audit", 4 * parameter_count(spec), 1e6, lambda *_: None)
+        replay, loop = Auditor(load_task(spec), data, downloads), asyncio.get_running_loop()
+        state = structs.Job("", Kind.TRAINING, State.ACTIVE, True, 99, 1, 10**18, 0, 0, 99, 0, 1, 99, 0, 0, 99)
+        wallets, view = {peer: f"0x{n:040x}" for n, peer in enumerate(job.peers)}, frozenset(job.peers)
+        posts: list[Post] = []
+        facts = Facts(1, state, terms, 1, 2, wallets, posts, lambda n: b"%d" % n, SWARM, Ruling(anchor=view), view)
+
+        def fetch(files: Iterable[File]) -> list[File]:
+            return asyncio.run_coroutine_threadsafe(downloads.fetch(files), loop).result()
+
+        def settle(previous: SettlementDocument) -> SettlementDocument:
+            fetch(File("", 0, cid, 1 << 30) for cid in (previous.carryover, previous.checkpoint) if cid)
+            settlement = Round(spec, facts, previous, downloads).audit(fetch, replay)
+            _, block = settlement.publish(replay, lambda buffers: str(auditor.ipfs.add(buffers)))
+            return msgspec.convert(dag.decode(block), SettlementDocument)
+
+        document = SettlementDocument([])
+        for _ in range(spec.steps // spec.round_steps):
+            before = job.seconds
+            posts += await asyncio.to_thread(job.posts, trainers.ipfs)
             began = time.process_time()
-            await evidence.fetch(posted, {peer: peer for peer in job.peers})
-            found = await evidence.judge()
+            document = await asyncio.to_thread(settle, document)
             ratios.append((time.process_time() - began) / (job.seconds - before))
-            assert not found.missing and not found.offences and found.replay.steps == (number + 1) * spec.round_steps
+        assert sum(document.rewards().values()) == spec.steps * spec.global_batch
     return ratios
 
 

@@ -117,7 +117,8 @@ class Carryover(Struct):
     Attributes:
         head: The log after the last verified step.
         progress_at: Chain time of the first post of that step.
-        retained: The files that the `open` steps need.
+        retained: The files that the `open` steps need, and `origin`.
+        origin: The checkpoint of the latest rollback, from which trainers that join later start.
         voided: The end of the log that the latest rollback abandoned.
         fund: Wei that remain to pay for work in that log, in decimal.
         compensated: Wei paid for voided work so far, in decimal.
@@ -128,6 +129,7 @@ class Carryover(Struct):
     accounts: dict[str, Account] = {}
     open: list[Step] = []
     retained: list[Source] = []
+    origin: str = ""
     voided: Branch = Branch()
     fund: str = "0"
     compensated: str = "0"

@@ -47,7 +47,10 @@ class Records:
         if (raw, proof) not in self._seen:
             made, parsed = record.decode(raw), certificate.decode(proof)
             members = made.next.members if isinstance(made, ViewRecord) else made.members
-            if made.step < self._steps and self._trainers.issuperset(members):
+            # A repeated contributor could be blamed for the copy that it did not sign.
+            lists = () if isinstance(made, ViewRecord) else (made.contributors, made.owners)
+            distinct = all(len(set(peers)) == len(peers) for peers in lists)
+            if distinct and made.step < self._steps and self._trainers.issuperset(members):
                 # Certificates are carried over, so drop any padding.
                 votes = {p: v for p, v in parsed.votes.items() if p in self._trainers and len(v) == _SIGNATURE_BYTES}
                 rivals = self._after.setdefault(made.previous_digest, {})

@@ -138,7 +138,7 @@ class Evidence:
                 spent[post.peer] += len(data)
                 try:
                     read[post] = self._parse(post, bits[post], journal.read_segment(data, post.digest))
-                except (journal.InvalidJournalError, CollectiveError) as error:
+                except (journal.InvalidJournalError, CollectiveError, UnicodeDecodeError, RecursionError) as error:
                     _log.info("ignoring post %d of %s: %s", post.index, post.peer, error)
                     read[post] = Segment(post, {})
         return read

@@ -174,6 +174,9 @@ class TrainingJudge(Judge):
                 return Check.WITHHELD
             self._report_audit(theirs)
             check = await self._compare(theirs, proposal.result)
+            by_jury = proposal.challenger and not self._find("ResultProposed", voteId=proposal.inputs.vote_id)
+            if check is Check.FALSE and by_jury and proposal.result.total == sum(theirs.rewards.values()):
+                return Check.UNKNOWN  # it may reimburse the challenger, which depends on the committee's inputs
             if check is Check.HOLDS and (theirs.last or theirs.found.rollback):  # otherwise a later round pays
                 omitted = Counter((await self._audit(round_, downloads.fetch)).rewards) - Counter(theirs.rewards)
                 if omitted.total() > 2 * round_.facts.job.validator_fee:

@@ -133,8 +133,9 @@ class Settlement:
                 parameters = auditor.state(index).parameters
                 step.parameters = add([vectors.raw(parameters)]), vectors.vector_digest(parameters)
         sources = {each for step in carry.open for each in (*step.sources(), Source("", step.parameters[0]))}
-        carry.retained = sorted(source for source in sources if source.cid)
         checkpoint = add(auditor.state(len(new)).buffers()) if new else self.previous.checkpoint
+        carry.origin = checkpoint if self.found.rollback else carry.origin
+        carry.retained = sorted(source for source in {*sources, Source("", carry.origin)} if source.cid)
         return checkpoint, add([memoryview(msgspec.msgpack.encode(carry, order="deterministic"))])
 
     def _rewards(self) -> dict[str, int]:

@@ -134,4 +134,4 @@ def reimburse(rewards: Mapping[str, int], before: Mapping[str, int], challenger:
     if not (amount := min(fee, sum(gains))):
         return dict(rewards)
     after = {account: rewards[account] - cut for account, cut in zip(accounts, split(amount, gains), strict=True)}
-    return after | {challenger: after.get(challenger, 0) + amount}
+    return after | {challenger: after.get(challenger, 0) + sum(rewards.values()) - sum(after.values())}

@@ -91,12 +91,15 @@ def test_forged_entries_do_not_count_and_harm_nobody_else() -> None:
     swarm = trained(1, 1)
     (entry,) = swarm.entries[EVE]
     true = record.decode(entry.record)
+    twice = forge(true, contributors=(ANN, ANN, EVE))
     for change in (
         {"certificate": swarm.certificate(true, swarm.identities[:1])},
         {"certificate": b""},
         {"record": record.encode(forge(true, samples=(9, 9, 9)))},
         {"record": record.encode(forge(true, swarm=b"another"))},
         {"record": b"\xff"},
+        {"record": entry.record.replace(b"fp32", b"\xff" * 4)},
+        {"record": record.encode(twice), "certificate": swarm.certificate(twice, swarm.identities)},
         {"result": entry.result[:-4]},
         {"result": entry.contribution},
         {"step": 1},
