@@ -1,6 +1,5 @@
 """Transactions and gas of a settlement round, from the tracked table in docs/reference/gas.md."""
 
-import math
 import re
 from dataclasses import dataclass
 from pathlib import Path
@@ -40,11 +39,12 @@ class ChainUsage:
 
 
 def settlement(trainers: int, validators: int) -> ChainUsage:
-    """Return the cost of a round: one record per trainer, and attestations from two thirds of the validators."""
+    """Return the cost of a round: one record per trainer, and an unappealed vote of the committee."""
     gas = table()
-    attesting = math.ceil(validators * 2 / 3)
-    used = trainers * gas["record"] + (attesting - 1) * gas["attestation"] + gas["attestation that settles a round"]
-    return ChainUsage(trainers + attesting, used)
+    transitions = gas["open an interim round"] + gas["advance, tally"] + gas["advance, finalize a round"]
+    reveals = gas["vote, first reveal"] + (validators - 1) * gas["vote, reveal"]
+    votes = validators * (gas["vote, report"] + gas["vote, commit"]) + reveals
+    return ChainUsage(trainers + 3 * validators + 3, trainers * gas["record"] + votes + transitions)
 
 
 def claims(trainers: int) -> ChainUsage:

@@ -39,7 +39,7 @@ def test_budget_holds_against_concurrent_requests_and_restarts(world: World) -> 
         signature = Wallet.from_key(bytes([signer]) * 32).sign_typed_data(message)
         relayer.send(stored, None, proposals.submit(client, stored, "", sponsored=True).call, signature)
 
-    with pytest.raises(RevertedError, match="InvalidSignature"):
+    with pytest.raises(RevertedError, match="invalid signature"):
         submit(1, signer=2)
     submit(1, signer=1)
     with ThreadPoolExecutor() as pool:

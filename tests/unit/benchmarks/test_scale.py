@@ -49,11 +49,12 @@ def test_binary_search_finds_the_maximum() -> None:
     assert [computed_swarm.find_max(upper.__ge__, 32) for upper in (1, 27, 32)] == [1, 27, 32]
 
 
-def test_a_settlement_round_is_a_post_for_each_trainer_and_attestations_of_two_thirds() -> None:
+def test_a_settlement_round_is_a_post_for_each_trainer_and_a_vote() -> None:
     table = gas.table()
     usage = gas.settlement(trainers=10, validators=3)
-    assert usage.transactions == 12
-    assert usage.gas == 10 * table["record"] + table["attestation"] + table["attestation that settles a round"]
+    assert usage.transactions == 22
+    vote = table["vote, report"] + table["vote, commit"] + table["vote, reveal"]
+    assert gas.settlement(trainers=11, validators=4).gas - usage.gas == table["record"] + vote
 
 
 def test_parameter_server_transfers_vectors_sequentially() -> None:

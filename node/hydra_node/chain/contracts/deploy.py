@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
@@ -95,7 +95,7 @@ def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
     placeholders = {step["contract"]: deployer for step in steps}
     for step in steps:
         arguments = [_resolve(argument, values, placeholders) for argument in step["args"]]
-        Simulation(rpc, deployer).run(_creation(step["contract"], arguments).call)
+        Simulation(rpc, deployer).run(replace(_creation(step["contract"], arguments).call, gas=None))
 
 
 def deploy(

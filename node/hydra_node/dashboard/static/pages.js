@@ -167,7 +167,7 @@ function escrow(each) {
 
 export function mine(page, act) {
   document.getElementById("mine-section").hidden = page.submissions.length === 0;
-  const verbs = { submit: "Submit …", reveal: "Reveal …", claim: "Claim …", withdraw: "Withdraw the bond …"" };
+  const verbs = { submit: "Submit …", reveal: "Reveal …", claim: "Claim …", withdraw: "Withdraw the bond …" };
   show(
     "mine",
     page.submissions.map((each) =>
