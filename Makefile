@@ -60,7 +60,7 @@ help:
 	@echo "make simulate-dht    simulate a DHT of 1,000 nodes under churn"
 	@echo "make fuzz-peers      fuzz a million frames and datagrams"
 	@echo "make fuzz-contracts  10,000 invariant runs of depth 500 (hours)"
-	@echo "make mutants         mutation-test the contracts and write docs/reference/mutants.md"
+	@echo "make mutants         remove each defense of the contracts and require a failing test"
 
 # --- installation ---------------------------------------------------------------------------------------------------
 
@@ -261,7 +261,7 @@ test-forge: $(NODE)
 	$(FORGE_HOME)
 	$(PY) scripts/forge.py test
 
-# Check that the invariant tests detect injected bugs.
+# A seeded sample of `make mutants`.
 planted-bugs: $(NODE)
 	$(FORGE_HOME)
 	$(PY) scripts/planted_bugs.py
@@ -276,7 +276,7 @@ slither: $(NODE) $(SLITHER)
 
 mutants: $(NODE)
 	$(FORGE_HOME)
-	$(PY) scripts/mutants.py --write docs/reference/mutants.md
+	$(PY) scripts/planted_bugs.py --all
 
 fuzz-contracts: $(NODE)
 	$(FORGE_HOME)

@@ -47,6 +47,8 @@ contract Committees is Controlled {
 
     mapping(uint256 => Committee) private _committees;
     mapping(uint256 => uint256) private _seedRequests;
+    // Written through the reference that `_seatOf` returns.
+    // slither-disable-next-line uninitialized-state
     mapping(uint256 jobId => mapping(uint8 draw => mapping(address => Seat))) private _seats;
     mapping(uint256 => address[]) private _members;
 

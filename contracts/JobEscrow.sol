@@ -145,6 +145,8 @@ contract JobEscrow is PausableEntry {
         job_.formBy = uint40(block.timestamp) + FORMATION_WINDOWS * terms.window;
         emit JobOpened(jobId, sponsor, kind, terms, openingFee(terms.reward));
         _schedule(jobId, job_.formBy + terms.duration);
+        // The registries pass their own caller as the sponsor.
+        // slither-disable-next-line arbitrary-send-erc20
         token.safeTransferFrom(sponsor, address(this), terms.reward);
         token.burnFrom(sponsor, openingFee(terms.reward));
     }

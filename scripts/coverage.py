@@ -2,7 +2,7 @@
 
     python scripts/coverage.py
 
-Coverage is measured on an unoptimized build. It excludes mocks and test code, and the invariant tests are not run.
+Coverage is measured on an unoptimized build. Only the unit tests count.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 REPORT = ROOT / "build" / "forge" / "coverage.lcov"
 THRESHOLD = 95.0
+SLOW_SUITES = "Invariants|Attacks|Gas|Sortition"
 # Names of lcov's records: found and hit.
 KINDS = {"lines": ("LF", "LH"), "branches": ("BRF", "BRH")}
 
@@ -36,8 +37,8 @@ def main() -> int:
 
 def measure() -> None:
     """Run Forge to write the lcov report."""
-    command = [sys.executable, str(ROOT / "scripts" / "forge.py"), "coverage", "--no-match-contract", "Invariants"]
-    command += ["--no-match-coverage", "(tests|mocks)/", "--report", "lcov", "--report-file", str(REPORT)]
+    command = [sys.executable, str(ROOT / "scripts" / "forge.py"), "coverage", "--no-match-contract", SLOW_SUITES]
+    command += ["--no-match-coverage", "tests/", "--report", "lcov", "--report-file", str(REPORT)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         sys.stderr.write(done.stdout + done.stderr)

@@ -1,116 +1,228 @@
-"""Test the invariant suite by fault injection: each planted bug must fail Forge's long random walk.
+"""Remove the contracts' defenses one at a time. Exit with status 1 unless a Forge test fails for each.
 
-    python scripts/planted_bugs.py [CONTRACT]
+    python scripts/planted_bugs.py [PATTERN] [--all] [--count 8] [--seed 1] [--suite REGEX]
 
-Copies the contracts and tests to build/planted, breaks one line at a time, and runs the walk that visits every state.
-Exits with status 1 if a bug is not detected.
+Guards (reverts, range checks and modifiers) are found in the sources, and `RULES` lists the other defenses.
+tests/forge/System.sol deploys a mutant from the environment, so neither the sources nor Forge's build change.
 """
 
 from __future__ import annotations
 
+import argparse
+import json
 import os
-import shutil
+import random
+import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-PLANTED = ROOT / "build" / "planted"
-NEVER_SEEN = "[FAIL: NeverSeen"
-COPIED = ("contracts", "tests/forge", "foundry.toml")
+COMPILER = ROOT / ".home" / ".solcx" / "solc-v0.8.28"
+# Starting the compiler takes longer than compiling a mutant.
+BATCH = 16
+GUARDS = {
+    r"\brevert \w+\([^;]*;|(?<=[ )] )(?:Bounds\.check|(?:training\.|_)?(?:require|check|verify))\w*\([^;{]*;": "{}",
+    r"onlyRole\(\w+\)|whenNotPaused": "",
+}
+# The deployed contract in which each base contract or library is tested.
+HOSTS = {"Bounds": "JobEscrow", "Controlled": "Voting", "PausableEntry": "StakeManager", "Sortition": "Committees"}
+RULES = {
+    "BlockhashBeacon": {"block.number + 1": "block.number - 1"},
+    "Sortition": {"abi.encode(seed, stratum)": "abi.encode(seed)"},
+    "StakeManager": {
+        "_matured(operator, uint96(entry), time)": "uint96(entry)",
+        "_matured(msg.sender, account.active, uint40(block.timestamp))": "account.active",
+        "entry < SEATED": "false",
+        "account.active - account.allocated": "account.active",
+        "account.thawing = 0;": "",
+        "_checkpoint(members[index]);": "",
+        "if (role == Role.Validator) _checkpoint(operator);": "",
+    },
+    "JobEscrow": {
+        "token.burnFrom(sponsor, openingFee(terms.reward));": "",
+        "reward / OPENING_FEE_DIVISOR": "0",
+        "terms.reward * MIN_FEE_PERCENT / 100": "0",
+        "terms.reward * MAX_FEE_PERCENT / 100": "terms.reward",
+        "2 * (ROUND_WINDOWS": "(ROUND_WINDOWS",
+        "job_.cancelledAt + job_.noticeSeconds": "job_.cancelledAt",
+        "job_.kind == Kind.Training && ": "",
+        " && noticeEnd < job_.workEnd": "",
+        "token.burn(burned)": "token.safeTransfer(job_.sponsor, burned)",
+        "total < ledger_.total || ": "",
+        "Math.min(total, ledger_.slashed)": "total",
+        "claimed[jobId][account] = cumulative;": "",
+        "ledger_.claimed = uint96(sum);": "",
+    },
+    "Committees": {
+        "QUORUM = 12": "QUORUM = 6",
+        "total / 2 + 1": "total / 2",
+        "validatorsAt(committee_.snapshot)": "validatorsAt(uint40(block.timestamp))",
+        "uint40(block.timestamp - 1), deadline": "uint40(block.timestamp), deadline",
+        "requiredStake(jobId, msg.sender)": "0",
+        "seat_.acceptedAt == 0 ? 0 : ": "",
+        "if (committee_.draw > DRAWS) return false;": "",
+        "Math.min(block.timestamp + job.window, job.formBy)": "block.timestamp + job.window",
+        " || job.endedAt != 0": "",
+    },
+    "Voting": {
+        "voteId, validator, ballot, salt": "voteId, ballot, salt",
+        "abi.encode(result_)": "abi.encode(result_.root, result_.total)",
+        "total / 2 + 1": "total / 2",
+        "vote_.openedAt - 1": "vote_.openedAt",
+        " && hash != vote_.contested": "",
+        "vote_.fullWindows || ": "",
+        " || acted < vote_.quorum": "",
+        " + graceSeconds;": ";",
+        "!vote_.shortened && ": "",
+        " && vote_.winner == 0": "",
+        ".acceptedAt < vote_.openedAt": ".acceptedAt != 0",
+        "_disagreeing(voters, voters[i].witness) < _votes[voteId].quorum": "true",
+    },
+    "Settlements": {
+        "uint40(block.timestamp) + job.appealSeconds": "uint40(block.timestamp)",
+        "APPEAL_FEE_MULTIPLE = 2": "APPEAL_FEE_MULTIPLE = 0",
+        "vote.faulted >= vote.quorum": "vote.faulted != 0",
+        "backers[i], 100": "backers[i], 0",
+        "slashed / 2": "slashed",
+        "if (review > round_.review) ": "",
+        "delete result.penalties;": "{}",
+        " && escrow.covers(jobId, result.total, result.compensation)": "",
+        "!decided && _canRetry(round_, job)": "false",
+        "voting.missed(voteId, members[i])": "true",
+        "MISSED_VOTE_PERCENT = 5": "MISSED_VOTE_PERCENT = 0",
+        "round_.escalated ? 1 : 0": "0",
+        "block.timestamp >= job.expiry || ": "",
+        "if (block.timestamp >= job.expiry) return true;": "",
+        " && block.timestamp >= round_.openedAt + job.appealSeconds": "",
+        ".allocation == 0": ".weight == 0",
+        "token.burnFrom(msg.sender, fee);": "{}",
+        "job.validatorFee * elapsed": "0 * elapsed",
+        "_pay(jobId, address(0), fee);": "_pay(jobId, job.sponsor, fee);",
+        "_pay(jobId, round_.challenger, juryFee);": "",
+        "committees.release(jobId);": "",
+    },
+    "SubmissionRegistry": {
+        "token.burnFrom(msg.sender, fee);": "",
+        "(number ** 4 - (number - 1) ** 4)": "1",
+        "_useNonce(contributor)": "nonces(contributor)",
+        "if (!job.hasWork) escrow.recordWork(jobId);": "",
+        "if (block.timestamp < revealEnd) ": "",
+        "entry.shown && ": "",
+        " && !unavailable": "",
+        "_submissions[submissionId].payer = address(0);": "",
+    },
+    "TrainingRegistry": {
+        "if (escrow.job(jobId).hasWork) return;": "",
+        "entry.leftAt + job.window": "entry.leftAt",
+        "uint96 amount = cheat.allocation;": "uint96 amount = 0;",
+        "cheat.peerKey == 0 || ": "",
+    },
+    "ViewArbiter": {
+        "escrow.claimed(jobId, member) + (anchored ? 1 : 0)": "1",
+        "training.terms(jobId).minTrainers": "1",
+        "cancelled[jobId] += 1;": "",
+        "token.burn(bond)": "token.safeTransfer(proposer, bond)",
+    },
+}
 
 
 @dataclass(frozen=True)
 class Bug:
-    """A line of a contract and its faulty replacement."""
+    """A source file without one of its defenses."""
 
-    contract: str
-    line: str
-    broken: str
+    path: Path
+    source: str
+    description: str
 
-
-BUGS = (
-    Bug("JobEscrow", "uint128(paid + amount));", "uint128(paid));"),
-    Bug("JobEscrow", "account.refunded += uint128(amount);", ""),
-    Bug("StakeManager", "account.thawing = 0;", ""),
-    Bug("StakeManager", "account.thawing -= uint96(fromThawing);", ""),
-    Bug("StakeManager", "_setTotal(role, totalStaked(role) - fromActive);", ""),
-    Bug("SubmissionRegistry", "if (state == SubmissionState.Revealed) return;", ""),
-    Bug("SubmissionRegistry", "entry.state = SubmissionState.Expired;", ""),
-    Bug("QualityRounds", "escrow.release(jobId, remaining - leader.total);", ""),
-    Bug(
-        "TrainingRegistry",
-        "if (total > before) escrow.reserve(jobId, total - before);",
-        "escrow.reserve(jobId, total);",
-    ),
-    Bug("TrainingRegistry", "escrow.release(jobId, distributor.revoke(jobId));", "distributor.revoke(jobId);"),
-    Bug("RewardsDistributor", "rewards.claimed = uint96(sum);", ""),
-    Bug("DisputeManager", "_pay(disputeId, winner, bond + rest);", "_pay(disputeId, winner, bond);"),
-    Bug("DisputeManager", "if (d.defender != address(0)) _pay(disputeId, d.defender, bond);", ""),
-)
+    @property
+    def contract(self) -> str:
+        """The contract to deploy."""
+        return HOSTS.get(self.path.stem, self.path.stem)
 
 
 def main() -> int:
-    prepare(None)
-    if "[PASS]" not in walk():
-        raise SystemExit("the walk fails without a planted bug; see: make invariants")
+    parser = argparse.ArgumentParser(description="Check that removing a defense of the contracts fails a Forge test.")
+    parser.add_argument("pattern", nargs="?", default="", help="regular expression for the bugs' descriptions")
+    parser.add_argument("--all", action="store_true", help="plant every matching bug instead of a sample")
+    parser.add_argument("--count", type=int, default=8, help="size of the sample (default: 8)")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--suite", help="run only the matching test contracts, such as Invariants")
+    options = parser.parse_args()
+    bugs = [bug for bug in find_bugs() if re.search(options.pattern, bug.description)]
+    if not bugs:
+        parser.error(f"no defense matches {options.pattern!r}")
+    if not options.all:
+        bugs = random.Random(options.seed).sample(bugs, min(options.count, len(bugs)))
+    if test := failing_test(options.suite or ".", {}):
+        raise SystemExit(f"{test} fails without a planted bug; see: make test-forge")
     missed = 0
-    chosen = [bug for bug in BUGS if sys.argv[1:] in ([], [bug.contract])]
-    for bug in chosen:
-        prepare(bug)
-        output = walk()
-        # An accounting assertion must fail. It is not enough that the bug makes some state unreachable.
-        detected = "panic: assertion failed" in output
-        if not detected and "[PASS]" not in output and NEVER_SEEN not in output:
-            sys.stderr.write(output)
-            raise SystemExit(f"forge did not run the walk for {bug}")
-        missed += not detected
-        print(
-            f"{'detected' if detected else 'MISSED  '}  {bug.contract}: {bug.line}  ->  {bug.broken or '(gone)'}",
-            flush=True,
-        )
-    print(f"{len(chosen) - missed} of {len(chosen)} planted bugs detected")
+    for start in range(0, len(bugs), BATCH):
+        for bug, code in compile_bugs(bugs[start : start + BATCH]):
+            test = detect(bug, code, options.suite)
+            missed += test is None
+            print(f"{bug.description}: {test or 'MISSED'}", flush=True)
+    print(f"{len(bugs) - missed} of {len(bugs)} planted bugs detected")
     return 1 if missed else 0
 
 
-def prepare(bug: Bug | None) -> None:
-    """Copy the sources and apply the bug."""
-    for name in COPIED:
-        source, target = ROOT / name, PLANTED / name
-        if source.is_dir():
-            shutil.rmtree(target, ignore_errors=True)
-            shutil.copytree(source, target)
-        else:
-            target.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(source, target)
-    modules = PLANTED / "node_modules"
-    if not modules.is_symlink():
-        modules.symlink_to(ROOT / "node_modules")
-    if bug is None:
-        return
-    path = PLANTED / "contracts" / f"{bug.contract}.sol"
-    text = path.read_text(encoding="utf-8")
-    if text.count(bug.line) != 1:
-        raise SystemExit(f"{bug.contract}.sol has {text.count(bug.line)} lines like {bug.line!r}: update BUGS")
-    path.write_text(text.replace(bug.line, bug.broken), encoding="utf-8")
+def read_sources() -> dict[Path, str]:
+    return {path.relative_to(ROOT): path.read_text("utf-8") for path in sorted(ROOT.glob("contracts/**/*.sol"))}
 
 
-def walk() -> str:
-    """Run the random walk and return Forge's output."""
-    command = [
-        sys.executable,
-        str(ROOT / "scripts" / "forge.py"),
-        "test",
-        "--root",
-        str(PLANTED),
-        "--match-test",
-        "reach",
-    ]
-    # Disabling the optimizer halves the compile time and does not affect the accounting.
-    environment = {**os.environ, "FOUNDRY_OPTIMIZER": "false"}
-    done = subprocess.run(command, capture_output=True, text=True, check=False, env=environment)
-    return done.stdout + done.stderr
+def find_bugs() -> Iterator[Bug]:
+    for path, text in read_sources().items():
+        rules = RULES.get(path.stem, {})
+        if stale := [old for old in rules if text.count(old) != 1]:
+            raise SystemExit(f"{path} must contain each of {stale} exactly once; update RULES")
+        for pattern, new in (GUARDS | {re.escape(old): new for old, new in rules.items()}).items():
+            for found in re.finditer(pattern, text):
+                line = text.count("\n", 0, found.start()) + 1
+                source = text[: found.start()] + new + text[found.end() :]
+                yield Bug(path, source, f"{path.name}:{line} `{found.group().strip()}` -> `{new}`")
+
+
+def compile_bugs(bugs: list[Bug]) -> Iterator[tuple[Bug, str]]:
+    """Yield each bug with the creation bytecode of its contract."""
+    sources = {
+        f"{index}/{path.as_posix()}": {"content": text}
+        for index, bug in enumerate(bugs)
+        for path, text in (read_sources() | {bug.path: bug.source}).items()
+    }
+    targets = {f"{index}/contracts/{bug.contract}.sol": bug for index, bug in enumerate(bugs)}
+    settings = {
+        "evmVersion": "paris",
+        "remappings": ["@openzeppelin/=node_modules/@openzeppelin/"],
+        "outputSelection": {name: {bug.contract: ["evm.bytecode.object"]} for name, bug in targets.items()},
+    }
+    request = json.dumps({"language": "Solidity", "sources": sources, "settings": settings})
+    output = json.loads(subprocess.check_output([COMPILER, "--standard-json"], input=request, text=True))
+    if errors := [error["formattedMessage"] for error in output.get("errors", []) if error["severity"] == "error"]:
+        raise SystemExit("a planted bug does not compile:\n" + "".join(errors))
+    for name, bug in targets.items():
+        yield bug, output["contracts"][name][bug.contract]["evm"]["bytecode"]["object"]
+
+
+def detect(bug: Bug, code: str, suite: str | None) -> str | None:
+    """Return a test that fails with the bug, trying the likeliest suites first."""
+    for pattern in [suite] if suite else [f"{bug.contract}|Deployment", "Settlements|Committees", "Attacks", "."]:
+        if test := failing_test(pattern, {f"PLANTED_{bug.contract}": f"0x{code}"}):
+            return test
+    return None
+
+
+def failing_test(suite: str, variables: dict[str, str]) -> str | None:
+    """Run the matching suites. Fuzzed invariants are left to their seeded runs, which are reproducible."""
+    command = [sys.executable, str(ROOT / "scripts" / "forge.py"), "test", "--fail-fast", "--match-contract", suite]
+    command += ["--no-match-test", "^invariant_"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, env=os.environ | variables)
+    if failure := re.search(r"^\[FAIL.*\] (\w+)\(", done.stdout, re.MULTILINE):
+        return failure.group(1)
+    if done.returncode or "[PASS]" not in done.stdout:
+        raise SystemExit(f"Forge did not run the suites {suite!r}:\n{done.stdout}{done.stderr}")
+    return None
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ contract System {
         string memory plan = _read("plan");
         for (uint256 i = 0; vm.keyExistsJson(plan, _key(".deployments", i, "")); ++i) {
             string memory name = vm.parseJsonString(plan, _key(".deployments", i, ".contract"));
-            bytes memory code = bytes.concat(_code(name, packaged), _arguments(plan, _key(".deployments", i, ".args")));
+            bytes memory code = bytes.concat(codeOf(name, packaged), _arguments(plan, _key(".deployments", i, ".args")));
             address deployed;
             assembly {
                 deployed := create(0, add(code, 32), mload(code))
@@ -40,7 +40,7 @@ contract System {
     }
 
     /// @dev scripts/planted_bugs.py passes a mutant in the environment, so that no test has to be recompiled.
-    function _code(string memory name, bool packaged) private view returns (bytes memory code) {
+    function codeOf(string memory name, bool packaged) public view returns (bytes memory code) {
         if (packaged) return vm.parseJsonBytes(_read(name), ".bytecode");
         code = vm.envOr(string.concat("PLANTED_", name), code);
         if (code.length == 0) code = vm.getCode(string.concat(name, ".sol:", name));

@@ -1,0 +1,80 @@
+// SPDX-License-Identifier: MIT
+pragma solidity 0.8.28;
+
+import {IAccessControl} from "@openzeppelin/contracts/access/IAccessControl.sol";
+import {Pausable} from "@openzeppelin/contracts/utils/Pausable.sol";
+import {Controlled} from "../../contracts/base/Controlled.sol";
+import {Limits} from "../../contracts/JobEscrow.sol";
+import "./World.sol";
+
+contract DeploymentTest is World {
+    function test_not_even_the_deployer_can_call_restricted_functions() public {
+        _restricted(address(stakes), stakes.allocate.selector);
+        _restricted(address(stakes), stakes.release.selector);
+        _restricted(address(stakes), stakes.slash.selector);
+        _restricted(address(stakes), stakes.pause.selector);
+        _restricted(address(stakes), stakes.unpause.selector);
+        _restricted(address(escrow), escrow.open.selector);
+        _restricted(address(escrow), escrow.start.selector);
+        _restricted(address(escrow), escrow.recordWork.selector);
+        _restricted(address(escrow), escrow.giveNotice.selector);
+        _restricted(address(escrow), escrow.addSlashed.selector);
+        _restricted(address(escrow), escrow.spendFee.selector);
+        _restricted(address(escrow), escrow.publish.selector);
+        _restricted(address(escrow), escrow.end.selector);
+        _restricted(address(committees), committees.advance.selector);
+        _restricted(address(committees), committees.slash.selector);
+        _restricted(address(committees), committees.release.selector);
+        _restricted(address(voting), voting.open.selector);
+        _restricted(address(submissions), submissions.applyResult.selector);
+        _restricted(address(training), training.applyResult.selector);
+    }
+
+    function test_a_pause_stops_deposits_only() public {
+        uint256 id = work(openTraining());
+        by(GUARDIAN);
+        stakes.pause();
+        by(GUARDIAN);
+        escrow.pause();
+        fails(Pausable.EnforcedPause.selector);
+        stake(Role.Trainer, WORKER, 1);
+        fails(Pausable.EnforcedPause.selector);
+        open(Kind.Campaign, SPONSOR);
+        settle(id, paying(id, WORKER, PAY));
+        eq(claim(id, WORKER, PAY), PAY);
+        unstake(Role.Validator, validator(0), 1);
+        by(GUARDIAN);
+        stakes.unpause();
+        stake(Role.Trainer, WORKER, 1);
+    }
+
+    function test_invalid_parameters() public {
+        _invalid("Voting", abi.encode(0, 0, 0, 0), Controlled.ZeroAdmin.selector);
+        _invalid("HydraToken", abi.encode(TREASURY, 2 ** 96), HydraToken.SupplyTooLarge.selector);
+        bytes4 range = Bounds.OutOfRange.selector;
+        _invalid("StakeManager", abi.encode(token, 0, 1, 1, TREASURY, GUARDIAN), range);
+        _invalid("StakeManager", abi.encode(token, 1, 2, 1, TREASURY, GUARDIAN), range);
+        _invalid("JobEscrow", abi.encode(token, Limits(1, 1, 2, 1, 1, 1, 1, 1), TREASURY, GUARDIAN), range);
+        _invalid("JobEscrow", abi.encode(token, Limits(1, 0, 1, 1, 1, 1, 1, 1), TREASURY, GUARDIAN), range);
+        _invalid("Committees", abi.encode(stakes, escrow, 0, 0, TREASURY), range);
+        _invalid("TrainingRegistry", abi.encode(stakes, escrow, 2, 1, TREASURY), range);
+    }
+
+    function _invalid(string memory name, bytes memory arguments, bytes4 expected) private {
+        bytes memory code = bytes.concat(system.codeOf(name, false), arguments);
+        bytes4 actual;
+        assembly {
+            pop(create(0, add(code, 32), mload(code)))
+            returndatacopy(0, 0, 4)
+            actual := mload(0)
+        }
+        require(actual == expected, name);
+    }
+
+    function _restricted(address target, bytes4 selector) private {
+        require(!IAccessControl(target).hasRole(0, address(system)));
+        by(address(system));
+        (bool success, bytes memory reason) = target.call(bytes.concat(selector, new bytes(512)));
+        require(!success && bytes4(reason) == IAccessControl.AccessControlUnauthorizedAccount.selector);
+    }
+}

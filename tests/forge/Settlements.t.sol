@@ -1,0 +1,236 @@
+// SPDX-License-Identifier: MIT
+pragma solidity 0.8.28;
+
+import "./World.sol";
+
+contract SettlementsTest is World {
+    uint256 private id;
+
+    function setUp() public override {
+        super.setUp();
+        id = work(openTraining());
+    }
+
+    function test_a_result_is_final_after_the_appeal_period() public {
+        next(id);
+        decide(id, 5, _accusation());
+        skip(8 hours - 1);
+        fails(Settlements.NothingDue.selector);
+        advance(id);
+        eq(staked(WORKER), TRAINER_STAKE);
+        _notAppealable(2);
+        skip(1);
+        _notAppealable(1);
+        advance(id);
+        _ended(State.Settled, FEE + 1);
+        require(staked(WORKER) == 0 && _fees(0) == FEE / 6 && wealth(validator(5)) == FUNDS);
+        fails(Settlements.NotCancellable.selector);
+        cancel(id, SPONSOR);
+    }
+
+    function test_interim_rounds_pay_from_the_first_half_of_the_fee() public {
+        settle(id, _correct());
+        eq(_fees(0), FEE / 8 / 6);
+        settle(id, _correct());
+        eq(_fees(0), FEE * 7 / 32 / 6);
+        Ballot memory ballot = _correct();
+        ballot.result.last = true;
+        settle(id, ballot);
+        eq(_fees(0), FEE / 6);
+        _ended(State.Settled, REWARD);
+        _cannotOpen(4);
+    }
+
+    function test_when_a_round_can_be_opened() public {
+        _cannotOpen(2);
+        openRound(id, STRANGER);
+        eq(balance(STRANGER), FUNDS - 10 ether);
+        decide(id, 6, abstention());
+        decide(id, 6, _correct());
+        _cannotOpen(2);
+        openRound(id, STRANGER);
+        skip(1 days);
+        _cannotOpen(3);
+        id = openTraining();
+        _cannotOpen(1);
+        reach(jobOf(work(id)).workEnd);
+        _cannotOpen(1);
+        id = openCampaign();
+        submit(id, WORKER);
+        _cannotOpen(1);
+    }
+
+    function test_upholding_neither_shortens_the_appeal_period_nor_bars_others() public {
+        _appealed();
+        _notAppealable(1);
+        uint256 deadline = roundOf(id).appealEnd;
+        decide(id, 6, faulting(_accusation()));
+        require(roundOf(id).review == Review.Upheld && roundOf(id).appealEnd == deadline);
+        require(_fees(5) == 2 * FEE / 6 && balance(STRANGER) == FUNDS - 2 * FEE);
+        appeal(id, WORKER);
+        next(id);
+        next(id);
+        _ended(State.Settled, FEE + 1);
+        eq(staked(WORKER), 0);
+    }
+
+    function test_an_undecided_appeal_pays_but_slashes_nobody() public {
+        _appealed();
+        decide(id, 3, faulting(_correct()));
+        next(id);
+        _ended(State.Settled, FEE + 1);
+        require(staked(WORKER) == TRAINER_STAKE && staked(validator(0)) == STAKE);
+    }
+
+    function test_a_fault_slashes_the_backers_and_rewards_the_challenger() public {
+        _appealed();
+        decide(id, 6, faulting(_correct()));
+        _ended(State.Settled, REWARD);
+        eq(stakes.weightAt(validator(3), uint40(block.timestamp)), STAKE - REWARD / 4);
+        require(staked(validator(4)) == STAKE && staked(WORKER) == TRAINER_STAKE);
+        eq(balance(STRANGER), FUNDS + 3 * FEE);
+    }
+
+    function test_a_fault_without_a_result_still_voids_the_result() public {
+        _appealed();
+        decide(id, 6, faulting(abstention()));
+        decide(id, 6, faulting(_correct()));
+        _ended(State.Settled, REWARD);
+        eq(balance(STRANGER), FUNDS + 3 * FEE);
+    }
+
+    function test_a_replacement_without_a_quorum_for_fault_slashes_nobody() public {
+        _appealed();
+        decide(id, 3, faulting(_correct()), _correct());
+        _ended(State.Settled, REWARD);
+        require(staked(validator(0)) == STAKE && balance(STRANGER) == FUNDS - FEE);
+    }
+
+    function test_after_a_fault_the_jury_decides_and_the_backers_pay_for_rounds() public {
+        openRound(id, validator(0));
+        decide(id, 4, _accusation());
+        appeal(id, STRANGER);
+        decide(id, 6, faulting(_correct()));
+        uint256 before = _fees(0);
+        openRound(id, validator(0));
+        eq(_fees(0), before - 10 ether);
+        decide(id, 6, _correct());
+        require(roundOf(id).stage == Stage.Idle && roundOf(id).review == Review.None);
+    }
+
+    function test_silence_in_a_failed_vote_costs_five_percent() public {
+        next(id);
+        decide(id, 3, abstention());
+        decide(id, 6, _correct());
+        _ended(State.Settled, REWARD);
+        require(staked(validator(2)) == STAKE && staked(validator(3)) == STAKE - REWARD / 4 / 20);
+        require(roundOf(id).escalated && _fees(0) == FEE / 6);
+    }
+
+    function test_a_member_that_accepts_during_a_vote_has_not_missed_it() public {
+        id = open(Kind.Training, SPONSOR);
+        draw(id, SALT);
+        accept(id, 0, 4);
+        skip(1);
+        openRound(work(id), WORKER);
+        accept(id, 4, 5);
+        next(id);
+        decide(id, 6, _correct());
+        eq(staked(validator(4)), STAKE);
+        eq(_fees(5), FEE / 8 * 5 / 6 / 6);
+    }
+
+    function test_a_result_beyond_the_budget_is_no_result() public {
+        next(id);
+        decide(id, 6, paying(id, WORKER, PAY + 1));
+        eq(roundOf(id).attempt, 1);
+    }
+
+    function test_the_jury_tries_an_interim_round_twice_and_the_last_five_times() public {
+        openRound(id, WORKER);
+        while (jobOf(id).endedAt == 0) next(id);
+        eq(voting.voteCount(), 3 + 6);
+        _ended(State.Refunded, FEE);
+        eq(wealth(validator(0)), FUNDS);
+    }
+
+    function test_no_vote_is_repeated_beyond_the_expiry() public {
+        next(id);
+        reach(jobOf(id).expiry - 3 * WINDOW + 1);
+        advance(id);
+        _ended(State.Refunded, FEE);
+    }
+
+    function test_expiry_refunds_an_open_appeal() public {
+        reach(jobOf(id).expiry - 3 * WINDOW);
+        _appealed();
+        reach(jobOf(id).expiry);
+        advance(id);
+        _ended(State.Refunded, FEE);
+        eq(balance(STRANGER), FUNDS);
+    }
+
+    function test_cancellation_gives_notice_and_pays_for_work() public {
+        fails(Settlements.NotSponsor.selector);
+        cancel(id, STRANGER);
+        cancel(id, SPONSOR);
+        eq(jobOf(id).workEnd, block.timestamp + 1 days + WINDOW);
+        fails(Settlements.NotCancellable.selector);
+        cancel(id, SPONSOR);
+        next(id);
+        decide(id, 6, _correct());
+        next(id);
+        _ended(State.Settled, REWARD);
+    }
+
+    function test_cancellation_never_extends_a_job() public {
+        reach(jobOf(id).workEnd - 1);
+        cancel(id, SPONSOR);
+        eq(jobOf(id).workEnd, block.timestamp + 1);
+    }
+
+    function test_an_unused_job_pays_for_the_time_that_stake_was_allocated() public {
+        id = openCampaign();
+        skip(DURATION / 2 - 1);
+        cancel(id, SPONSOR);
+        eq(_fees(0), FEE / 4 / 6);
+        id = openCampaign();
+        skip(2 * DURATION);
+        advance(id);
+        eq(escrow.ledger(id).refunded, REWARD - FEE / 2);
+    }
+
+    function _correct() private view returns (Ballot memory) {
+        return paying(id, WORKER, PAY);
+    }
+
+    function _accusation() private view returns (Ballot memory) {
+        return accusing(paying(id, STRANGER, 1), WORKER);
+    }
+
+    function _appealed() private {
+        next(id);
+        decide(id, 4, _accusation());
+        appeal(id, STRANGER);
+    }
+
+    function _fees(uint256 i) private view returns (uint256) {
+        return balance(validator(i)) + STAKE - FUNDS;
+    }
+
+    function _cannotOpen(uint32 number) private {
+        fails(Settlements.CannotOpenRound.selector, STRANGER);
+        settlements.openRound(id, number);
+    }
+
+    function _notAppealable(uint32 number) private {
+        fails(Settlements.NotAppealable.selector, STRANGER);
+        settlements.appeal(id, number);
+    }
+
+    function _ended(State state, uint256 spent) private view {
+        require(jobOf(id).state == state && !settlements.isDue(id));
+        eq(balance(SPONSOR), FUNDS - OPENING_FEE - spent);
+        eq(balance(address(settlements)) + allocated(Role.Validator, validator(5)), 0);
+    }
+}
