@@ -1,389 +1,312 @@
 // SPDX-License-Identifier: MIT
 pragma solidity 0.8.28;
 
-import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
-import {Kind, State} from "../../contracts/interfaces/IJobEscrow.sol";
-import {IViewArbiter} from "../../contracts/interfaces/IViewArbiter.sol";
-import {World} from "./World.sol";
-import {vm} from "./Vm.sol";
+import {View} from "../../contracts/ViewArbiter.sol";
+import "./World.sol";
 
+/// @dev Sets of trainers are bit masks. A to F have joined, in ascending order of address, and A, B and C are anchored.
 contract ViewArbiterTest is World {
-    uint256 private constant BOND = 50 ether;
-    uint256 private constant TRAINERS = 4;
+    uint256 private constant A = 1;
+    uint256 private constant B = 2;
+    uint256 private constant C = 4;
+    uint256 private constant D = 8;
+    uint256 private constant E = 16;
+    uint256 private constant F = 32;
+    uint256 private constant ALL = 63;
+
+    uint256[6] private _keys;
     uint256 private _job;
+    uint256 private _recorded;
+    /// @dev The error with which the next helper's call must revert.
+    bytes4 private _error;
 
     function setUp() public override {
         super.setUp();
+        trainingTerms.minTrainers = 2;
         _job = openTraining();
-        for (uint256 i = 0; i < TRAINERS; ++i) {
-            join(_job, trainer(i));
-        }
-    }
-
-    function test_deployment() public view {
-        vm.assertEq(address(arbiter.token()), address(token));
-        vm.assertEq(address(arbiter.escrow()), address(escrow));
-        vm.assertEq(address(arbiter.training()), address(training));
-        vm.assertEq(arbiter.bond(), BOND);
-        vm.assertEq(arbiter.takeoverSeconds(), 100);
-        vm.assertEq(arbiter.newestView(_job).membersHash, 0);
-    }
-
-    // --- views -------------------------------------------------------------------------------------------------------
-
-    function test_a_majority_of_all_trainers_makes_the_first_view() public {
-        address[] memory members = _members(0, 3);
-        bytes[] memory signed = _signView(_all(), 2, 0, 1, members);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.NoMajority.selector, 2, 4));
-        arbiter.recordView(_job, 1, members, none(), signed);
-        signed = _signView(_all(), 3, 0, 1, members);
-        vm.expectEmit(address(arbiter));
-        emit IViewArbiter.ViewRecorded(_job, 0, 1, members);
-        arbiter.recordView(_job, 1, members, none(), signed);
-        _viewIs(0, 1, members);
-    }
-
-    function test_views_follow_one_another() public {
-        address[] memory first = _record(1, _members(0, 3), none(), _all());
-        address[] memory second = _members(1, 4);
-        bytes[] memory signed = _signView(first, 2, 0, 7, second);
-        bytes32 hash = keccak256(abi.encodePacked(first));
-        bytes32 given = keccak256(abi.encodePacked(second));
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.WrongMembers.selector, _job, given, hash));
-        arbiter.recordView(_job, 7, second, second, signed);
-        arbiter.recordView(_job, 7, second, first, signed);
-        _viewIs(0, 7, second);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.OldView.selector, _job, 7, 7));
-        arbiter.recordView(_job, 7, second, second, signed);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.OldView.selector, _job, 0, 7));
-        arbiter.recordView(_job, 0, second, second, signed);
-    }
-
-    function test_bad_views() public {
-        address[] memory members = _members(0, 3);
-        bytes[] memory signed = _signView(_all(), 3, 0, 1, members);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSize.selector, 0, 256));
-        arbiter.recordView(_job, 1, none(), none(), signed);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSize.selector, 257, 256));
-        arbiter.recordView(_job, 1, new address[](257), none(), signed);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.WrongSignatureCount.selector, 3, 4));
-        arbiter.recordView(_job, 1, members, none(), new bytes[](3));
-        // Signed for another number.
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSignature.selector, trainer(0)));
-        arbiter.recordView(_job, 2, members, none(), signed);
-        // A large view is not refused for its size.
-        address[] memory large = new address[](256);
-        arbiter.recordView(_job, 1, large, none(), _signView(_all(), 3, 0, 1, large));
-    }
-
-    function test_only_running_training_jobs_have_views() public {
-        address[] memory members = _members(0, 3);
-        uint256 campaign = openCampaign(terms());
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.NotRunning.selector, campaign));
-        arbiter.recordView(campaign, 1, members, none(), new bytes[](0));
-        uint256 open = openJob(Kind.Training);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.NotRunning.selector, open));
-        arbiter.recordView(open, 1, members, none(), new bytes[](0));
-        vm.warp(escrow.job(_job).exitTime);
-        escrow.refund(_job);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.NotRunning.selector, _job));
-        arbiter.proposeTakeover(_job, none(), new uint16[](0), new bytes[](0));
-    }
-
-    // --- takeovers ---------------------------------------------------------------------------------------------------
-
-    function test_those_who_are_left_take_over() public {
-        address[] memory first = _record(1, _members(0, 4), none(), _all());
-        address[] memory left = _pair(0, 2);
-        uint40 effectiveAt = uint40(block.timestamp + 100);
-        vm.expectEmit(address(arbiter));
-        emit IViewArbiter.TakeoverProposed(_job, 0, 1, STRANGER, left, effectiveAt);
-        _propose(first, _places(0, 2), 0, 1, 0);
-        vm.assertEq(balance(STRANGER), 10_000 ether - BOND);
-        vm.assertEq(balance(address(arbiter)), BOND);
-        IViewArbiter.Takeover memory waiting = arbiter.takeover(_job);
-        vm.assertEq(waiting.proposer, STRANGER);
-        vm.assertEq(waiting.effectiveAt, effectiveAt);
-        vm.assertEq(waiting.size, 2);
-        vm.assertEq(waiting.membersHash, keccak256(abi.encodePacked(left)));
-        vm.warp(effectiveAt - 1);
-        _viewIs(0, 1, first);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.TakeoverWaits.selector, _job, effectiveAt));
-        arbiter.completeTakeover(_job);
-        vm.warp(effectiveAt);
-        // In effect before anybody writes it down.
-        _viewIs(1, 2, left);
-        vm.expectEmit(address(arbiter));
-        emit IViewArbiter.TakeoverCompleted(_job, 1, 2, keccak256(abi.encodePacked(left)));
-        arbiter.completeTakeover(_job);
-        _viewIs(1, 2, left);
-        vm.assertEq(balance(STRANGER), 10_000 ether);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.NoTakeover.selector, _job));
-        arbiter.completeTakeover(_job);
-        // The new view goes on by itself; signatures of the epoch before count for nothing.
-        address[] memory next = _members(0, 1);
-        bytes[] memory stale = _signView(left, 2, 0, 3, next);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSignature.selector, trainer(0)));
-        arbiter.recordView(_job, 3, next, left, stale);
-        arbiter.recordView(_job, 3, next, left, _signView(left, 2, 1, 3, next));
-        _viewIs(1, 3, next);
-    }
-
-    function test_what_is_in_effect_is_no_longer_cancelled_or_replaced() public {
-        _propose(none(), _places(0, 1), 0, 0, 0);
-        vm.warp(block.timestamp + 100);
-        bytes[] memory objections = _signObjection(_all(), 3, 0, 0, 0, keccak256(abi.encodePacked(_pair(0, 1))));
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.NoTakeover.selector, _job));
-        arbiter.cancelTakeover(_job, false, none(), objections);
-        // The old majority's view comes too late, too: the takers' is written down first.
-        address[] memory late = _members(0, 4);
-        bytes[] memory signed = _signView(_all(), 4, 0, 1, late);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.OldView.selector, _job, 1, 1));
-        arbiter.recordView(_job, 1, late, none(), signed);
-        // Entering writes it down; what follows is about the new view.
-        address[] memory pair = _pair(0, 1);
-        arbiter.recordView(_job, 2, pair, pair, _signView(pair, 2, 1, 2, pair));
-        vm.assertEq(balance(STRANGER), 10_000 ether);
-        vm.assertEq(balance(address(arbiter)), 0);
-    }
-
-    function test_bad_takeovers() public {
-        address[] memory left = _pair(0, 2);
-        bytes[] memory signed = _signTakeover(left, 2, 0, 0, 0, left);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSize.selector, 0, 256));
-        arbiter.proposeTakeover(_job, none(), new uint16[](0), signed);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSize.selector, 257, 256));
-        arbiter.proposeTakeover(_job, none(), new uint16[](257), signed);
-        uint16[2][3] memory bad = [[uint16(2), 0], [uint16(2), 2], [uint16(0), 4]];
-        for (uint256 i = 0; i < 3; ++i) {
-            vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadPlaces.selector, bad[i][1]));
-            arbiter.proposeTakeover(_job, none(), _places(bad[i][0], bad[i][1]), signed);
-        }
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.WrongSignatureCount.selector, 1, 2));
-        arbiter.proposeTakeover(_job, none(), _places(0, 2), new bytes[](1));
-        signed = _signTakeover(left, 1, 0, 0, 0, left);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.NotUnanimous.selector, 1, 2));
-        arbiter.proposeTakeover(_job, none(), _places(0, 2), signed);
-    }
-
-    function test_who_is_banned_takes_nothing_over() public {
-        stakeValidators(1);
-        address[] memory cheats = new address[](1);
-        cheats[0] = trainer(1);
-        attest(validator(0), _job, 0, 0, cheats, false);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.Banned.selector, _job, trainer(1)));
-        arbiter.proposeTakeover(_job, none(), _places(0, 1), new bytes[](2));
-    }
-
-    function test_a_larger_takeover_replaces_a_smaller_one() public {
-        _propose(none(), _places(0, 1), 0, 0, 0);
-        address[] memory same = _pair(2, 3);
-        bytes[] memory signed = _signTakeover(same, 2, 0, 0, 0, same);
-        vm.expectRevert(
-            abi.encodeWithSelector(
-                IViewArbiter.TakeoverPending.selector, _job, uint16(2), uint40(block.timestamp + 100)
-            )
-        );
-        arbiter.proposeTakeover(_job, none(), _places(2, 3), signed);
-        vm.warp(block.timestamp + 50);
-        uint16[] memory three = new uint16[](3);
-        (three[1], three[2]) = (1, 3);
-        address[] memory larger = new address[](3);
-        (larger[0], larger[1], larger[2]) = (trainer(0), trainer(1), trainer(3));
-        signed = _signTakeover(larger, 3, 0, 0, 0, larger);
-        vm.expectEmit(address(arbiter));
-        emit IViewArbiter.TakeoverReplaced(_job, STRANGER);
-        vm.prank(SPONSOR);
-        arbiter.proposeTakeover(_job, none(), three, signed);
-        vm.assertEq(balance(STRANGER), 10_000 ether);
-        vm.assertEq(balance(address(arbiter)), BOND);
-        // It waits anew.
-        vm.assertEq(arbiter.takeover(_job).effectiveAt, block.timestamp + 100);
-        vm.assertEq(arbiter.takeover(_job).proposer, SPONSOR);
-    }
-
-    function test_a_living_majority_objects() public {
-        address[] memory first = _record(1, _members(0, 3), none(), _all());
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.NoTakeover.selector, _job));
-        arbiter.cancelTakeover(_job, false, first, new bytes[](3));
-        _propose(first, _places(0, 1), 0, 1, 0);
-        bytes32 named = keccak256(abi.encodePacked(_pair(0, 1)));
-        bytes[] memory objections = _signObjection(first, 1, 0, 1, 0, named);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.NoMajority.selector, 1, 3));
-        arbiter.cancelTakeover(_job, false, first, objections);
-        objections = _signObjection(first, 2, 0, 1, 0, SPEC);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSignature.selector, trainer(0)));
-        arbiter.cancelTakeover(_job, false, first, objections);
-        objections = _signObjection(first, 2, 0, 1, 0, named);
-        uint256 supplied = token.totalSupply();
-        vm.warp(block.timestamp + 99);
-        vm.expectEmit(address(arbiter));
-        emit IViewArbiter.TakeoverCancelled(_job, STRANGER, false);
-        arbiter.cancelTakeover(_job, false, first, objections);
-        vm.assertEq(token.totalSupply(), supplied - BOND);
-        vm.assertEq(balance(address(arbiter)), 0);
-        vm.assertEq(arbiter.cancelled(_job), 1);
-        vm.assertEq(arbiter.takeover(_job).effectiveAt, 0);
-        _viewIs(0, 1, first);
-        // What was cancelled cannot be sent again with the same signatures, nor cancelled by the same objections.
-        bytes[] memory again = _signTakeover(_pair(0, 1), 2, 0, 1, 0, _pair(0, 1));
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSignature.selector, trainer(0)));
-        arbiter.proposeTakeover(_job, first, _places(0, 1), again);
-        _propose(first, _places(0, 1), 0, 1, 1);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSignature.selector, trainer(0)));
-        arbiter.cancelTakeover(_job, false, first, objections);
-    }
-
-    function test_a_majority_that_came_back_pardons() public {
-        _propose(none(), _places(0, 1), 0, 0, 0);
-        bytes32 named = keccak256(abi.encodePacked(_pair(0, 1)));
-        // An objection is no pardon, nor the other way round.
-        bytes[] memory objections = _signObjection(_all(), 3, 0, 0, 0, named);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSignature.selector, trainer(0)));
-        arbiter.cancelTakeover(_job, true, none(), objections);
-        bytes[] memory pardons = _signAbout("Pardon", _all(), 3, 0, 0, 0, named);
-        vm.expectRevert(abi.encodeWithSelector(IViewArbiter.BadSignature.selector, trainer(0)));
-        arbiter.cancelTakeover(_job, false, none(), pardons);
-        vm.expectEmit(address(arbiter));
-        emit IViewArbiter.TakeoverCancelled(_job, STRANGER, true);
-        arbiter.cancelTakeover(_job, true, none(), pardons);
-        vm.assertEq(balance(STRANGER), 10_000 ether);
-        vm.assertEq(balance(address(arbiter)), 0);
-        vm.assertEq(arbiter.cancelled(_job), 1);
-    }
-
-    function test_a_newer_view_cancels_a_takeover_from_an_older_one() public {
-        _propose(none(), _places(0, 1), 0, 0, 0);
-        uint256 supplied = token.totalSupply();
-        vm.expectEmit(address(arbiter));
-        emit IViewArbiter.TakeoverCancelled(_job, STRANGER, false);
-        _record(1, _members(1, 4), none(), _all());
-        vm.assertEq(token.totalSupply(), supplied - BOND);
-        vm.assertEq(arbiter.cancelled(_job), 1);
-        vm.warp(block.timestamp + 100);
-        _viewIs(0, 1, _members(1, 4));
-        // Without a takeover nothing is cancelled.
-        _record(2, _members(1, 3), _members(1, 4), _members(1, 4));
-        vm.assertEq(arbiter.cancelled(_job), 1);
-    }
-
-    function test_the_bond_comes_back_after_the_job_has_ended() public {
-        _propose(none(), _places(0, 1), 0, 0, 0);
-        vm.warp(escrow.job(_job).exitTime);
-        escrow.refund(_job);
-        arbiter.completeTakeover(_job);
-        vm.assertEq(balance(STRANGER), 10_000 ether);
-    }
-
-    // --- statements and signatures -----------------------------------------------------------------------------------
-
-    function _propose(address[] memory current, uint16[] memory going, uint64 epoch, uint64 number, uint256 before)
-        private
-    {
-        address[] memory members = new address[](going.length);
-        for (uint256 i = 0; i < going.length; ++i) {
-            members[i] = trainer(going[i]);
-        }
-        bytes[] memory signed = _signTakeover(members, members.length, epoch, number, before, members);
-        vm.prank(STRANGER);
-        arbiter.proposeTakeover(_job, current, going, signed);
-    }
-
-    function _record(uint64 number, address[] memory members, address[] memory current, address[] memory signers)
-        private
-        returns (address[] memory)
-    {
-        bytes[] memory signed = _signView(signers, signers.length / 2 + 1, 0, number, members);
-        arbiter.recordView(_job, number, members, current, signed);
-        return members;
-    }
-
-    function _signView(address[] memory signers, uint256 many, uint64 epoch, uint64 number, address[] memory members)
-        private
-        view
-        returns (bytes[] memory)
-    {
-        bytes32 kind = keccak256("View(uint256 jobId,uint64 epoch,uint64 number,address[] members)");
-        bytes32 hash = keccak256(abi.encodePacked(members));
-        return _sign(signers, many, keccak256(abi.encode(kind, _job, epoch, number, hash)));
-    }
-
-    function _signTakeover(
-        address[] memory signers,
-        uint256 many,
-        uint64 epoch,
-        uint64 number,
-        uint256 before,
-        address[] memory members
-    ) private view returns (bytes[] memory) {
-        bytes32 kind =
-            keccak256("Takeover(uint256 jobId,uint64 epoch,uint64 number,uint256 cancelled,address[] members)");
-        bytes32 hash = keccak256(abi.encodePacked(members));
-        return _sign(signers, many, keccak256(abi.encode(kind, _job, epoch, number, before, hash)));
-    }
-
-    function _signObjection(
-        address[] memory signers,
-        uint256 many,
-        uint64 epoch,
-        uint64 number,
-        uint256 before,
-        bytes32 named
-    ) private view returns (bytes[] memory) {
-        return _signAbout("Objection", signers, many, epoch, number, before, named);
-    }
-
-    function _signAbout(
-        string memory about,
-        address[] memory signers,
-        uint256 many,
-        uint64 epoch,
-        uint64 number,
-        uint256 before,
-        bytes32 named
-    ) private view returns (bytes[] memory) {
-        string memory fields = "(uint256 jobId,uint64 epoch,uint64 number,uint256 cancelled,bytes32 membersHash)";
-        bytes32 kind = keccak256(bytes.concat(bytes(about), bytes(fields)));
-        return _sign(signers, many, keccak256(abi.encode(kind, _job, epoch, number, before, named)));
-    }
-
-    /// @dev The first `many` sign; the others' entries stay empty.
-    function _sign(address[] memory signers, uint256 many, bytes32 content) private view returns (bytes[] memory signed) {
-        signed = new bytes[](signers.length);
-        for (uint256 i = 0; i < many; ++i) {
-            for (uint256 k = 0; k < TRAINERS; ++k) {
-                if (trainer(k) == signers[i]) {
-                    signed[i] = signature(8 + k, "Hydra views", address(arbiter), content);
-                }
+        for (uint256 i = 0; i < 6; ++i) {
+            uint256 rank = 0;
+            for (uint256 j = 0; j < 6; ++j) {
+                if (person(j) < person(i)) ++rank;
             }
+            _keys[rank] = i;
+            join(_job, person(i));
+        }
+        vm.assertFalse(jobOf(_job).hasWork);
+        _anchor(A | B | C, ALL);
+    }
+
+    function test_anchoringBeginsWorkOnce() public {
+        vm.assertTrue(jobOf(_job).hasWork);
+        _isView(0, 0, A | B | C);
+        _error = ViewArbiter.AlreadyAnchored.selector;
+        _anchor(D | E, ALL);
+    }
+
+    function test_anchorNeedsEnoughDistinctTrainersThatAllSign() public {
+        _rollBack(0);
+        _error = Bounds.OutOfRange.selector;
+        _anchor(D, ALL);
+        _error = ViewArbiter.BadSignature.selector;
+        _anchor(D | E, D);
+        address[] memory members = _members(D | E);
+        fails(ViewArbiter.WrongSignatureCount.selector);
+        arbiter.anchorView(_job, members, new bytes[](1));
+        members[1] = members[0];
+        fails(ViewArbiter.UnsortedMembers.selector);
+        arbiter.anchorView(_job, members, new bytes[](2));
+        members[0] = STRANGER;
+        fails(TrainingRegistry.NotTrainer.selector);
+        arbiter.anchorView(_job, members, new bytes[](2));
+    }
+
+    function test_viewsNeedAMajorityAndIncreasingNumbers() public {
+        _error = ViewArbiter.NoMajority.selector;
+        _record(7, ALL, A);
+        _record(7, ALL, A | B);
+        _isView(0, 7, ALL);
+        _error = Bounds.OutOfRange.selector;
+        _record(7, A, ALL);
+        _error = Bounds.OutOfRange.selector;
+        _record(type(uint64).max, A, ALL);
+        (_recorded, _error) = (A, ViewArbiter.WrongMembers.selector);
+        _record(8, A, ALL);
+    }
+
+    function test_idleJoinersNeitherTakeOverNorVoteNorObject() public {
+        _record(1, A | D | E | F, ALL);
+        _error = ViewArbiter.InsufficientWeight.selector;
+        _propose(D, D | E | F, ALL);
+        _error = ViewArbiter.NoMajority.selector;
+        _record(2, D | E | F, D | E | F);
+        _propose(A, A, A);
+        _error = ViewArbiter.NoMajority.selector;
+        _object(false, D | E | F);
+    }
+
+    function test_verifiedWorkOutweighsAnchoredHeads() public {
+        _record(1, ALL, ALL);
+        _earn(D);
+        _propose(A, A | B | C, ALL);
+        uint256 supplyBefore = token.totalSupply();
+        _object(false, D);
+        eq(token.totalSupply(), supplyBefore - arbiter.bond());
+        eq(wealth(_who(A)), FUNDS - arbiter.bond());
+    }
+
+    function test_departedAndBannedTrainersHaveNoWeight() public {
+        by(_who(A));
+        training.leave(_job);
+        settle(_job, accusing(paying(_job, WORKER, 0), _who(B)));
+        eq(arbiter.weightOf(_job, _members(ALL)), 1);
+        _error = TrainingRegistry.NotTrainer.selector;
+        _propose(C, B | C, ALL);
+        _record(1, C | D, C);
+    }
+
+    function test_takeoverWaitsAndThenCannotBeCanceled() public {
+        _propose(A, A, A);
+        skip(arbiter.takeoverSeconds() - 1);
+        _isView(0, 0, A | B | C);
+        fails(ViewArbiter.TakeoverPending.selector);
+        arbiter.completeTakeover(_job);
+        skip(1);
+        _isView(1, 1, A);
+        _error = ViewArbiter.NoTakeover.selector;
+        _object(false, ALL);
+        _refunds(A);
+        _isView(1, 1, A);
+        fails(ViewArbiter.NoTakeover.selector);
+        arbiter.completeTakeover(_job);
+    }
+
+    function test_takeoverNeedsAllItsMembersAndOneOfThemAsSender() public {
+        _error = ViewArbiter.BadSignature.selector;
+        _propose(A, A | B, A);
+        _error = ViewArbiter.ProposerNotMember.selector;
+        _propose(C, A | B, ALL);
+    }
+
+    function test_onlyMoreWeightReplacesATakeover() public {
+        _propose(A, A, ALL);
+        _error = ViewArbiter.InsufficientWeight.selector;
+        _propose(B, B, ALL);
+        _propose(B, B | C, ALL);
+        eq(wealth(_who(A)), FUNDS);
+        eq(balance(address(arbiter)), arbiter.bond());
+    }
+
+    function test_halfIsNoMajority() public {
+        _record(1, A | B, ALL);
+        _propose(A, A, A);
+        _error = ViewArbiter.NoMajority.selector;
+        _object(false, B);
+    }
+
+    function test_viewsAndPardonsBurnNoBondAndOldObjectionsExpire() public {
+        _propose(A, A, A);
+        _error = ViewArbiter.TakeoverPending.selector;
+        _record(1, B | C, ALL);
+        (address[] memory current, bytes[] memory old) = (_members(_recorded), _objections(false, ALL));
+        _object(true, B | C);
+        eq(wealth(_who(A)), FUNDS);
+        _propose(A, A, A);
+        fails(ViewArbiter.BadSignature.selector);
+        arbiter.cancelTakeover(_job, false, current, old);
+    }
+
+    function test_bondReturnsAtTheEndOfWork() public {
+        reach(jobOf(_job).workEnd - 1);
+        _propose(A, A, A);
+        skip(1);
+        _error = TrainingRegistry.NotRunning.selector;
+        _object(false, ALL);
+        _refunds(A);
+    }
+
+    function test_bondReturnsAfterTheLastResult() public {
+        _propose(A, A, A);
+        Ballot memory ballot = paying(_job, WORKER, 0);
+        ballot.result.last = true;
+        settle(_job, ballot);
+        _refunds(A);
+        _isView(0, 0, A | B | C);
+    }
+
+    function test_rollbackVoidsTheViewAndRefundsTheBond() public {
+        _propose(A, A, A);
+        _rollBack(0);
+        _error = ViewArbiter.WrongMembers.selector;
+        _propose(B, B | C, ALL);
+        _rollBack(0);
+        _anchor(D | E, ALL);
+        _isView(2, 0, D | E);
+        eq(wealth(_who(A)), FUNDS);
+        eq(arbiter.weightOf(_job, _members(A | B | C)), 0);
+    }
+
+    function test_thoseWhoStalledAnchorAfterNewcomers() public {
+        for (uint256 stalls = 1; stalls < 3; ++stalls) {
+            _rollBack(0);
+            eq(arbiter.anchorTime(_job, _members(D | E)), block.timestamp);
+            skip(stalls * arbiter.takeoverSeconds() - 1);
+            _error = ViewArbiter.AnchorTooEarly.selector;
+            _anchor(A | F, ALL);
+            skip(1);
+            _anchor(A | F, ALL);
         }
     }
 
-    function _all() private pure returns (address[] memory) {
-        return _members(0, TRAINERS);
+    function test_verifiedWorkAnchorsFirstUnlessItStalled() public {
+        _earn(A);
+        _rollBack(1 ether);
+        _error = ViewArbiter.AnchorTooEarly.selector;
+        _anchor(D | E, ALL);
+        _anchor(A | B, ALL);
+        _rollBack(1 ether);
+        _error = ViewArbiter.AnchorTooEarly.selector;
+        _anchor(A | B, ALL);
+        _anchor(D | E, ALL);
     }
 
-    function _members(uint256 from, uint256 to) private pure returns (address[] memory members) {
-        members = new address[](to - from);
-        for (uint256 i = from; i < to; ++i) {
-            members[i - from] = trainer(i);
+    function _earn(uint256 who) private {
+        settle(_job, paying(_job, _who(who), 1 ether));
+        claim(_job, _who(who), 1 ether);
+    }
+
+    function _rollBack(uint96 total) private {
+        Ballot memory ballot = paying(_job, _who(A), total);
+        ballot.result.rollback = true;
+        settle(_job, ballot);
+    }
+
+    function _refunds(uint256 who) private {
+        arbiter.completeTakeover(_job);
+        eq(wealth(_who(who)), FUNDS);
+    }
+
+    function _anchor(uint256 set, uint256 signers) private {
+        (address[] memory members, bytes[] memory signed) = (_members(set), _sign(set, signers, _view(0, set)));
+        if (_succeeds()) _recorded = set;
+        arbiter.anchorView(_job, members, signed);
+    }
+
+    function _record(uint64 number, uint256 set, uint256 signers) private {
+        bytes[] memory signed = _sign(_recorded, signers, _view(number, set));
+        (address[] memory members, address[] memory current) = (_members(set), _members(_recorded));
+        if (_succeeds()) _recorded = set;
+        arbiter.recordView(_job, number, members, current, signed);
+    }
+
+    function _propose(uint256 sender, uint256 set, uint256 signers) private {
+        bytes[] memory signed = _sign(set, signers, _statement("Takeover", "address[] members)", _hash(set)));
+        (address[] memory current, uint16[] memory indices) = (_members(_recorded), new uint16[](_size(set)));
+        for (uint256 bit = 1; bit < ALL; bit *= 2) {
+            if (set & bit != 0) indices[_size(set % bit)] = _size(_recorded % bit);
+        }
+        by(_who(sender));
+        _succeeds();
+        arbiter.proposeTakeover(_job, current, indices, signed);
+    }
+
+    function _object(bool pardon, uint256 signers) private {
+        (address[] memory current, bytes[] memory signed) = (_members(_recorded), _objections(pardon, signers));
+        _succeeds();
+        arbiter.cancelTakeover(_job, pardon, current, signed);
+    }
+
+    function _succeeds() private returns (bool succeeds) {
+        succeeds = _error == 0;
+        if (!succeeds) fails(_error);
+        _error = 0;
+    }
+
+    function _objections(bool pardon, uint256 signers) private view returns (bytes[] memory) {
+        bytes32 hash = arbiter.takeover(_job).membersHash;
+        return _sign(_recorded, signers, _statement(pardon ? "Pardon" : "Objection", "bytes32 membersHash)", hash));
+    }
+
+    function _statement(bytes memory name, bytes memory last, bytes32 hash) private view returns (bytes32) {
+        bytes32 kind = keccak256(bytes.concat(name, "(uint256 jobId,uint64 epoch,uint64 number,uint256 cancelled,", last));
+        View memory newest = arbiter.newestView(_job);
+        return keccak256(abi.encode(kind, _job, newest.epoch, newest.number, arbiter.cancelled(_job), hash));
+    }
+
+    function _view(uint64 number, uint256 set) private view returns (bytes32) {
+        bytes32 kind = keccak256("View(uint256 jobId,uint64 epoch,uint64 number,address[] members)");
+        return keccak256(abi.encode(kind, _job, arbiter.newestView(_job).epoch, number, _hash(set)));
+    }
+
+    function _isView(uint64 epoch, uint64 number, uint256 set) private view {
+        vm.assertEq(keccak256(abi.encode(arbiter.newestView(_job))), keccak256(abi.encode(epoch, number, _hash(set))));
+    }
+
+    function _sign(uint256 set, uint256 signers, bytes32 content) private view returns (bytes[] memory signed) {
+        signed = new bytes[](_size(set));
+        for (uint256 i = 0; i < 6; ++i) {
+            if (set & signers & (1 << i) == 0) continue;
+            signed[_size(set % (1 << i))] = signature(_keys[i], "Hydra views", address(arbiter), content);
         }
     }
 
-    function _pair(uint256 one, uint256 two) private pure returns (address[] memory members) {
-        members = new address[](2);
-        (members[0], members[1]) = (trainer(one), trainer(two));
+    function _members(uint256 set) private view returns (address[] memory members) {
+        members = new address[](_size(set));
+        for (uint256 i = 0; i < 6; ++i) {
+            if (set & (1 << i) != 0) members[_size(set % (1 << i))] = person(_keys[i]);
+        }
     }
 
-    function _places(uint16 one, uint16 two) private pure returns (uint16[] memory places) {
-        places = new uint16[](2);
-        (places[0], places[1]) = (one, two);
+    function _who(uint256 one) private view returns (address) {
+        return _members(one)[0];
     }
 
-    function _viewIs(uint64 epoch, uint64 number, address[] memory members) private view {
-        IViewArbiter.View memory newest = arbiter.newestView(_job);
-        vm.assertEq(newest.epoch, epoch, "epoch");
-        vm.assertEq(newest.number, number, "number");
-        vm.assertEq(newest.membersHash, keccak256(abi.encodePacked(members)));
+    function _hash(uint256 set) private view returns (bytes32) {
+        return keccak256(abi.encodePacked(_members(set)));
+    }
+
+    function _size(uint256 set) private pure returns (uint16 size) {
+        for (; set != 0; set /= 2) {
+            size += uint16(set % 2);
+        }
     }
 }

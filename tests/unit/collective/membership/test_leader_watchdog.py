@@ -1,0 +1,98 @@
+"""Leaders that stall or censor are replaced, slow ones are not, and idle joiners never gain a quorum."""
+
+import dataclasses
+from typing import Any
+
+import pytest
+
+from hydra_node.collective.consensus.proposer import Proposal, Proposer
+from hydra_node.collective.member import Member
+from hydra_node.collective.options import Options
+from hydra_node.collective.protocol import events as ev
+from hydra_node.collective.protocol import messages as msg
+from hydra_node.collective.protocol.record import View
+from hydra_node.collective.protocol.ruling import Ruling
+from hydra_node.testing.collective.schedule import Schedule
+from hydra_node.testing.collective.simulator import Simulator
+from tests.unit.collective.test_large_models import SlowGradients
+
+LEADER, WITNESS, VICTIM = "peer00", "peer01", "peer02"
+OPTIONS = Options(min_members=3, grace=1.0, failure_timeout=2.0)
+
+
+def views(sim: Simulator, witness: str = WITNESS) -> list[View]:
+    assert sim.run().steps == sim.schedule.steps
+    return [entry.record.next for entry in sim.machines[witness].member.log.lineage]
+
+
+def led_by(proposer: type[Proposer], steps: int, peers: int = 3) -> Simulator:
+    kind = type("Attacker", (Member,), {"proposer_class": proposer})
+    schedule = Schedule(seed=1, peers=peers, steps=steps, limit=200.0)
+    return Simulator(schedule, kind, dataclasses.replace(OPTIONS, min_members=peers))
+
+
+@pytest.mark.parametrize(("peers", "stalling"), [(3, {LEADER}), (5, {LEADER, WITNESS})])
+def test_leaders_that_only_send_heartbeats_are_replaced(peers: int, stalling: set[str]) -> None:
+    class Stalls(Proposer):
+        def drive(self, now: float) -> None:
+            if self.context.me not in stalling or not self.slot.log.step:
+                super().drive(now)
+
+    assert views(led_by(Stalls, 3, peers), VICTIM)[-1].members[0] not in stalling
+
+
+class DropsContribution(Proposer):
+    def _watch_round(self, proposal: Proposal, plan: msg.Plan, now: float) -> None:
+        if self.context.me == LEADER and (current := self.slot.round):
+            arrived, rejected = type(current)._arrived, {VICTIM: "values are not finite"}
+            current._arrived = lambda view: ({p: r for p, r in arrived(current, view)[0].items() if p != VICTIM}, rejected)
+        super()._watch_round(proposal, plan, now)
+
+
+class EvictsAndIgnores(Proposer):
+    def drive(self, now: float) -> None:
+        if self.context.me == LEADER:
+            self.context.leaving.add(VICTIM)
+            self.context.joining.pop(VICTIM, None)
+        super().drive(now)
+
+
+@pytest.mark.parametrize("censor", [DropsContribution, EvictsAndIgnores])
+def test_censoring_leader_is_replaced(censor: type[Proposer]) -> None:
+    last = views(led_by(censor, 30, peers=4))[-1]
+    assert last.members[0] != LEADER and VICTIM in last.members
+
+
+def test_one_false_accuser_changes_nothing() -> None:
+    class Accuses(Proposer):
+        def drive(self, now: float) -> None:
+            if self.context.me == WITNESS:
+                self.context.suspects.add(LEADER)
+            super().drive(now)
+
+    assert len(views(led_by(Accuses, 6))) == 1
+
+
+def test_slow_links_and_long_steps_replace_nobody() -> None:
+    class SlowLinks(SlowGradients):
+        def _deliver(self, source: str, target: str, message: msg.Message) -> None:
+            self._at(25.0 * isinstance(message, msg.VectorMessage), lambda: Simulator._deliver(self, source, target, message))
+
+    assert len(views(SlowLinks(Schedule(seed=1, peers=3, steps=2, limit=400.0), {LEADER: 30.0}))) == 1
+
+
+def test_idle_joiners_hold_no_majority_and_do_not_keep_a_worker_out() -> None:
+    idle = {"peer02", "peer03", "peer04"}
+
+    class Anchored(Member):
+        def __init__(self, *args: Any, **options: Any) -> None:
+            super().__init__(*args, **options | {"get_ruling": lambda: Ruling(anchor=frozenset({LEADER, WITNESS}))})
+
+        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+            if self.context.me == "peer05" and now < 2 and isinstance(event, ev.Received):
+                event = ev.Tick()
+            return super().handle(event, now)
+
+    found = views(Simulator(Schedule(seed=1, peers=6, steps=40, bad=(2, 3, 4)), Anchored, Options(min_members=2)))
+    assert found[0].members == (LEADER, WITNESS) and "peer05" in found[-1].members
+    assert all(len(idle & set(view.members)) < view.majority for view in found)
