@@ -14,7 +14,7 @@ from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
-from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree, claim
+from hydra_node.chain.rewards.tree import RewardTree, claim
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
@@ -358,7 +358,7 @@ class Trainer:
         else:
             try:
                 problem = await asyncio.to_thread(self._underpayment, proposed)
-            except (StorageError, InvalidRewardsError) as error:
+            except (StorageError, settlements.InvalidSettlementError) as error:
                 problem = f"could not be checked ({error.what})"
         if problem:
             text = (

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from hydra_node.collective.consensus.acceptor import MAX_ATTEMPT_GAP
-from hydra_node.collective.consensus.slot import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT, Slot
 from hydra_node.collective.consensus.probation import next_members
+from hydra_node.collective.consensus.slot import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT, Slot
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.messages import Accept, Plan, Prepare, Promise, Report

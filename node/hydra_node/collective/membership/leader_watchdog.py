@@ -6,8 +6,8 @@ view and rejoins at its end. Nothing is proven, so it loses no stake, and one me
 
 from collections import Counter
 
-from hydra_node.collective.consensus.slot import Slot
 from hydra_node.collective.consensus.probation import next_members
+from hydra_node.collective.consensus.slot import Slot
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.record import StepRecord, View
 

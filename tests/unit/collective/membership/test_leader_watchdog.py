@@ -45,7 +45,10 @@ class DropsContribution(Proposer):
     def _watch_round(self, proposal: Proposal, plan: msg.Plan, now: float) -> None:
         if self.context.me == LEADER and (current := self.slot.round):
             arrived, rejected = type(current)._arrived, {VICTIM: "values are not finite"}
-            current._arrived = lambda view: ({p: r for p, r in arrived(current, view)[0].items() if p != VICTIM}, rejected)
+            current._arrived = lambda view: (
+                {p: r for p, r in arrived(current, view)[0].items() if p != VICTIM},
+                rejected,
+            )
         super()._watch_round(proposal, plan, now)
 
 
@@ -76,7 +79,9 @@ def test_one_false_accuser_changes_nothing() -> None:
 def test_slow_links_and_long_steps_replace_nobody() -> None:
     class SlowLinks(SlowGradients):
         def _deliver(self, source: str, target: str, message: msg.Message) -> None:
-            self._at(25.0 * isinstance(message, msg.VectorMessage), lambda: Simulator._deliver(self, source, target, message))
+            self._at(
+                25.0 * isinstance(message, msg.VectorMessage), lambda: Simulator._deliver(self, source, target, message)
+            )
 
     assert len(views(SlowLinks(Schedule(seed=1, peers=3, steps=2, limit=400.0), {LEADER: 30.0}))) == 1
 
