@@ -126,6 +126,7 @@ class Cluster:
             await asyncio.to_thread(self._deploy, Rpc(chain.rpc_url), Wallet.from_key(chain.deployer_key()))
             peer = await self.event("serve", "serving")
             self._network |= {"HYDRA_RPC": chain.rpc_url, "HYDRA_BOOTSTRAP": peer["address"]}
+            await stack.enter_async_context(facts.archiving(self.client.history, peer["api"]))
             with IpfsClient(peer["api"]) as self.ipfs:
                 yield self
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import itertools
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -31,6 +33,7 @@ from hydra_node.training.journal.journal import MAX_SEGMENT, SegmentDocument, re
 ParticipantInfo = Mapping[str, Mapping[str, Any]]
 BUCKETS = 64
 SHARE_POINTS = 30
+ARCHIVE_TIMEOUT = 5.0
 
 
 class MissingDataError(HydraError):
@@ -164,6 +167,32 @@ def claim_facts(sources: Sources) -> dict[str, Any]:
     """Return published and claimed rewards by job, in wei."""
     ledgers = {job: sources.client.escrow.ledger(job) for job in range(1, sources.client.escrow.job_count() + 1)}
     return {str(job): {"published_wei": e.total, "claimed_wei": e.claimed} for job, e in ledgers.items() if e.total}
+
+
+@contextlib.asynccontextmanager
+async def archiving(history: EventStore, api: str) -> AsyncIterator[None]:
+    """Copy posted segments to the node at `api`, because validators delete them and trainers exit after the job."""
+    stored: set[str] = set()
+
+    async def follow(ipfs: IpfsClient) -> None:
+        while True:
+            await asyncio.to_thread(history.refresh)
+            for cid in {event.args["cid"] for event in history.find("RecordPosted")} - stored:
+                with contextlib.suppress(ContentNotFoundError):  # retried on the next pass
+                    data = await asyncio.to_thread(ipfs.cat, Cid.parse(cid), MAX_SEGMENT, timeout=ARCHIVE_TIMEOUT)
+                    await asyncio.to_thread(ipfs.add, data)
+                    stored.add(cid)
+            await asyncio.sleep(1)
+
+    with IpfsClient(api) as ipfs:
+        task = asyncio.create_task(follow(ipfs))
+        try:
+            yield
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+            if not task.cancelled():
+                task.result()
 
 
 def posted_segments(sources: Sources, job: int) -> dict[str, list[SegmentDocument]]:

@@ -7,6 +7,7 @@ a separate process computes from the chain and the block store.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import sys
 import time
@@ -22,7 +23,7 @@ from hydra_node.chain.files import write_private
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
-from hydra_node.demo import workspace
+from hydra_node.demo import facts, workspace
 from hydra_node.demo.participants import PARTICIPANTS, SPONSOR, TERMS, Participants, Role
 from hydra_node.demo.scenario import digits_scenario
 from hydra_node.devnet import bootstrap_peer, brownie, chains, network_file
@@ -121,6 +122,7 @@ class Demo:
     stage: Stage
     network: Network | None = None
     time_warp: asyncio.Task[None] | None = None
+    resources: contextlib.AsyncExitStack = field(default_factory=contextlib.AsyncExitStack)
     addresses: dict[str, str] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
     started: float = field(default_factory=time.time)
@@ -128,7 +130,7 @@ class Demo:
     async def run(self) -> dict[str, Any]:
         """Run all stages and return the report, even if some fail. The caller must hold the workspace lock."""
         self._prepare_workspace()
-        async with self.supervisor.running():
+        async with self.supervisor.running(), self.resources:
             self.stage("the chain starts and the contracts are deployed")
             self.network = await self._network()
             if self.network.bootstrap:
@@ -199,9 +201,9 @@ class Demo:
         await asyncio.to_thread(fund, sender, deployment, grants)
         self._remove_contracts(deployment, path)
         contributors = len(self._enabled(self._participants.contributors))
-        time_warp = TimeWarp(ChainClient(rpc, deployment), contributors)
-        self.time_warp = asyncio.create_task(time_warp.run(), name="time-warp")
-        return Network(chain.rpc_url, path, await self._start_bootstrap_peer())
+        client = ChainClient(rpc, deployment)
+        self.time_warp = asyncio.create_task(TimeWarp(client, contributors).run(), name="time-warp")
+        return Network(chain.rpc_url, path, await self._start_bootstrap_peer(client))
 
     async def _chain(self) -> chains.LocalChain:
         kind = chains.parse_kind(self.options.chain)
@@ -215,12 +217,14 @@ class Demo:
             addresses = {**deployment.addresses, **dict.fromkeys(removed, f"0x{0xDEAD:040x}")}
             deployment.model_copy(update={"addresses": addresses}).save(path)
 
-    async def _start_bootstrap_peer(self) -> tuple[str, ...]:
+    async def _start_bootstrap_peer(self, client: ChainClient) -> tuple[str, ...]:
         if "serve" in self.options.without:
             return ()
         command = _python(NODE, "serve", "--data-dir", str(self._folder("serve")), "--json")
         peer = await self.supervisor.start("serve", command, bootstrap_peer.isolated_env(self._folder("serve")))
-        return (str((await peer.wait_for(_is("serving"), "its address", 60))["address"]),)
+        serving = await peer.wait_for(_is("serving"), "its address", 60)
+        await self.resources.enter_async_context(facts.archiving(client.history, serving["api"]))
+        return (str(serving["address"]),)
 
     # --- stages -------------------------------------------------------------------------------------------------
 
