@@ -38,7 +38,7 @@ def main() -> int:
 def measure() -> None:
     """Run Forge to write the lcov report."""
     command = [sys.executable, str(ROOT / "scripts" / "forge.py"), "coverage", "--no-match-contract", SLOW_SUITES]
-    command += ["--no-match-coverage", "tests/", "--report", "lcov", "--report-file", str(REPORT)]
+    command += ["--no-match-coverage", "(tests|node_modules)/", "--report", "lcov", "--report-file", str(REPORT)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         sys.stderr.write(done.stdout + done.stderr)

@@ -21,8 +21,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 COMPILER = ROOT / ".home" / ".solcx" / "solc-v0.8.28"
-# Starting the compiler takes longer than compiling a mutant.
-BATCH = 16
+# Starting the compiler takes longer than compiling a mutant, but its WebAssembly build crashes on large inputs.
+BATCH = 6
 GUARDS = {
     r"\brevert \w+\([^;]*;|(?<=[ )] )(?:Bounds\.check|(?:training\.|_)?(?:require|check|verify))\w*\([^;{]*;": "{}",
     r"onlyRole\(\w+\)|whenNotPaused": "",

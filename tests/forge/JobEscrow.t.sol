@@ -32,7 +32,8 @@ contract JobEscrowTest is World {
         }
         offer.reward = 1;
         vm.expectRevert(abi.encodeWithSelector(Bounds.OutOfRange.selector, "reward", 1, 50 ether, type(uint96).max));
-        open(Kind.Training, SPONSOR);
+        by(address(training));
+        escrow.open(SPONSOR, Kind.Training, offer);
     }
 
     function test_claims_are_cumulative_and_outlive_the_job() public {

@@ -63,6 +63,7 @@ contract SettlementsTest is World {
     function test_upholding_neither_shortens_the_appeal_period_nor_bars_others() public {
         _appealed();
         _notAppealable(1);
+        eq(settlements.appealFee(id), 2 * FEE);
         uint256 deadline = roundOf(id).appealEnd;
         decide(id, 6, faulting(_accusation()));
         require(roundOf(id).review == Review.Upheld && roundOf(id).appealEnd == deadline);

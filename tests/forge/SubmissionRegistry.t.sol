@@ -59,6 +59,8 @@ contract SubmissionRegistryTest is World {
     }
 
     function test_invalid_reveals() public {
+        bytes32 commitment = submissions.commitmentOf(ID, WORKER, SALT, 1, CID, SALT, SALT, SALT);
+        require(submissions.submission(FIRST).commitment == commitment);
         by(STRANGER);
         submissions.commit(ID, commitmentBy(ID, WORKER), FUNDS);
         fails(SubmissionRegistry.OutsideRevealWindow.selector);
@@ -123,7 +125,9 @@ contract SubmissionRegistryTest is World {
     }
 
     function _reachReveal() private {
-        reach(jobOf(ID).workEnd - WINDOW);
+        (uint40 commitEnd,) = submissions.deadlines(ID);
+        eq(commitEnd, jobOf(ID).workEnd - WINDOW);
+        reach(commitEnd);
     }
 
     function _relay(uint256 signer, uint256 deadline) private {

@@ -94,6 +94,18 @@ contract ViewArbiterTest is World {
         eq(wealth(_who(A)), FUNDS - arbiter.bond());
     }
 
+    function test_claimingFirstNeitherRecordsAViewNorBurnsABond() public {
+        Ballot memory ballot = paying(_job, _who(A), 1 ether);
+        ballot.result.total = 3 ether;
+        settle(_job, ballot);
+        claim(_job, _who(A), 1 ether);
+        _error = ViewArbiter.UnclaimedRewards.selector;
+        _record(1, A, A);
+        _propose(B, B, B);
+        _object(false, A);
+        eq(wealth(_who(B)), FUNDS);
+    }
+
     function test_departedAndBannedTrainersHaveNoWeight() public {
         by(_who(A));
         training.leave(_job);
@@ -266,8 +278,8 @@ contract ViewArbiterTest is World {
         return _sign(_recorded, signers, _statement(pardon ? "Pardon" : "Objection", "bytes32 membersHash)", hash));
     }
 
-    function _statement(bytes memory name, bytes memory last, bytes32 hash) private view returns (bytes32) {
-        bytes32 kind = keccak256(bytes.concat(name, "(uint256 jobId,uint64 epoch,uint64 number,uint256 cancelled,", last));
+    function _statement(string memory name, bytes memory last, bytes32 hash) private view returns (bytes32) {
+        bytes32 kind = keccak256(abi.encodePacked(name, "(uint256 jobId,uint64 epoch,uint64 number,uint256 cancelled,", last));
         View memory newest = arbiter.newestView(_job);
         return keccak256(abi.encode(kind, _job, newest.epoch, newest.number, arbiter.cancelled(_job), hash));
     }

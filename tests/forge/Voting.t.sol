@@ -26,7 +26,7 @@ contract VotingTest is World {
         eq(voteOf(ID).revealEnd, block.timestamp + 6 hours);
         require(!voting.missed(ID, validator(4)) && !voting.missed(ID, validator(5)), "their time was cut short");
         reveal(ID, 4, 5, _ballot());
-        require(voting.isOver(ID));
+        require(voting.isOver(ID) && voting.voter(ID, validator(4)).content == voteOf(ID).winner);
     }
 
     function test_abstentions_neither_win_nor_shorten_the_reveal_phase() public {
