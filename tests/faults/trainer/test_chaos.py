@@ -19,6 +19,7 @@ from hydra_node.training.config.spec import AdamWSpec, TrainingSpec
 from hydra_node.training.data.sampler_state import SamplerState
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.journal.journal import Journal
+from hydra_node.training.tasks.registry import load_task
 from tests.support.paths import SHARED_DATA
 from tests.support.seeds import SEED
 from tests.support.training.chaos import Trainer, faults
@@ -115,7 +116,7 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
         saved = [event for process in world.trainers for event in process.events if event["event"] == "checkpoint"]
         model = max(saved, key=lambda event: int(event["step"]))
         as_long = spec.model_copy(update={"steps": model["step"]})
-        alone = await asyncio.to_thread(train_single, as_long, loaded.samples, loaded.validation)
+        alone = await asyncio.to_thread(train_single, load_task(as_long), loaded.samples, loaded.validation)
         together = model["validation_accuracy"]
         print(f"accuracy after {model['step']} steps {together:.4f}, in one process {alone.test_accuracy:.4f}")
         assert abs(together - alone.test_accuracy) <= 0.02

@@ -6,19 +6,23 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.enums import Role
-from hydra_node.jobs.final_checkpoint import final_checkpoint
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.jobs.job import load
+from hydra_node.jobs.registration import has_joined, unallocated_stake
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.journal.journal import MAX_SEGMENT, SegmentDocument, read_segment
 from hydra_node.training.tasks.registry import load_task
+from tests.support.chain.committee import form_committee, skip_time
 from tests.support.training.trainers import (
     HYDRA,
-    PENALTY,
+    SPONSOR,
     STAKE,
+    VALIDATOR,
     A,
     B,
     C,
@@ -66,7 +70,9 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
         opened = next(e for e in world.client(0).events.poll(0) if e.name == "JobOpened" and e.args["jobId"] == job)
         for account in (A, B, C):
             kept = world.store(account).pins()
-            assert {Cid.parse(opened.args["specCid"]), Cid.parse(spec.dataset)} <= set(kept), "only the sponsor has it"
+            assert {Cid.parse(opened.args["terms"].spec_cid), Cid.parse(spec.dataset)} <= set(kept), (
+                "only the sponsor has it"
+            )
 
         segments = await asyncio.to_thread(posted, world, job)
         assert {wallet(account).address for account in (A, B, C)} == set(segments)
@@ -84,6 +90,7 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
             done = await trainer.wait_for(is_("done"))
             assert (done["steps"], done["claimed"]) == (40, wei)
             assert await trainer.end() == 0
+        assert unallocated_stake(world.client(A)) == STAKE
         assert not any(tags.read(world.store(A), pin)[0] for pin in world.store(A).pins()), "evidence was not deleted"
 
 
@@ -128,7 +135,7 @@ async def test_banned_trainer_is_ejected_and_training_continues(tmp_path: Path) 
         await asyncio.to_thread(world.settle, job, {A: HYDRA})
         assert (await cheat.wait_for(is_("failed")))["error"] == "BannedError"
         assert await cheat.end() == 2
-        assert world.client(0).stakes.stake_of(Role.TRAINER, wallet(C).address) == STAKE - PENALTY
+        assert world.client(0).stakes.stake_of(Role.TRAINER, wallet(C).address) == 0
 
 
 async def test_unavailable_newer_job_is_skipped(tmp_path: Path) -> None:
@@ -141,18 +148,18 @@ async def test_unavailable_newer_job_is_skipped(tmp_path: Path) -> None:
             assert (await trainer.wait_for(is_("passed_over")))["job"] == dead
         assert [(await trainer.wait_for(is_("joined")))["job"] for trainer in trainers] == [job, job]
         await trained(trainers)
-        assert not any(world.client(0).training.trainers(dead))
+        assert not any(has_joined(world.client(account), dead) for account in (A, B))
 
 
 async def test_ended_job_rejects_trainers(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         spec = await asyncio.to_thread(job_spec, world, 40)
         job = await asyncio.to_thread(world.open_job, spec)
-        await asyncio.to_thread(world.settle, job, {})
+        await asyncio.to_thread(world.client(SPONSOR).settlements.cancel, job)
         trainer = await world.train(A, job=job)
         failed = await trainer.wait_for(is_("failed"))
         assert failed["error"] == "RegistrationError"
-        assert not world.client(0).training.trainers(job)
+        assert not has_joined(world.client(A), job)
 
 
 async def test_graceful_leave_does_not_stall_the_swarm(tmp_path: Path) -> None:
@@ -191,7 +198,7 @@ async def test_final_model_survives_a_crash_before_posting(tmp_path: Path) -> No
         trainer.process.kill()
         await trainer.end()
         await (await world.train(A, job=job)).wait_for(is_("awaiting_settlement"))
-        assert str(await final_checkpoint(world.client(0), world.host.ipfs, job)) == model
+        assert (await asyncio.to_thread(posted, world, job))[wallet(A).address][-1].checkpoint == model
 
 
 async def test_a_trainer_over_the_inconclusive_cap_is_told_leaves_and_claims(tmp_path: Path) -> None:
@@ -199,9 +206,41 @@ async def test_a_trainer_over_the_inconclusive_cap_is_told_leaves_and_claims(tmp
         job, (stays, leaves) = await begin(world, 100_000, A, B)
         await leaves.wait_for(at(2))
         statements = [{"account": wallet(B).address.lower(), "unpaid": {"capped": 30}}]
-        await asyncio.to_thread(world.settle, job, {B: HYDRA}, last=False, trainers=statements)
-        await leaves.wait_for(is_("capped"))
+        await asyncio.to_thread(
+            world.settle, job, {B: HYDRA}, last=False, trainers=statements, ejected=[statements[0]["account"]]
+        )
+        await leaves.wait_for(is_("ejected"))
         await stays.wait_for(at(leaves.steps()[-1]["step"] + 5))
         await asyncio.to_thread(world.settle, job, {B: HYDRA}, trainers=statements)
         assert (await leaves.wait_for(is_("claimed")))["amount_wei"] == HYDRA
         assert await leaves.end() == 0
+
+
+async def test_trainer_waits_for_the_committee_and_leaves_a_job_that_has_not_begun(tmp_path: Path) -> None:
+    async with World.start(tmp_path) as world:
+        job = await asyncio.to_thread(lambda: world.open_job(job_spec(world, 40), accept=False))
+        trainer = await world.train(A, job=job)
+        await trainer.wait_for(is_("awaiting_committee"))
+        await asyncio.to_thread(form_committee, world.client(VALIDATOR), job)
+        await trainer.wait_for(is_("joined"))
+        trainer.process.terminate()
+        await trainer.wait_for(is_("left"))
+        assert unallocated_stake(world.client(A)) == STAKE
+
+
+@pytest.mark.parametrize("canceled", [True, False])
+async def test_trainer_posts_before_work_ends_and_warns_of_an_adverse_result(tmp_path: Path, canceled: bool) -> None:
+    async with World.start(tmp_path, Parameters(appeal_seconds=600)) as world:
+        spec = (await asyncio.to_thread(job_spec, world, 100_000)).model_copy(update={"min_trainers": 1})
+        job, sponsor = await asyncio.to_thread(world.open_job, spec), world.client(SPONSOR)
+        trainer = await world.train(A, job=job, cpu_limit=0.1)
+        await trainer.wait_for(at(2))
+        if canceled:
+            await asyncio.to_thread(sponsor.settlements.cancel, job)
+        else:
+            skip_time(sponsor, sponsor.escrow.job(job).work_end - chain_time(sponsor.rpc) - 120)
+        await trainer.wait_for(is_("awaiting_settlement"))
+        assert max(e["last"] for e in trainer.events if e["event"] == "record_posted") >= trainer.steps()[-1]["step"]
+        await asyncio.to_thread(world.settle, job, {A: 1}, cheats=() if canceled else (A,))
+        warning = (await trainer.wait_for(is_("result_adverse")))["text"]
+        assert ("instead of" if canceled else "slashes") in warning and f"verify {job} --appeal" in warning

@@ -7,11 +7,12 @@ from pathlib import Path
 import pytest
 
 from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.events.logs import Event
 from hydra_node.jobs.rulings import ArbiterState
 from hydra_node.trainer.arbitration import ArbiterRequest, build_typed_data
-from tests.support.training.trainers import ROUND_STEPS, SPONSOR, A, B, C, World, at, begin, is_, seen, wallet
+from tests.support.training.trainers import ROUND_STEPS, A, B, C, World, at, begin, is_, seen, wallet
 
 pytestmark = pytest.mark.slow
 
@@ -31,7 +32,7 @@ async def test_sole_survivor_takes_over_and_killed_trainers_rejoin(tmp_path: Pat
         same = await left.wait_for(lambda event: event["event"] == "step" and event["step"] == first["step"])
         assert first["step"] > reached and same["digest"] == first["digest"]
         # Rejoined members must be recorded on chain to be able to object or take over.
-        recorded = await seen(world, "ViewRecorded")
+        recorded = await seen(world, "ViewRecorded", epoch=1)
         assert set(recorded.args["members"]) == {wallet(A).address, wallet(B).address}
         assert (await seen(world, "TakeoverCompleted")).args["jobId"] == job
 
@@ -62,14 +63,15 @@ async def cancelled_takeover(path: Path, window: int, at_work: float) -> tuple[E
         begun = time.monotonic()
         await asyncio.gather(*(trainer.wait_for(lambda _: time.monotonic() > begun + at_work) for trainer in trainers))
 
-        client, lonely = world.client(SPONSOR), wallet(C)
+        client, lonely = connect(world.rpc_url, world.deployment, wallet(C), path / f"trainer-{C}"), wallet(C)
         before = client.token.balance_of(client.address)
         typed = build_typed_data(client, job, ArbiterState(), ArbiterRequest("takeover", (lonely.address,)))
-        place = client.training.trainers(job).index(lonely.address)
+        members = (await seen(world, "ViewRecorded")).args["members"]
+        place = members.index(lonely.address)
 
         def propose() -> None:
             with actions.ensure_allowance(client, client.arbiter.address, client.arbiter.bond()):
-                client.arbiter.propose_takeover(job, [], [place], [lonely.sign_typed_data(typed)])
+                client.arbiter.propose_takeover(job, members, [place], [lonely.sign_typed_data(typed)])
 
         await asyncio.to_thread(propose)
         cancelled = await seen(world, "TakeoverCancelled")

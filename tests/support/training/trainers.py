@@ -241,7 +241,7 @@ def job_spec(world: World, steps: int) -> TrainingSpec:
 
 async def begin(world: World, steps: int, *accounts: int, **options: Any) -> tuple[int, list[TrainerProcess]]:
     """Start trainers, open a job once they are waiting, and return its ID and the trainers."""
-    spec = await asyncio.to_thread(job_spec, world, steps)
+    spec = (await asyncio.to_thread(job_spec, world, steps)).model_copy(update={"min_trainers": len(accounts)})
     trainers = [await world.train(account, **options) for account in accounts]
     for trainer in trainers:
         await trainer.wait_for(is_("waiting"))

@@ -1,5 +1,6 @@
 """Only peers with a valid binding of key and wallet are admitted."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -75,3 +76,13 @@ def test_binding_is_scoped_to_chain_registry_and_wallet(peer: Identity, chain: i
 def test_malformed_keys_and_signatures_are_rejected(peer: Identity) -> None:
     assert not verify_binding(b"short", bytes(64), CHAIN, REGISTRY, ALICE)
     assert not verify_binding(peer.public_key, b"", CHAIN, REGISTRY, ALICE)
+
+
+def test_leaving_accusations_and_ejection_end_work_but_keep_the_wallet_known(peer: Identity) -> None:
+    start, mine = (bound(peer, ALICE), joined(peer, ALICE)), {peer.peer_id: ALICE}
+    left, anchored = event("TrainerLeft", jobId=7, trainer=ALICE), event("ViewRecorded", jobId=7)
+    accused = event("ResultProposed", jobId=7, result=SimpleNamespace(penalties=[int(ALICE, 16)]))
+    for found in (read(*start, anchored, left), read(*start, accused)):
+        assert found.trainers == mine and not found.active()
+    assert not read(*start).active([ALICE.lower()]) and not read(*start, left).trainers
+    assert read(*start, left, *start).active() == read(*start, accused, event("RoundSettled", jobId=7)).active() == mine

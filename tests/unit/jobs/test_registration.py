@@ -6,7 +6,13 @@ from typing import Any
 import pytest
 
 from hydra_node.chain.enums import State
-from hydra_node.jobs.registration import RegistrationError, open_jobs, require_payable
+from hydra_node.jobs.registration import (
+    RegistrationError,
+    open_jobs,
+    require_feasible,
+    require_stake,
+    require_worthwhile,
+)
 from hydra_node.p2p.identity import Identity
 
 ME = Identity.generate()
@@ -19,6 +25,8 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
     def find(name: str, **args: Any) -> list[Any]:
         if name == "TrainingOpened":
             return [SimpleNamespace(block=job, log_index=0, args={"jobId": job}) for job in states]
+        if name == "JobUpdated":
+            return [SimpleNamespace(args={"job": SimpleNamespace(state=states[args["jobId"]])})]
         assert args["trainer"] == "0xMe"
         return [args] if reached.get(args["jobId"]) == args["lastStep"] else []
 
@@ -27,34 +35,49 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
         history=SimpleNamespace(find=find),
         escrow=SimpleNamespace(job=lambda job: SimpleNamespace(state=states[job])),
         training=SimpleNamespace(
-            is_banned=lambda _job, _wallet: False,
-            trainer_peer=lambda job, _wallet: joined.get(job, bytes(32)),
+            trainer=lambda job, _wallet: SimpleNamespace(banned=False, peer_key=joined.get(job, bytes(32))),
             terms=lambda _job: SimpleNamespace(steps=STEPS),
         ),
     )
 
 
 def test_jobs_in_progress_come_before_newer_jobs() -> None:
-    states = dict.fromkeys(range(1, 7), State.COLLECTING) | {3: State.CHALLENGE}
+    states = dict.fromkeys(range(1, 7), State.ACTIVE) | {3: State.SETTLED}
     stranger = Identity.generate().public_key
     joined = {1: ME.public_key, 2: ME.public_key, 3: ME.public_key, 4: stranger}
     client = chain(states=states, joined=joined, reached={1: 59, 2: STEPS - 1})
     assert open_jobs(client, ME) == [1, 6, 5, 4, 2]
 
 
-@pytest.mark.parametrize("change", [{"deposited": 99}, {"exit_time": 600}, {"post_seconds": 10**6}, {"now": 950_000}])
-def test_a_job_that_cannot_pay_is_refused(change: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> None:
-    job = SimpleNamespace(
-        state=State.COLLECTING, deposited=100, rate_per_sample=1, exit_time=10**6, post_seconds=60, now=0
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"validator_fee": 11}, "for its 100 samples"),
+        ({"min_trainers": 65}, "at most 64"),
+        ({"cancelled_at": 1}, "open for trainers"),
+        ({"work_end": 60}, "open for trainers"),
+        ({"work_end": 130}, "for a round of steps"),
+        ({"rate_per_sample": 0}, "--min-pay"),
+        ({"allocated": 1}, "unallocated"),
+    ],
+)
+def test_unsuitable_jobs_are_refused(change: dict[str, int], message: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    job = SimpleNamespace(reward=110, validator_fee=10, work_end=9000, duration=9000, window=600, ended_at=0)
+    vars(job).update(
+        cancelled_at=0, rate_per_sample=1, min_trainers=1, steps=10, round_steps=5, stake=9, active=9, allocated=0
     )
-    joined: dict[int, bytes] = {}
-    client = chain(states={}, joined=joined, reached={})
+    client = chain(states={}, joined={}, reached={})
     client.rpc = client.escrow.job = client.training.terms = lambda _: job
-    client.history.find = lambda *_, **__: [SimpleNamespace(timestamp=0, args={"exitTime": job.exit_time})]
-    monkeypatch.setattr("hydra_node.jobs.registration.chain_time", lambda _: job.now)
-    require_payable(client, 1, 100)
+    client.stakes, client.command = SimpleNamespace(account_of=lambda *_: job), str
+    monkeypatch.setattr("hydra_node.jobs.registration.chain_time", lambda _: 0)
+    monkeypatch.setattr("hydra_node.jobs.registration.current_phase", lambda *_: "closed")
+
+    def check() -> None:
+        require_feasible(client, 1, 100)
+        require_stake(client, 1)
+        require_worthwhile(client, 1, 10, 1.0, 3600)
+
+    check()
     vars(job).update(change)
-    with pytest.raises(RegistrationError, match="join another job"):
-        require_payable(client, 1, 100)
-    joined[1] = ME.public_key
-    require_payable(client, 1, 100)  # it may still have a reward to claim
+    with pytest.raises(RegistrationError, match=message):
+        check()

@@ -29,7 +29,7 @@ def addresses(staked: list[str], *events: tuple[str, dict[str, Any]]) -> list[st
             refresh=lambda: None,
             find=lambda wanted: [SimpleNamespace(args=args) for name, args in events if name == wanted],
         ),
-        stakes=SimpleNamespace(operators=lambda role: staked if role == Role.TRAINER else []),
+        stakes=SimpleNamespace(stake_of=lambda role, wallet: role == Role.TRAINER and wallet in staked),
         deployment=SimpleNamespace(chain_id=CHAIN, address=lambda name: REGISTRY),
     )
     return [f"{address.host} {address.port}" for address in announced_peers(cast(ChainClient, client))]

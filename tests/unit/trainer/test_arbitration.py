@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 
+from hydra_node.jobs.rulings import ArbiterState
 from hydra_node.trainer.arbitration import ArbiterRequest, Arbitration
 
 
@@ -14,7 +15,11 @@ async def test_bond_is_not_burned_because_a_peer_saw_the_takeover_late() -> None
             self.requests += 1
             return dict.fromkeys(["me"] if self.requests == 1 else ["me", "peer"], request.about.encode())
 
-    client = MagicMock()
-    client.training.trainers.return_value = ["me", "peer", "proposer"]
-    await LatePeer(MagicMock(), client, 1, MagicMock(), MagicMock())._object(SimpleNamespace(members=("proposer",)))
-    client.arbiter.cancel_takeover.assert_called_once_with(1, True, (), [b"pardon", b"pardon", b""])
+    monitor, members = MagicMock(), ("me", "peer", "proposer")
+    monitor.client.arbiter.weight_of = lambda _job, wallets: len(wallets)
+    arbitration = LatePeer(MagicMock(), monitor, 0, MagicMock())
+    arbitration._state = ArbiterState(members=members)
+    await arbitration._object(SimpleNamespace(members=("proposer",)))
+    monitor.client.arbiter.cancel_takeover.assert_called_once_with(
+        monitor.job_id, True, members, [b"pardon", b"pardon", b""]
+    )

@@ -10,16 +10,15 @@ from typing import Any
 import pytest
 
 from hydra_node.errors import HydraError
-from hydra_node.jobs import registration
 from hydra_node.trainer.agent import Trainer, TrainerOptions
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.journal.journal import Journal
 from tests.unit.trainer.test_posting import FakeBackend, fill
 
 
-@pytest.mark.parametrize(("stopped_in", "outage"), [("_train", False), ("_train", True), ("_await_settlement", False)])
+@pytest.mark.parametrize(("unposted", "outage"), [(2, False), (2, True), (0, False)])
 async def test_partial_round_is_posted_and_resume_hint_names_the_job(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, stopped_in: str, outage: bool
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, unposted: int, outage: bool
 ) -> None:
     """With `--job auto` a newer job could be taken instead."""
     reported: dict[str, str] = {}
@@ -32,15 +31,13 @@ async def test_partial_round_is_posted_and_resume_hint_names_the_job(
     async def found(*_: Any) -> Any:
         return job
 
-    async def trained(*_: Any) -> int:
-        return 9
-
     async def work(*_: Any) -> None:
         busy.set()
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(registration, "join", lambda *_: None)
-    parts = {"_prepare": nothing, "_find_job": found, "_benchmark": nothing, "_train": trained, stopped_in: work}
+    monkeypatch.setattr("hydra_node.trainer.agent.JobMonitor.run", work)
+    monkeypatch.setattr("hydra_node.trainer.agent.lifecycle.job_state", lambda *_: SimpleNamespace(has_work=True))
+    parts = {"_join": nothing, "_find_job": found, "_await_end": work}
     for name, part in parts.items():
         monkeypatch.setattr(Trainer, name, part)
     monkeypatch.setattr("hydra_node.trainer.agent.HANDOVER_SECONDS", 0.1 if outage else 60)
@@ -48,18 +45,18 @@ async def test_partial_round_is_posted_and_resume_hint_names_the_job(
     monkeypatch.setattr("hydra_node.trainer.agent.chain_time", lambda _rpc: 0)
     monkeypatch.setattr("hydra_node.trainer.agent.wait_until", nothing)
     with Journal(tmp_path / "job-7" / "journal") as journal:
-        fill(journal, range(2 if stopped_in == "_train" else 0))
+        fill(journal, range(unposted))
     backend = FakeBackend(*[HydraError("no chain")] * (99 if outage else 0))
-    history = SimpleNamespace(find=lambda name, **_: [name] if name == "Staked" else [])
-    client: Any = SimpleNamespace(history=history, training=backend, rpc=None)
+    client: Any = SimpleNamespace(history=None, training=backend, rpc=None)
     host: Any = SimpleNamespace(identity=None, peer_id="peer", ipfs=backend)
     host.exchange = SimpleNamespace(uploads=SimpleNamespace(sent=0))
     trainer = Trainer(host, client, TrainerOptions(tmp_path), lambda kind, text, _fields: reported.update({kind: text}))
+    trainer._journal_folder = tmp_path / "job-7"
     running = asyncio.create_task(trainer.run())
     await busy.wait()
     running.cancel()
     await asyncio.wait([running])
     assert running.cancelled()
     assert "to resume, rerun this command with --job 7" in reported["interrupted"]
-    assert [post[:2] for post in backend.posts] == ([(0, 1)] if stopped_in == "_train" and not outage else [])
+    assert [post[:2] for post in backend.posts] == ([(0, 1)] if unposted and not outage else [])
     assert ("handover_failed" in reported) == outage

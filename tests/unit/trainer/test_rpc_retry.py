@@ -9,7 +9,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from hydra_node.chain.enums import State
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.errors import RpcUnavailableError
@@ -69,7 +68,9 @@ class History(EventStore):
         self._read = True
 
     def find(self, name: str, contract: str = "", *, final: bool = False, **args: Any) -> list[Event]:
-        settled = Event("JobEscrow", name, {**args, "state": State.SETTLED}, 1, bytes(32), bytes(32), 0, 0, 0)
+        settled = Event(
+            "JobEscrow", name, {**args, "job": SimpleNamespace(ended_at=1)}, 1, bytes(32), bytes(32), 0, 0, 0
+        )
         return [settled] if self._read else []
 
 
@@ -111,8 +112,8 @@ def test_settlement_wait_survives_an_outage(tmp_path: Path) -> None:
     reported: list[tuple[str, str]] = []
 
     async def wait() -> None:
-        await make_trainer(tmp_path, reported, History(Chain()))._await_settlement(7)
+        await make_trainer(tmp_path, reported, History(Chain()))._await_end(7)
 
     with asyncio.Runner(loop_factory=FastLoop) as runner:
         runner.run(wait())
-    assert {kind for kind, _ in reported} == {"awaiting_settlement", "chain_unavailable"}
+    assert {kind for kind, _ in reported} == {"chain_unavailable"}

@@ -150,8 +150,11 @@ class Findings:
             return ""
         if forked:
             return "the swarm abandoned verified steps"
-        if self.facts.is_stalled(self.carry.progress_at) and self.waiting() - self.facts.view:
-            for peer in self.facts.view.intersection(self.facts.wallets):
+        # Others can be recorded in a view without their consent, and have no weight for a takeover.
+        paid = {peer for peer, account in self.carry.accounts.items() if account.paid}
+        responsible = self.facts.view & {*(self.facts.ruling.anchor or ()), *paid}
+        if self.facts.is_stalled(self.carry.progress_at) and self.waiting() - responsible:
+            for peer in responsible.intersection(self.facts.wallets):
                 self.account(peer).ejected = True
             return "the anchored view made no progress while other trainers waited"
         return ""

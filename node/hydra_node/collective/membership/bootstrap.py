@@ -3,6 +3,9 @@
 A peer signs for one proposer at a time, until that proposer times out. Two sides of a partition may each form a swarm;
 when they reconnect, the one without commits yields. If `min_members` is at least two thirds of all eligible peers, at
 most one of two genesis views can have a quorum, because too many members of the other have signed again.
+
+An anchored view was signed by all its members on chain, so one that then defects must not block it: they take turns to
+propose, and a majority of signatures suffices after a timeout.
 """
 
 import logging
@@ -17,6 +20,9 @@ from hydra_node.collective.protocol.record import GENESIS_VIEW, ViewRecord
 
 log = logging.getLogger(__name__)
 
+TURN_TIMEOUTS = 4
+"""Length of an anchored member's turn to propose, in multiples of `failure_timeout`."""
+
 
 class Bootstrap:
     """Exchanges `Hello` with discovered peers; `entry` is set once the genesis view is certified."""
@@ -30,6 +36,7 @@ class Bootstrap:
         self._proposed: tuple[ViewRecord, float] | None = None
         self._votes: dict[str, bytes] = {}
         self._attempt = 0
+        self._quorum_since: float | None = None
         self._signed: tuple[str, float] | None = None
         self._signed_digest = b""
         self.entry: Entry | None = None
@@ -105,21 +112,20 @@ class Bootstrap:
         stale = now - self._options.failure_timeout
         self._last_seen = {peer: known for peer, known in self._last_seen.items() if known[1] >= stale}
         if self._proposed is not None and self._proposed[1] < stale:
+            self._complete(self._proposed[0], majority=self._context.get_ruling().anchor is not None)
             self._proposed = None
         if self._proposed is not None:
             self._context.send(self._others(self._proposed[0]), Genesis(record=self._proposed[0]))
         self._propose(now)
 
     def _propose(self, now: float) -> None:
-        """Propose the anchored view, or else one of the lowest known peer IDs, if this member's is the lowest."""
         if self._proposed is not None or self.entry is not None or self._signed_for_other(self._me, now):
             return
         present = {self._me: self._context.incarnation} | {peer: known[0] for peer, known in self._last_seen.items()}
-        ruling, size = self._context.get_ruling(), max(1, self._options.min_members)
-        chosen = tuple(sorted(present)[:size] if ruling.anchor is None else sorted(ruling.anchor))
-        if len(chosen) < size or chosen[0] != self._me or not present.keys() >= set(chosen):
+        ruling = self._context.get_ruling()
+        if not (chosen := self._choose(set(present), ruling.anchor, now)) or chosen[0] != self._me:
             return
-        incarnations = tuple(present[peer] for peer in chosen)
+        incarnations = tuple(present.get(peer, 0) for peer in chosen)
         record = records.genesis(self._context.swarm, chosen, incarnations, self._attempt, ruling.first_step)
         self._attempt += 1
         self._proposed = (record, now)
@@ -129,12 +135,24 @@ class Bootstrap:
         self._context.send(self._others(record), Genesis(record=record))
         self._complete(record)
 
+    def _choose(self, present: set[str], anchor: frozenset[str] | None, now: float) -> tuple[str, ...]:
+        """Return the view to propose now, if any, beginning with its proposer."""
+        if anchor is None:
+            size = max(1, self._options.min_members)
+            return tuple(sorted(present)[:size]) if len(present) >= size else ()
+        if 2 * len(anchor & present) <= len(anchor):
+            return ()
+        self._quorum_since = now if self._quorum_since is None else self._quorum_since
+        turn = int((now - self._quorum_since) / (TURN_TIMEOUTS * self._options.failure_timeout))
+        members, first = sorted(anchor), turn % len(anchor)
+        return (*members[first:], *members[:first]) if turn or anchor <= present else ()
+
     def _signed_for_other(self, proposer: str, now: float) -> bool:
         signed = self._signed
         return signed is not None and signed[0] != proposer and now < signed[1] + self._options.failure_timeout
 
-    def _complete(self, record: ViewRecord) -> None:
-        if set(self._votes) != set(record.next.members):
+    def _complete(self, record: ViewRecord, *, majority: bool = False) -> None:
+        if len(self._votes) < (record.next.majority if majority else len(record.next.members)):
             return
         proof = Certificate(records.digest(record), 0, GENESIS_VIEW, record.attempt, dict(self._votes))
         self.entry = Entry(record, proof)

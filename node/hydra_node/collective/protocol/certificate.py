@@ -55,11 +55,13 @@ def decode(raw: bytes) -> Certificate:
         raise InvalidCertificateError(f"cannot decode certificate: {error}") from error
 
 
-def check(certificate: Certificate, record: Record, view: View, keys: Keys, *, has_chain: bool = True) -> None:
+def check(
+    certificate: Certificate, record: Record, view: View, keys: Keys, *, has_chain: bool = True, anchored: bool = False
+) -> None:
     """Raise InvalidCertificateError unless a quorum of `view` signed `record`.
 
-    The genesis entry needs all members, as does a takeover without a chain (`quorum_recovery`). With a chain only the
-    founder signs a takeover, and `log.Log` checks it against the on-chain ruling.
+    The genesis entry needs all members unless it is `anchored`, as does a takeover without a chain (`quorum_recovery`).
+    With a chain only the founder signs a takeover, and `log.Log` checks it against the on-chain ruling.
     """
     wanted = record_digest(record)
     if (certificate.digest, certificate.height, certificate.view) != (wanted, record.height, record.view):
@@ -67,7 +69,7 @@ def check(certificate: Certificate, record: Record, view: View, keys: Keys, *, h
     voters, needed = view.members, view.majority
     if isinstance(record, ViewRecord):
         if record.view == GENESIS_VIEW:
-            needed = len(voters)
+            needed = needed if anchored else len(voters)
         elif record.takes_over:
             voters, needed = (record.next.members, 1) if has_chain else (voters, len(voters))
     if record.view not in {GENESIS_VIEW, view.number}:

@@ -52,7 +52,7 @@ class Log:
     """Hash-chained log of entries, each certified by the view current at its height.
 
     `height` and `step` are the next to commit, and `head` is the latest record's digest. `lineage` holds all view
-    entries. `genesis`, the digest of the first (signed by all its members), distinguishes swarms with the same ID.
+    entries. `genesis`, the digest of the first, distinguishes swarms with the same ID.
     `needed_from` is the lowest height that a learner still needs.
     """
 
@@ -72,7 +72,7 @@ class Log:
         records.check_well_formed(record)
         if not is_genesis(record, swarm, get_ruling()):
             raise InvalidRecordError("the first log entry is not a genesis record of this swarm")
-        certificates.check(first.certificate, record, record.next, keys)
+        certificates.check(first.certificate, record, record.next, keys, anchored=get_ruling().anchor is not None)
         self.view: View = record.next
         self.height = 1
         self.step = record.step

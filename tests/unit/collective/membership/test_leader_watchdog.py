@@ -5,13 +5,14 @@ from typing import Any
 
 import pytest
 
-from hydra_node.collective.consensus.proposer import Proposal, Proposer
+from hydra_node.collective.consensus.proposer import Proposer
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.record import View
 from hydra_node.collective.protocol.ruling import Ruling
+from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
 from hydra_node.testing.collective.schedule import Schedule
 from hydra_node.testing.collective.simulator import Simulator
 from tests.unit.collective.test_large_models import SlowGradients
@@ -41,17 +42,6 @@ def test_leaders_that_only_send_heartbeats_are_replaced(peers: int, stalling: se
     assert views(led_by(Stalls, 3, peers), VICTIM)[-1].members[0] not in stalling
 
 
-class DropsContribution(Proposer):
-    def _watch_round(self, proposal: Proposal, plan: msg.Plan, now: float) -> None:
-        if self.context.me == LEADER and (current := self.slot.round):
-            arrived, rejected = type(current)._arrived, {VICTIM: "values are not finite"}
-            current._arrived = lambda view: (
-                {p: r for p, r in arrived(current, view)[0].items() if p != VICTIM},
-                rejected,
-            )
-        super()._watch_round(proposal, plan, now)
-
-
 class EvictsAndIgnores(Proposer):
     def drive(self, now: float) -> None:
         if self.context.me == LEADER:
@@ -60,9 +50,11 @@ class EvictsAndIgnores(Proposer):
         super().drive(now)
 
 
-@pytest.mark.parametrize("censor", [DropsContribution, EvictsAndIgnores])
+@pytest.mark.parametrize("censor", [PROTOCOL_ATTACKS["censor"](0).proposer_class, EvictsAndIgnores])
 def test_censoring_leader_is_replaced(censor: type[Proposer]) -> None:
-    last = views(led_by(censor, 30, peers=4))[-1]
+    sim = led_by(Proposer, 30, peers=4)
+    sim.machines[LEADER].member.proposer_class = censor
+    last = views(sim)[-1]
     assert last.members[0] != LEADER and VICTIM in last.members
 
 
@@ -101,3 +93,17 @@ def test_idle_joiners_hold_no_majority_and_do_not_keep_a_worker_out() -> None:
     found = views(Simulator(Schedule(seed=1, peers=6, steps=40, bad=(2, 3, 4)), Anchored, Options(min_members=2)))
     assert found[0].members == (LEADER, WITNESS) and "peer05" in found[-1].members
     assert all(len(idle & set(view.members)) < view.majority for view in found)
+
+
+@pytest.mark.parametrize("defector", [LEADER, VICTIM])
+@pytest.mark.parametrize("sent", [msg.Hello, ()], ids=["greets", "silent"])
+def test_an_anchored_member_cannot_block_the_genesis(defector: str, sent: Any) -> None:
+    class Defects(Member):
+        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+            self.context.get_ruling = lambda: Ruling(anchor=frozenset({LEADER, WITNESS, VICTIM}))
+            actions = super().handle(event, now)
+            return [a for a in actions if self.context.me != defector or isinstance(getattr(a, "message", 0), sent)]
+
+    sim = Simulator(Schedule(seed=1, peers=3, steps=2, limit=200.0), Defects, OPTIONS)
+    sim.byzantine.add(defector)
+    assert len(views(sim)[0].members) == 3
