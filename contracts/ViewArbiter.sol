@@ -7,7 +7,7 @@ import {EIP712} from "@openzeppelin/contracts/utils/cryptography/EIP712.sol";
 import {SignatureChecker} from "@openzeppelin/contracts/utils/cryptography/SignatureChecker.sol";
 import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
 import {Bounds} from "./base/Bounds.sol";
-import {Job, JobEscrow} from "./JobEscrow.sol";
+import {Job, JobEscrow, Ledger} from "./JobEscrow.sol";
 import {Trainer, TrainingRegistry} from "./TrainingRegistry.sol";
 
 /// @param epoch The number of takeovers and rollbacks. Views of earlier epochs are void.
@@ -96,6 +96,8 @@ contract ViewArbiter is EIP712 {
     error WrongSignatureCount(uint256 signatures, uint256 members);
     error BadSignature(address member);
     error NoMajority(uint256 signedWeight, uint256 totalWeight);
+    /// @notice Unclaimed rewards could overturn the majority. Anyone may claim them for their owners.
+    error UnclaimedRewards(uint256 jobId);
     error ProposerNotMember(address proposer);
     /// @notice A takeover needs more weight than the pending one, or than zero if there is none.
     error InsufficientWeight(uint256 weight, uint256 pendingWeight);
@@ -146,7 +148,8 @@ contract ViewArbiter is EIP712 {
         // The upper bound leaves room for takeovers, each of which increments the number.
         Bounds.check("number", number, next.number + 1, type(uint64).max / 2);
         (next.number, next.membersHash) = (number, _checkMembers(jobId, members, 1));
-        _requireMajority(jobId, current, signatures, keccak256(abi.encode(VIEW_TYPEHASH, jobId, next)));
+        bytes32 statement = keccak256(abi.encode(VIEW_TYPEHASH, jobId, next));
+        if (!_requireMajority(jobId, current, signatures, statement)) revert UnclaimedRewards(jobId);
         _views[jobId] = next;
         emit ViewRecorded(jobId, next.epoch, number, members);
     }
@@ -179,8 +182,8 @@ contract ViewArbiter is EIP712 {
         bytes32 hash = _takeovers[jobId].membersHash;
         if (hash == 0) revert NoTakeover(jobId);
         bytes32 statement = _statement(pardon ? PARDON_TYPEHASH : OBJECTION_TYPEHASH, jobId, hash);
-        _requireMajority(jobId, current, signatures, statement);
-        _cancel(jobId, pardon);
+        bool certain = _requireMajority(jobId, current, signatures, statement);
+        _cancel(jobId, pardon || !certain);
     }
 
     /// @notice Refund the bond of a takeover that is due or void. Anyone may call this, also after the job has ended.
@@ -309,9 +312,11 @@ contract ViewArbiter is EIP712 {
         if (given != recorded) revert WrongMembers(jobId, given, recorded);
     }
 
+    /// @return certain Whether it holds whoever owns the unclaimed rewards, so that claiming first gains nothing.
     function _requireMajority(uint256 jobId, address[] calldata current, bytes[] calldata signatures, bytes32 statement)
         private
         view
+        returns (bool certain)
     {
         _requireCurrent(jobId, current);
         _verify(current, signatures, statement, false);
@@ -322,6 +327,8 @@ contract ViewArbiter is EIP712 {
             if (signatures[i].length != 0) signed += weight;
         }
         if (2 * signed <= total) revert NoMajority(signed, total);
+        Ledger memory ledger = escrow.ledger(jobId);
+        return 2 * signed > total + ledger.total - ledger.claimed;
     }
 
     function _verify(address[] memory members, bytes[] calldata signatures, bytes32 statement, bool all) private view {

@@ -167,7 +167,11 @@ class Arbitration:
     async def _majority(self, request: ArbiterRequest) -> list[bytes]:
         """Return the recorded members' signatures, or an empty list unless they have most of the weight."""
         recorded, signatures = self._state.members, await self._collect_signatures(request)
-        if 2 * await self._weight(signatures.keys() & recorded) <= await self._weight(recorded):
+        total = await self._weight(recorded)
+        if request.about == "view":
+            ledger = await asyncio.to_thread(self._client.escrow.ledger, self._job_id)
+            total += ledger.total - ledger.claimed
+        if 2 * await self._weight(signatures.keys() & recorded) <= total:
             return []
         return [signatures.get(wallet, b"") for wallet in recorded]
 

@@ -1,10 +1,14 @@
 """A trainer pauses while its machine is unavailable and then resumes."""
 
 import asyncio
+import contextlib
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
+from hydra_node.jobs.rulings import ArbiterState
 from hydra_node.trainer.agent import Trainer, TrainerOptions
 from hydra_node.training.journal.journal import Journal
 from tests.unit.trainer.test_posting import INFO, FakeBackend, fill
@@ -36,10 +40,10 @@ class StubTrainer(Trainer):
         self.begun = asyncio.Event()
         self.handed_over = False
 
-    async def _train(self, job: Any) -> int:
+    async def train(self) -> int:
         if self.handed_over:
-            return 7
-        with Journal(self._folder(job.job_id) / "journal") as journal:
+            return INFO.steps
+        with Journal(self._journal_folder / "journal") as journal:
             fill(journal, range(2))
         try:
             self.begun.set()
@@ -49,14 +53,21 @@ class StubTrainer(Trainer):
         raise AssertionError("unreachable")
 
 
-async def test_trainer_posts_its_partial_round_pauses_and_resumes(tmp_path: Path) -> None:
+async def test_trainer_posts_its_partial_round_pauses_and_resumes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     loop = asyncio.get_running_loop()
     owner, reported = FakeAvailability(), asyncio.Queue[str]()
     trainer = StubTrainer(
         owner, tmp_path, lambda kind, text, fields: loop.call_soon_threadsafe(reported.put_nowait, kind)
     )
     job: Any = SimpleNamespace(job_id=INFO.job_id, spec=INFO)
-    ended = asyncio.create_task(trainer._train_when_allowed(job))
+    session = contextlib.nullcontext(SimpleNamespace(run=trainer.train))
+    monkeypatch.setattr("hydra_node.trainer.agent.TrainingSession", lambda *_, **__: session)
+    monitor: Any = SimpleNamespace(
+        closed=False, active=[INFO.peer], arbiter=ArbiterState(), wait=asyncio.Semaphore().acquire
+    )
+    working = asyncio.create_task(trainer._work(job, monitor))
     async with asyncio.timeout(10):
         assert await reported.get() == "paused"
         assert not trainer.begun.is_set()
@@ -69,4 +80,6 @@ async def test_trainer_posts_its_partial_round_pauses_and_resumes(tmp_path: Path
         assert trainer.handed_over
         owner.forbidden.clear()
         owner.allowed.set()
-        assert await ended == 7
+        assert [await reported.get() for _ in range(2)] == ["resumed", "awaiting_settlement"]
+    working.cancel()
+    await asyncio.wait([working])
