@@ -65,9 +65,9 @@ async def test_idle_accounts_that_anchor_first_are_replaced(world: World, outcom
             eve.arbiter.record_view(job_id, 1, everyone, wallets, signed(ArbiterRequest("view", everyone, number=1)))
             skip_time(eve, 2 * 86_400)
             assert set((await job.settled(1)).ejected) == set(map(str.lower, wallets))
-            with pytest.raises(RevertedError, match=r"AnchorTooEarly|AlreadyAnchored"):
+            with pytest.raises(RevertedError, match=r"anchor too early|already anchored"):
                 eve.arbiter.anchor_view(job_id, wallets, signed(ArbiterRequest("view", wallets)))
-            with pytest.raises(RevertedError, match="WrongMembers"):
+            with pytest.raises(RevertedError, match="wrong members"):
                 eve.arbiter.propose_takeover(job_id, wallets, [0, 1], signed(ArbiterRequest("takeover", wallets)))
             assert await ann.end() == 0
         gain, loss = await job.profit("eve") + await job.profit("sybil"), 96 * RATE - await job.profit("ann")
@@ -89,6 +89,6 @@ async def test_trainers_resume_from_the_verified_checkpoint(world: World, outcom
             for each in honest:
                 assert await each.end() == 0
                 assert [step["step"] for step in each.steps()] == [4, 5, 6, 7]
-        gain = await job.profit("eve") + await job.profit("sybil") - 96 * RATE
+        gain = await job.profit("eve") + await job.profit("sybil") - 48 * RATE
         loss = 48 * RATE - await job.profit("ann") - await job.profit("bob")
         outcome("a whole view switches to a false state after verified work", attacker_gain=gain, honest_loss=loss)

@@ -338,7 +338,7 @@ class Trainer:
 
     async def _follow_results(self, monitor: JobMonitor) -> None:
         """Act on each proposed and each final result, until canceled."""
-        job_id, seen = monitor.job_id, []
+        job_id, seen = monitor.job_id, list[Event]()
         while True:
             await monitor.wait()
             try:

@@ -27,7 +27,9 @@ class StatusLog:
         """Log why the member has not joined yet, given the number of peers `found` by discovery."""
         if member.role in self._explained:
             return
-        if member.role is Role.FORMING:
+        if member.role is Role.FORMING and member.context.get_ruling().anchor:
+            log.warning("no swarm yet: waiting for the anchored trainers; validators replace them if they stall")
+        elif member.role is Role.FORMING:
             required = member.context.options.min_members
             text = "no swarm yet: found %d other peers with the same settings; %d members are required to start"
             log.warning(text, found, required)
