@@ -23,6 +23,7 @@ from typing import Any
 import pytest
 
 from benchmarks.networks import NamespacesUnavailableError, Switch
+from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.demo import runner as demos
 from hydra_node.demo import workspace
@@ -48,10 +49,11 @@ TERMS = replace(
     DEMO_TERMS,
     commit_seconds=LONG,
     reveal_seconds=LONG,
-    window=LONG,
     post_seconds=15,
 )
 """Long enough for repeated restarts. `TimeWarp` ends the windows early."""
+PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=30)
+"""A copied commitment can complete a quorum, so the grace period must outlast a partition or a restart."""
 BLOCK_SECONDS = 1
 INTERRUPTED = 130
 RPC_FAULTS = 0.01
@@ -255,6 +257,7 @@ def network() -> Iterator[Switch | None]:
 
 async def test_tokens_and_samples_are_conserved_under_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(demos, "TERMS", TERMS)
+    monkeypatch.setattr(demos, "PARAMETERS", PARAMETERS)
     end, seed = time.monotonic() + 60 * MINUTES, SEED
     with network() as switch:
         while True:

@@ -218,7 +218,7 @@ def reference(folder: Path) -> str:
 SPENDING = {
     "stake": ["stake", "1 HYDRA"],
     "campaign": ["campaign", "create", "--reference", "FILE", "--reward", "50 HYDRA"],
-    "job": ["job", "create", "--dataset", "DATASET", "--steps", "50", "--reward", "100 HYDRA"],
+    "job": ["job", "create", "--dataset", "DATASET", "--steps", "50", "--reward", "110 HYDRA"],
     "train": ["stake-and-train", "--stake", "1 HYDRA"],
 }
 
@@ -242,8 +242,8 @@ def test_spending_requires_confirmation(
 OVERSPENDING = {
     "stake": ["stake", "999999 HYDRA"],
     "transfer": ["transfer", "999999 HYDRA", "--to", "me"],
-    "campaign": ["campaign", "create", "--reference", "FILE", "--reward", "999999 HYDRA"],
-    "job": ["job", "create", "--dataset", DATASET, "--reward", "999999 HYDRA"],
+    "campaign": ["campaign", "create", "--reference", "FILE", "--reward", "995000 HYDRA"],
+    "job": ["job", "create", "--dataset", DATASET, "--reward", "995000 HYDRA"],
     "train": ["stake-and-train", "--stake", "999999 HYDRA"],
 }
 
@@ -264,7 +264,7 @@ def test_spec_dataset_mismatch_fails_before_prompt(
     spec = digits_spec(stored_digits(home / "nodes" / "me", scale=16), seed=1, steps=50).model_dump(mode="json")
     (tmp_path / "spec.json").write_text(json.dumps(spec | {field: value}))
     assert_error(
-        hydra("job", "create", "--spec", str(tmp_path / "spec.json"), "--reward", "100 HYDRA"), f"correct {field}"
+        hydra("job", "create", "--spec", str(tmp_path / "spec.json"), "--reward", "110 HYDRA"), f"correct {field}"
     )
 
 
