@@ -1,6 +1,6 @@
 """The cost of an audit relative to the training that it checks: `python -m benchmarks.audit [--json PATH]`.
 
-After each round, an auditor fetches the evidence from another host, judges it and stores the result with its checkpoint.
+After each round, an auditor fetches the evidence from another host, judges it and stores the result and checkpoint.
 The figure is the mean CPU time of that, including the sender's, over that of the trainers' gradients. An audit rate of
 0 still checks all signatures and replays all states.
 """

@@ -53,9 +53,11 @@ def fill(journal: Journal, steps: range) -> None:
         journal.append(JournalEntry(step, b"record%d" % step, b"", b"sent", b"result", bytes(32), bytes(32)))
 
 
-def settle_first_post(host: Host, chain: FakeBackend, *retained: bytes) -> int:
+def settle_first_post(host: Host, chain: MagicMock, *retained: bytes) -> int:
     client, document = MagicMock(), MagicMock(retained=lambda _: {str(cid_of(data)) for data in retained})
-    client.history.find.return_value = [MagicMock(args={"cid": post[3]}) for post in chain.posts]
+    client.history.find.return_value = [
+        MagicMock(args={"cid": call.args[4]}) for call in chain.training.post_record.mock_calls
+    ]
     document.statement().posts = 1
     return discard_settled(host, client, INFO.job_id, document)
 
@@ -200,7 +202,7 @@ async def test_banned_trainer_raises_post_refused(tmp_path: Path) -> None:
 
 
 async def test_disk_space_is_freed_as_evidence_becomes_unnecessary(tmp_path: Path) -> None:
-    chain: Any = FakeBackend()
+    chain = MagicMock()
     async with Host.start(tmp_path / "host") as host:
         with Journal(tmp_path / "journal") as journal:
             for step in range(4):
@@ -232,7 +234,7 @@ async def test_steps_that_are_replaced_during_a_post_are_posted_again(tmp_path: 
 
 
 async def test_a_settlement_from_before_a_rollback_does_not_delete_the_repeated_step(tmp_path: Path) -> None:
-    chain: Any = FakeBackend()
+    chain = MagicMock()
     async with Host.start(tmp_path / "host") as host:
         with Journal(tmp_path / "journal") as journal:
             for version in (b"old", b"new"):

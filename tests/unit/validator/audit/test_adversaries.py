@@ -51,11 +51,14 @@ def season(kind: str, seed: int, rate: float, withhold: bool = False) -> tuple[l
     swarm, cheats = trained(kind)
     audits, banned = Audits.of(swarm, (kind, seed), audit_rate=rate), dict[str, int]()
     for number in range(ROUNDS):
+        stop = STEPS if len(banned) == len(cheats) else (number + 1) * ROUND  # one round is faster than several
         for peer in swarm.peers:
             hide = "contributions" if withhold and peer in cheats else ""
-            audits.post(swarm.segment(peer, number * ROUND, (number + 1) * ROUND - 1), hide=hide)
+            audits.post(swarm.segment(peer, number * ROUND, stop - 1), hide=hide)
         audits.settle()
         banned = dict.fromkeys(audits.facts.banned, number) | banned
+        if stop == STEPS:
+            break
     assert set(banned) <= set(cheats), "an honest trainer was accused"
     assert all(audits.pay(peer) == HONEST for peer in swarm.peers if peer not in cheats)
     return [audits.pay(p) - STAKE * (p in banned) for p in cheats], [banned.get(p, ROUNDS) for p in cheats]
