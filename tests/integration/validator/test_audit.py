@@ -52,7 +52,7 @@ async def test_disk_use_stays_flat_and_an_absent_trainer_is_paid_after_a_restart
             document = await job.settled(number)
             job.clients[ann].history.refresh()
             await asyncio.to_thread(discard_settled, job.host, job.clients[ann], job.job.job_id, document)
-            await eventually(lambda n=number: len(validator.events("evidence_deleted")) >= n, "pruning")
+            await eventually(lambda: len(validator.events("evidence_deleted")) > len(sizes), "pruning")
             sizes.append([store.usage().size / (4 * parameter_count(swarm.job)) for store in stores])
         print("stored vectors of the trainer and the validator:", np.round(sizes, 2).tolist())
         assert (np.ptp(sizes[:4], axis=0) < 0.5).all()
