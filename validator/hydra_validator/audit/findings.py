@@ -100,10 +100,12 @@ class Findings:
         before = [view for view in self._views if view.step < made.step][-1:]
         for peer in sorted(self.evidence.records.voters(made).intersection(step.signed)):
             stayed = len({view.next.incarnation(peer) for view in (*before, *views)}) == 1
-            knew = self.account(peer).applied == made.step if head.proof else peer in self._confirming(step)
+            knew = self.account(peer).applied == made.step if head.proof else head.anchor == (peer,)
             if stayed and knew and not self.account(peer).offence:
                 self._convict(peer, f"introduced a false state in step {made.step}")
                 self.culprits.append(peer)
+        for peer in () if head.proof else sorted(self._confirming(step)):
+            self.account(peer).ejected = True
         for view in views:
             self.account(view.next.members[0]).ejected |= view.takes_over
 

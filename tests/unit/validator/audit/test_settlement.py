@@ -126,6 +126,15 @@ def test_a_founder_that_may_have_received_the_false_state_is_ejected_unslashed()
     assert (audits.document.ejected, audits.pay(EVE)) == ((wallet_of(EVE),), 8 * RATE)
 
 
+def test_an_anchored_view_in_which_anyone_may_have_been_misled_is_ejected_unslashed() -> None:
+    swarm = trained(0)
+    swarm.state.parameters += np.float32(1)
+    swarm.train(2)
+    audits = Audits.of(swarm).post_all(swarm)
+    result = audits.settle()
+    assert (result.rollback, result.total, result.penalties, len(audits.document.ejected)) == (True, 0, [], 3)
+
+
 def test_a_takeover_cannot_void_verified_steps() -> None:
     audits, swarm = settled(trained(4)), trained(2)
     swarm.take_over(swarm.identities[2])
