@@ -72,7 +72,7 @@ def test_an_appeal_pays_a_sponsored_contributor_and_slashes_the_committee(world,
     world.vote(job, Result(stolen.root, stolen.total), thieves)
     world.advance("tally", job)
     with reverts(revert_pattern="InvalidProof: .*"):
-        world.claim("claim, first", job, stolen, thieves[0])
+        world.escrow.claim.call(job, thieves[0], stolen.total, stolen.EVIDENCE, stolen.proof(thieves[0]))
     world.send("appeal", world.stranger, world.settlements.appeal, job, 1)
     world.vote(job, Result(earned.root, earned.total), [honest, juror], fault=True)
     world.advance("overturn and end the job", job)
@@ -118,7 +118,7 @@ def test_a_canceled_job_pays_for_work_done_and_a_cheater_pays_for_repeated_work(
 
     world.send("cancel with notice", world.sponsor, world.settlements.cancel, job)
     with reverts(revert_pattern="NothingDue: .*"):
-        world.advance("open the last round", job)
+        world.settlements.advance.call(job)
     wait_until(now() + DAY + HOUR)
     world.advance("open the last round", job)
     last, compensation = rewards(job, {honest: 130 * HYDRA}), 30 * HYDRA
@@ -144,7 +144,7 @@ def test_a_survivor_takes_over_after_the_delay_and_the_bond_returns(world, job):
     world.send("takeover, propose", survivor, arbiter.proposeTakeover, job, members, [2], signatures)
     assert world.token.balanceOf(survivor) == before - arbiter.bond()
     with reverts(revert_pattern="TakeoverPending: .*"):
-        arbiter.completeTakeover(job, {"from": world.stranger})
+        arbiter.completeTakeover.call(job, {"from": world.stranger})
     wait_until(now() + arbiter.takeoverSeconds())
     world.send("takeover, complete", world.stranger, arbiter.completeTakeover, job)
     assert arbiter.newestView(job)["epoch"] == 1
@@ -157,12 +157,12 @@ def test_the_guardian_pauses_deposits_but_no_refund_or_withdrawal(world):
     world.training.openTraining(JOB, TRAINING, {"from": world.sponsor})
     for contract in (world.stakes, world.escrow):
         with reverts(revert_pattern="AccessControlUnauthorizedAccount: .*"):
-            contract.pause({"from": world.stranger})
+            contract.pause.call({"from": world.stranger})
         contract.pause({"from": world.treasury})
     with reverts(revert_pattern="EnforcedPause.*"):
-        world.stakes.stake(TRAINER, HYDRA, {"from": trainer})
+        world.stakes.stake.call(TRAINER, HYDRA, {"from": trainer})
     with reverts(revert_pattern="EnforcedPause.*"):
-        world.submissions.openCampaign(JOB, CAMPAIGN, {"from": world.sponsor})
+        world.submissions.openCampaign.call(JOB, CAMPAIGN, {"from": world.sponsor})
 
     world.send("cancel before the start", world.sponsor, world.settlements.cancel, 1)
     world.send("withdrawal, request", trainer, world.stakes.requestWithdraw, TRAINER, TRAINER_STAKE)

@@ -162,7 +162,7 @@ class Status:
 def get_status(stored: StoredSubmission, snapshot: Snapshot) -> Status:
     """Derive a submission's status from chain state."""
     # Anyone can copy a commitment, so the contributor is part of the query.
-    query = {"jobId": stored.campaign, "contributor": stored.account, "commitment": stored.commitment}
+    query: dict[str, Any] = {"jobId": stored.campaign, "contributor": stored.account, "commitment": stored.commitment}
     committed = snapshot.history.find("Committed", "SubmissionRegistry", **query)
     if not committed:
         if accepts_data(snapshot, stored.campaign):

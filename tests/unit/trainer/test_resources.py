@@ -213,7 +213,7 @@ async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
     assert sorted(checkpoints.pinned()) == [2, 3, 4]
     assert set(checkpoints.pinned().values()) == set(store.held)
     assert (read_checkpoint(load_task(SPEC), store.held[checkpoints.pinned()[4]]) == workload.training.parameters).all()
-    assert 0 <= reported[-1]["validation_accuracy"] <= 1
+    assert 0 <= reported[-1]["validation_accuracy"] == checkpoints.metrics["validation_accuracy"] <= 1
     assert {checkpoints.finish(workload.training)} == set(store.held)
 
 
