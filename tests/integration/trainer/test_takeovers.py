@@ -12,7 +12,7 @@ from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.events.logs import Event
 from hydra_node.jobs.rulings import ArbiterState
 from hydra_node.trainer.arbitration import ArbiterRequest, build_typed_data
-from tests.support.training.trainers import ROUND_STEPS, A, B, C, World, at, begin, is_, seen, wallet
+from tests.support.training.trainers import HYDRA, ROUND_STEPS, A, B, C, World, at, begin, is_, seen, wallet
 
 pytestmark = pytest.mark.slow
 
@@ -82,7 +82,7 @@ async def cancelled_takeover(path: Path, window: int, at_work: float) -> tuple[E
 
 async def test_live_majority_objects_to_a_takeover(tmp_path: Path) -> None:
     cancelled, cost = await cancelled_takeover(tmp_path, window=30, at_work=16)
-    assert not cancelled.args["pardoned"] and cost == Parameters().takeover_bond
+    assert not cancelled.args["pardoned"] and cost == 50 * HYDRA
 
 
 async def test_recently_recovered_majority_pardons_a_takeover(tmp_path: Path) -> None:
