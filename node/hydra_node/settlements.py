@@ -108,7 +108,7 @@ class SettlementDocument(msgspec.Struct, frozen=True):
             return set()
         try:
             carried = msgspec.msgpack.decode(ipfs.cat(Cid.parse(self.carryover), MAX_CARRYOVER_BYTES), type=_Retention)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise InvalidSettlementError(f"invalid carryover {self.carryover}: {error}") from error
         return {cid for _, cid in carried.retained}
 

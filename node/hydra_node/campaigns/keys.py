@@ -174,7 +174,11 @@ class KeyExchange:
             return KeyRecord(payload, job, keys, await asyncio.to_thread(verify, keys))
         except (PeerError, StorageError) as error:
             log.debug("key request for %s to %s failed: %s", payload, peer, error)
-            return None
+        except (OSError, MemoryError):
+            raise
+        except Exception:  # one peer's input must not abort the requests to all others
+            log.exception("unexpected failure of a key request to %s", peer)
+        return None
 
     # Server
 
@@ -182,7 +186,7 @@ class KeyExchange:
         try:
             request = _request.decode(message.body)
             payload = Cid.parse(request.payload)
-        except (msgspec.DecodeError, InvalidCidError) as error:
+        except (msgspec.DecodeError, RecursionError, InvalidCidError) as error:
             raise MalformedFrameError(f"malformed key request: {error}") from error
         context = self._signing_context(request.job, payload, request.recipient)
         wallet = await asyncio.to_thread(recover_signer, context, request.signature)

@@ -100,7 +100,10 @@ async def fetch_policy(client: ChainClient, host: Host, history: EventStore, cam
         )
     cid = Cid.parse(opened[0].args["terms"].spec_cid)
     data = await asyncio.to_thread(host.ipfs.cat, cid, MAX_POLICY_BYTES)
-    return CampaignPolicy.from_bytes(data, digest=opened[0].args["terms"].spec_hash)
+    policy = CampaignPolicy.from_bytes(data, digest=opened[0].args["terms"].spec_hash)
+    # A submission above the limit on chain could be committed but not revealed, which burns its bond.
+    limit = history.find("CampaignOpened", jobId=campaign)[0].args["terms"].max_items
+    return policy.model_copy(update={"max_items": min(policy.max_items, limit)})
 
 
 async def wait_for_committee(client: ChainClient, job_id: int, report: Reporter) -> None:

@@ -83,5 +83,5 @@ def _step(line: bytes) -> Step | None:
     """Parse a line, returning None if it is partially written or truncated."""
     try:
         return _decoder.decode(line)
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, RecursionError):
         return None

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from hydra_node.campaigns.keyring import KeyRing
-from hydra_node.campaigns.submit import fetch_policy, prepare, seal
+from hydra_node.campaigns.submit import commitment_of, fetch_policy, prepare, seal
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import phase_of
 from hydra_node.chain.enums import SubmissionState
@@ -86,8 +86,7 @@ class Submissions:
             payload = await asyncio.to_thread(seal, prepared, campaign, self._ring)
         cid = str(await asyncio.to_thread(self._host.ipfs.add, payload))
         salt = SecretStore.new_salt()
-        revealed = (prepared.items_root, prepared.item_count, cid, prepared.licence_hash, prepared.consent_hash)
-        commitment = await asyncio.to_thread(client.submissions.commitment_of, campaign, account, *revealed, salt)
+        commitment = commitment_of(client, campaign, account, prepared.reveal_args(cid), salt)
         stored = StoredSubmission(
             campaign=campaign,
             account=account,

@@ -129,7 +129,7 @@ def open_envelope(envelope: bytes, private: X25519PrivateKey, context: bytes) ->
     """Decrypt an envelope. Raises WrongKeyError if the recipient or `context` does not match."""
     try:
         return msgspec.msgpack.decode(_ENVELOPE.decrypt(envelope, private, context), type=Keys)
-    except (InvalidTag, ValueError) as error:
+    except (InvalidTag, ValueError, RecursionError) as error:
         raise WrongKeyError("cannot decrypt the key envelope", remedy="request the keys again") from error
 
 

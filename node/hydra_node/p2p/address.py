@@ -84,6 +84,7 @@ def _parse_host(family: str, text: str) -> str:
         host = ip_address(text)
     except ValueError as error:
         raise InvalidAddressError(f"{text!r} is not an IP address", expected=f"an {family} literal") from error
-    if not isinstance(host, kind):
+    # A zone ID is arbitrary text that would reach the resolver, and it has no meaning on another machine.
+    if not isinstance(host, kind) or "%" in text:
         raise InvalidAddressError(f"{text!r} is not an {family} address", expected=f"an {family} literal")
     return str(host)

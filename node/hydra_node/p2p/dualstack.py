@@ -32,9 +32,9 @@ def map_ipv4(bound: str, host: str) -> str:
 
 @lru_cache(maxsize=4096)
 def is_unicast_ip(text: str) -> bool:
-    """Return whether untrusted text is a canonical unicast IP literal, not a DNS name or multicast group."""
+    """Return whether untrusted text is a canonical unicast IP literal, not a name, group or scoped address."""
     try:
         address = ip_address(text)
     except ValueError:
         return False
-    return str(address) == text and not (address.is_multicast or address.is_unspecified)
+    return str(address) == text and "%" not in text and not (address.is_multicast or address.is_unspecified)

@@ -188,7 +188,7 @@ class Arbitration:
         me = str(self._node.peer_id)
         standings = {me: self._standing()}
         for peer, response in (await self._broadcast(ArbiterRequest("standing"))).items():
-            with contextlib.suppress(msgspec.DecodeError):
+            with contextlib.suppress(msgspec.DecodeError, RecursionError):
                 standings[peer] = _status_decoder.decode(response)
         recorded, trainers = self._state.members, self._monitor.roster.trainers
         if waited > 2 * self._window:
@@ -294,7 +294,7 @@ class Arbitration:
         """Sign the requested statement if this trainer agrees with it; an empty response is a rejection."""
         try:
             request = _request_decoder.decode(message.body)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise MalformedFrameError(f"malformed arbiter request: {error}") from error
         standing, view = self._standing(), self._collective().view
         if peer not in self._monitor.active:

@@ -83,7 +83,7 @@ class CheckpointManager:
 
     def pinned(self) -> dict[int, str]:
         """Return the CIDs of the pinned checkpoints by step."""
-        with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
+        with contextlib.suppress(FileNotFoundError, msgspec.DecodeError, RecursionError):
             return msgspec.json.decode(self._file.read_bytes(), type=dict[int, str])
         return {}
 

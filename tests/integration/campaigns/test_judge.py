@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import io
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.host import Host
+from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Check, Inputs, Proposal, Services, UnsuitableJobError
@@ -55,6 +57,9 @@ async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> 
             job = await campaign.sponsor.open_campaign(policy, OFFER, replace(TERMS, max_items=max_items))
             with pytest.raises(UnsuitableJobError, match=reason):
                 await assess(services, job)
+        job = await campaign.sponsor.open_campaign(campaign.policy, OFFER, replace(TERMS, max_items=20))
+        shown = await replace(campaign, id=job).submitter(services.host, "val").policy()
+        assert shown.max_items == 20, "a larger submission could not be revealed, and would lose its bond"
         services.host.store.set_quota(10**6)
         with pytest.raises(UnsuitableJobError, match="disk"):
             await assess(services, campaign.id)
@@ -105,3 +110,27 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
     assert client.token.balance_of(phone.address) == BUDGET
     costs = OFFER.reward + client.escrow.opening_fee(OFFER.reward) + client.submissions.submission_fee(campaign.id, 2)
     assert sponsor.token.balance_of(sponsor.address) == 10_000 * HYDRA - costs, "the bond came back"
+
+
+async def test_withholding_a_copy_of_ones_own_data_costs_the_challenger_nothing(world: World) -> None:
+    async with validator(world) as services:
+        host, client = services.host, services.watch.client
+        campaign = await open_campaign(world, host)
+        form_committee(client, campaign.id)
+        data = campaign.data()
+        cids = (
+            unixfs.import_stream(io.BytesIO(data.payload), host.store.put, raw_leaves=raw).cid for raw in (True, False)
+        )
+        committed = await campaign.commit(client, [data.reveal_args(str(cid)) for cid in cids])
+        skip_time(client, WINDOW)
+        await campaign.reveal(client, committed)
+        skip_time(client, WINDOW)
+        lifecycle.advance(client, campaign.id)
+        client.history.refresh()
+        (opened,), judge = client.history.find("RoundOpened"), CampaignJudge(services, campaign.id)
+        second, both = (Inputs(opened, 1, 1, ((1, bitmap.to_bytes(8, "little")),)) for bitmap in (0b10, 0b11))
+        proposal = Proposal(second, (await judge.ballot(second, None)).result, CHALLENGER)
+        result = (await judge.ballot(both, proposal)).result
+        document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(result.evidence_cid))
+        paid = {leaf.account: int(leaf.cumulative) for leaf in verify(document, result.root, BUDGET).leaves}
+        assert (await judge.check(proposal, NEVER), paid.get(CHALLENGER)) == (Check.CENSORED, OFFER.validator_fee)

@@ -10,7 +10,7 @@ import pytest
 
 from hydra_node.host import Host
 from hydra_node.p2p.errors import RemoteError
-from hydra_node.p2p.exchange.blocks import PROTOCOL, PROVIDER_PREFIX, BlockExchange, BlockSizes, Want
+from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, BlockSizes, Want, provider_key
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.connection import Handler
 from hydra_node.p2p.transport.frames import Message
@@ -75,7 +75,7 @@ async def test_fetch_succeeds_with_one_malicious_provider(tmp_path: Path) -> Non
         await BlockExchange(honest, store).provide(root)
         asked, serve = corrupting_handler(store)
         attacker.handle(PROTOCOL, serve)
-        await attacker.dht.publish(PROVIDER_PREFIX + str(root), b"", 600)
+        await attacker.dht.publish(provider_key(root), b"", 600)
         mine = BlockStore(tmp_path / "mine")
         exchange = BlockExchange(reader, mine)
         await until(lambda: known_to(exchange, root, 2))
@@ -85,14 +85,14 @@ async def test_fetch_succeeds_with_one_malicious_provider(tmp_path: Path) -> Non
             if exchange.banlist.peers:
                 break
             more = unixfs.import_file(io.BytesIO(os.urandom(1000)), store.put)
-            await honest.dht.publish(PROVIDER_PREFIX + str(more), b"", 600)
-            await attacker.dht.publish(PROVIDER_PREFIX + str(more), b"", 600)
+            await honest.dht.publish(provider_key(more), b"", 600)
+            await attacker.dht.publish(provider_key(more), b"", 600)
             await fetch_all(exchange, mine, more)
         assert exchange.banlist.peers == {attacker.peer_id}
         count = len(asked)
         other = unixfs.import_file(io.BytesIO(os.urandom(1000)), store.put)
-        await honest.dht.publish(PROVIDER_PREFIX + str(other), b"", 600)
-        await attacker.dht.publish(PROVIDER_PREFIX + str(other), b"", 600)
+        await honest.dht.publish(provider_key(other), b"", 600)
+        await attacker.dht.publish(provider_key(other), b"", 600)
         await fetch_all(exchange, mine, other)
         assert len(asked) == count, "a banned peer received another request"
 
@@ -118,7 +118,7 @@ async def test_fetch_fails_over_when_a_provider_dies(tmp_path: Path) -> None:
         mine = BlockStore(tmp_path / "mine")
         exchange = BlockExchange(reader, mine)
         async with peer(one) as dying:
-            await dying.dht.publish(PROVIDER_PREFIX + str(root), b"", 600)
+            await dying.dht.publish(provider_key(root), b"", 600)
             await until(lambda: known_to(exchange, root, 2))
         await fetch_all(exchange, mine, root)
         assert content(mine, root) == FILE

@@ -17,7 +17,7 @@ import pytest
 from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.exchange import inventory
 from hydra_node.p2p.exchange.banlist import BanList
-from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, BlockSizes, ExchangeOptions, Want
+from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, BlockSizes, ExchangeOptions, Want, provider_key
 from hydra_node.p2p.exchange.download import HAVE, JOIN, Downloads, Have, Join, JoinResponse
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
@@ -262,7 +262,7 @@ async def test_invalid_bitmaps_and_have_messages_are_harmless(tmp_path: Path) ->
             return Message(msgspec.msgpack.encode(JoinResponse(known=True)), b"\xff")
 
         rude.handle(JOIN, short)
-        await rude.dht.publish(f"provider/{root}", b"", 600)
+        await rude.dht.publish(provider_key(root), b"", 600)
         await seeder.exchange.provide(root)
         await mine.fetch(root)
         assert b"".join(unixfs.export_file(root, mine.store.get)) == data

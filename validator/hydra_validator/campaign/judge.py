@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import math
 import shutil
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -274,12 +275,22 @@ class CampaignJudge(Judge):
             await self._round(inputs.opened), await self._evaluate(inputs.opened, self._included(inputs))
         )
 
+    async def _retained(self, inputs: Inputs, original: Inputs) -> dict[str, int]:
+        """Return the earnings that are not due to the appeal, even where it only replaced a submission by its copy."""
+        score, earlier = await self._evaluate(inputs.opened, self._included(inputs)), self._included(original)
+        kept: Counter[str] = Counter()
+        for reveal, amount in zip(
+            self._reveals(), report.amounts(await self._round(inputs.opened), score), strict=True
+        ):
+            kept[reveal.contributor] += amount if reveal in earlier else 0
+        return kept & Counter(await self._earnings(original))
+
     async def _result(self, inputs: Inputs, contested: Proposal | None) -> Result:
         """Compute the result of a vote and store its report."""
         included, reveals, appeal = self._included(inputs), self._reveals(), None
         if contested and (original := self._included(contested.inputs)) != included:
             # Only the jury's inputs are certain to reach every juror.
-            before = await self._earnings(contested.inputs) if original < included else {}
+            before = await self._retained(inputs, contested.inputs) if original < included else {}
             paid = reimburse(await self._earnings(inputs), before, contested.challenger, self._job.validator_fee)
             appeal = report.Appeal(contested.challenger, paid)
         payloads = {reveal.id: report.Payload(reveal.items_root, reveal.cid) for reveal in reveals}

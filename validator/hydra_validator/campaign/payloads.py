@@ -72,9 +72,11 @@ async def read_file(host: Host, cid: Cid, limit: int, stall_seconds: float, bloc
     walk, chunks, max_blocks = unixfs.FileWalk(cid, limit), [], 2 * (limit // unixfs.CHUNK_BYTES + 1)
     allowance = limit + _BLOCK_OVERHEAD * max_blocks
     while (wanted := walk.wanted) is not None:
+        if wanted.codec is Codec.DAG_CBOR:  # merely storing such a block can take seconds, to decode its links
+            raise MalformedNodeError(f"{wanted} is not part of a file")
         if not host.store.has(wanted):
             try:
-                await reader.prefetch(walk.upcoming(_READ_AHEAD))
+                await reader.prefetch([each for each in walk.upcoming(_READ_AHEAD) if each.codec is not Codec.DAG_CBOR])
             except ContentNotFoundError:
                 # A validator that relays a malformed file holds nothing beyond the offending block.
                 if not host.store.has(wanted):
@@ -133,7 +135,7 @@ class Payloads:
         cid, limit = Cid.parse(reveal.cid), payload_limit(self._policy.item_schema, reveal.item_count)
         try:
             packed = await read_file(self._host, cid, limit, self._stall_seconds, [] if blocks is None else blocks)
-            found = await self._unpack(cid, packed)
+            found = await self._unpack(cid, packed, reveal.item_count)
         except TooLargeError:
             return reveal.rejected(TOO_LARGE)
         except (InvalidCidError, MalformedNodeError, MalformedSubmissionError):
@@ -184,12 +186,14 @@ class Payloads:
         except InvalidCidError:
             return MALFORMED
 
-    async def _unpack(self, cid: Cid, packed: bytes) -> tuple[items.Item, ...]:
+    async def _unpack(self, cid: Cid, packed: bytes, count: int) -> tuple[items.Item, ...]:
         schema = self._policy.item_schema
         if not self._policy.sealed:
             # Scoring validates items individually, so one invalid item does not void the submission.
-            return (await asyncio.to_thread(items.unpack, packed, schema=schema, check_items=False)).items
-        sealed = await asyncio.to_thread(sealing.unpack, packed, schema=schema)
+            return (
+                await asyncio.to_thread(items.unpack, packed, schema=schema, max_items=count, check_items=False)
+            ).items
+        sealed = await asyncio.to_thread(sealing.unpack, packed, schema=schema, max_items=count)
 
         def verify(keys: sealing.Keys) -> bytes:
             # Each box commits to its key, so all keys that pass this check yield the same items.

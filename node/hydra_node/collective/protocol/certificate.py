@@ -51,7 +51,7 @@ def decode(raw: bytes) -> Certificate:
     """Deserialize a certificate, or raise InvalidCertificateError."""
     try:
         return _decoder.decode(raw)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidCertificateError(f"cannot decode certificate: {error}") from error
 
 

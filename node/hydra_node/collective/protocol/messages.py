@@ -305,7 +305,7 @@ def decode_body(body: bytes) -> Message:
     """Decode a message without its payload, or raise MalformedMessageError."""
     try:
         message: Message = _decoder.decode(body)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise MalformedMessageError(f"cannot decode message: {error}") from error
     return message
 
@@ -353,7 +353,7 @@ def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:
     head = int.from_bytes(data[: _LENGTH.size])
     try:
         headers = _entries.decode(data[_LENGTH.size : _LENGTH.size + head])
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise MalformedMessageError(f"cannot decode committed entries: {error}") from error
     entries = []
     at = _LENGTH.size + head + -head % _LENGTH.size

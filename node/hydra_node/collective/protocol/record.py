@@ -113,7 +113,7 @@ def decode(raw: bytes) -> Record:
     """Decode a canonically encoded record, or raise InvalidRecordError."""
     try:
         record: Record = _decoder.decode(raw)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidRecordError(f"cannot decode record: {error}") from error
     if encode(record) != raw:
         raise InvalidRecordError("record encoding is not canonical")

@@ -74,7 +74,7 @@ class BulkFallback:
             raise UnknownProtocolError("bulk transport is closed")
         try:
             position = _position.decode(message.body)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise MalformedFrameError(f"malformed bulk chunk header: {error}") from error
         if position.chunk == 0:
             await self._begin(peer, position)

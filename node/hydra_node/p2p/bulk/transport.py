@@ -168,7 +168,7 @@ class BulkTransport:
         try:
             response = await self._node.request(peer, self._protocol, request, timeout=DIAL_TIMEOUT)
             return _ticket.decode(response.body).bind(self._node.peer_id, peer)
-        except (PeerError, msgspec.DecodeError) as error:
+        except (PeerError, msgspec.DecodeError, RecursionError) as error:
             raise PeerUnreachableError(f"bulk ticket request to peer {peer} failed: {error}") from error
 
     async def _dial(self, peer: PeerId, ticket: Ticket, channel: _Channel) -> BulkSender:
@@ -194,7 +194,7 @@ class BulkTransport:
     async def _issue_ticket(self, peer: PeerId, message: Message) -> Message:
         try:
             request = _ticket_request.decode(message.body)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise MalformedFrameError(f"malformed ticket request: {error}") from error
         ticket = new_ticket(self._listener.getsockname()[1], plain=request.plain and self._plain)
         with self._lock:

@@ -73,7 +73,7 @@ def decode(data: bytes) -> Record:
     """Decode a record without validating it. Raises InvalidRecordError."""
     try:
         return _decoder.decode(data)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidRecordError(f"malformed DHT record: {error}") from error
 
 

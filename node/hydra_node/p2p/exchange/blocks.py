@@ -7,6 +7,7 @@ its parent. See download.py for downloading whole DAGs.
 
 import asyncio
 import contextlib
+import hashlib
 import itertools
 import logging
 import weakref
@@ -39,7 +40,6 @@ from hydra_node.storage.ipld.links import decode_links
 log = logging.getLogger(__name__)
 
 PROTOCOL = "blocks/1"
-PROVIDER_PREFIX = "provider/"
 PROVIDER_TTL = 3600.0
 MAX_WANTED = 64
 MAX_RESPONSE = 8 * 1024 * 1024
@@ -101,7 +101,7 @@ class BlockExchange:
         self._parents: OrderedDict[bytes, tuple[PeerId, ...]] = OrderedDict()
         self._recent: OrderedDict[PeerId, None] = OrderedDict()
         self._provided: Counter[Cid] = Counter()
-        self._locks: weakref.WeakValueDictionary[bytes, asyncio.Lock] = weakref.WeakValueDictionary()
+        self._locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
         self._rotation = itertools.count()
         node.handle(PROTOCOL, self._serve)
 
@@ -110,18 +110,18 @@ class BlockExchange:
         if self._node.client_mode:
             return
         self._provided[cid] += 1
-        await self._node.dht.publish(PROVIDER_PREFIX + str(cid), b"", PROVIDER_TTL)
+        await self._node.dht.publish(provider_key(cid), b"", PROVIDER_TTL)
 
     def withdraw(self, cid: Cid) -> None:
         """Undo one `provide` call, and stop republishing when the reference count reaches zero."""
         self._provided[cid] -= 1
         if self._provided[cid] <= 0:
             del self._provided[cid]
-            self._node.dht.withdraw(PROVIDER_PREFIX + str(cid))
+            self._node.dht.withdraw(provider_key(cid))
 
     async def providers(self, cid: Cid) -> list[PeerId]:
         """Return the providers of a root, excluding this node."""
-        records = await self._node.dht.find(PROVIDER_PREFIX + str(cid))
+        records = await self._node.dht.find(provider_key(cid))
         return [record.peer_id for record in records if record.peer_id != self._node.peer_id]
 
     async def fetch(self, *cids: Cid, timeout: float | None = None) -> None:
@@ -136,7 +136,7 @@ class BlockExchange:
 
     async def _fetch_one(self, cid: Cid, timeout: float | None) -> None:
         limit = self._options.timeout if timeout is None else timeout
-        lock = self._locks.setdefault(cid.digest, asyncio.Lock())
+        lock = self._locks.setdefault(cid, asyncio.Lock())
         try:
             async with asyncio.timeout(limit), lock:
                 await self._fetch_with_retry(cid)
@@ -240,7 +240,8 @@ class BlockExchange:
                 if waiting:
                     peer = waiting.pop()
                     requests[asyncio.create_task(self._try_request(peer, cids))] = peer
-                delay = self._options.hedge if waiting else None
+                # However many providers are silent, the last one is asked within one request timeout.
+                delay = min(self._options.hedge, self._options.request_timeout / len(providers)) if waiting else None
                 done, _ = await asyncio.wait(requests, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     peer = requests.pop(task)
@@ -258,7 +259,11 @@ class BlockExchange:
             return await self._request(peer, cids)
         except (CorruptBlockError, PeerError) as error:
             log.debug("no block %s from %s: %s", cids[0], peer, error)
-            return {}
+        except (OSError, MemoryError):
+            raise
+        except Exception:  # one peer's input must not abort the requests to all others
+            log.exception("unexpected failure of a block request to %s", peer)
+        return {}
 
     async def _save(self, blocks: Mapping[Cid, bytes], source: PeerId, providers: Sequence[PeerId]) -> None:
         children = await asyncio.to_thread(_store_blocks, self._store, blocks)
@@ -280,10 +285,15 @@ class BlockExchange:
     async def _serve(self, peer: PeerId, message: Message) -> Message:
         try:
             wanted = [Cid.from_bytes(data) for data in _want.decode(message.body).cids]
-        except (msgspec.DecodeError, InvalidCidError) as error:
+        except (msgspec.DecodeError, RecursionError, InvalidCidError) as error:
             raise MalformedFrameError(f"malformed want list: {error}") from error
         await self.uploads.acquire(peer, await asyncio.to_thread(_size, self._store, wanted))
         return await asyncio.to_thread(_build_response, self._store, wanted)
+
+
+def provider_key(cid: Cid) -> str:
+    """Return the DHT key of a root's providers. It hides the CID, with which DHT nodes could fetch the content."""
+    return "provider/" + hashlib.sha256(bytes(cid)).hexdigest()
 
 
 def _verify(blocks: Mapping[Cid, bytes]) -> None:
@@ -333,7 +343,7 @@ def _blocks(response: Message, count: int) -> list[bytes | None]:
     """Split a response into unverified blocks. Raises MalformedFrameError if the sizes and payload disagree."""
     try:
         sizes = _sizes.decode(response.body).sizes
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise MalformedFrameError(f"malformed block response: {error}") from error
     if len(sizes) != count or sum(size for size in sizes if size > 0) != len(response.payload):
         raise MalformedFrameError("block sizes in the response do not match its payload")

@@ -133,7 +133,7 @@ class Downloads:
         try:
             join = _join.decode(message.body)
             root = Cid.from_bytes(join.root)
-        except (msgspec.DecodeError, InvalidCidError) as error:
+        except (msgspec.DecodeError, RecursionError, InvalidCidError) as error:
             raise MalformedFrameError(f"malformed join request: {error}") from error
         theirs = inventory.from_bitmap(message.payload, join.count)
         download = self._running.get((root, join.segment))
@@ -159,7 +159,7 @@ class Downloads:
         try:
             have = _have.decode(message.body)
             download = self._running.get((Cid.from_bytes(have.root), have.segment))
-        except (msgspec.DecodeError, InvalidCidError) as error:
+        except (msgspec.DecodeError, RecursionError, InvalidCidError) as error:
             raise MalformedFrameError(f"malformed have message: {error}") from error
         if download is not None:
             download.on_have(peer, [block for block in have.blocks if block < len(download.segment)])
@@ -255,7 +255,7 @@ class _Download:
             )
             if _join_response.decode(response.body).known:
                 self.on_have(peer, inventory.from_bitmap(response.payload, count))
-        except (PeerError, msgspec.DecodeError) as error:
+        except (PeerError, msgspec.DecodeError, RecursionError) as error:
             log.debug("join request to peer %s for %s failed: %s", peer, self.segment.root, error)
 
     # Block transfer

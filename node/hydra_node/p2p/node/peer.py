@@ -275,7 +275,7 @@ class PeerNode:
         found: list[PeerAddress] = []
         for record in await self.dht.find(PEER_PREFIX + peer_id):
             # A peer can sign a malformed record, so a valid signature does not imply that it decodes.
-            with contextlib.suppress(msgspec.DecodeError):
+            with contextlib.suppress(msgspec.DecodeError, RecursionError):
                 found += parse_addresses(_addresses_decoder.decode(record.value))
         own = [address for address in found if address.peer_id == peer_id][:MAX_ADDRESSES]
         self._peerstore.add(reversed(own))

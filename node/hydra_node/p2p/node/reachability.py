@@ -151,7 +151,7 @@ class Reachability:
         """Dial the requester back. Raises MalformedFrameError."""
         try:
             request = _dial_back.decode(message.body)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise MalformedFrameError(f"malformed dial-back request: {error}") from error
         connection = self._transport.connection(sender)
         host = connection.link.remote_host() if connection else None
@@ -187,7 +187,7 @@ class Reachability:
         response = await connection.request(PROTOCOL, Message(msgspec.msgpack.encode(DialBack(port))), REQUEST_TIMEOUT)
         try:
             return _result.decode(response.body)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise MalformedFrameError(f"malformed dial-back response: {error}") from error
 
     async def _observe(self, port: int) -> list[Observation]:

@@ -198,7 +198,7 @@ class Connection:
     def _remote_error(self, head: Head) -> RemoteError:
         try:
             failure = _failure_decoder.decode(head.body)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise MalformedFrameError("malformed error response") from error
         return RemoteError(self.peer_id, head.protocol, failure.name[:64], failure.text[:MAX_ERROR_TEXT])
 

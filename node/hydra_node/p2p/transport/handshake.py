@@ -225,5 +225,5 @@ def _read(decoder: msgspec.msgpack.Decoder[Part], event: MessageReceived) -> Par
         raise UnsupportedVersionError(f"unsupported handshake protocol {event.head.protocol!r}", expected=PROTOCOL)
     try:
         return decoder.decode(event.head.body)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise HandshakeFailedError(f"malformed handshake message: {error}") from error

@@ -48,7 +48,7 @@ def decode(message: Message) -> RelayHeader:
         )
     try:
         return _decoder.decode(message.body)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise MalformedFrameError(f"malformed relay header: {error}") from error
 
 

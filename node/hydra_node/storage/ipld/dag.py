@@ -1,6 +1,7 @@
 """The dag-cbor and dag-json codecs (ipld.io/specs/codecs), with `Cid` links and bounded decoding."""
 
 import base64
+import io
 from typing import Any, TypeAlias, Union, cast
 
 import dag_cbor
@@ -20,11 +21,19 @@ class _TooManyValuesError(Exception):
     """Raised to abort the decoder, then converted to MalformedNodeError."""
 
 
-class _Budget:
-    """A limit on decoded values, since a megabyte of CBOR can expand to many megabytes of Python objects."""
+class _Budget(io.BytesIO):
+    """A stream with a limit on decoded values, since a megabyte of CBOR can expand to many megabytes of objects."""
 
-    def __init__(self, values: int) -> None:
-        self.left = values
+    def __init__(self, data: bytes, values: int) -> None:
+        super().__init__(data)
+        self.left, self.reads = values, 5 * values + 1
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        # The decoder does not report values nested in a link's tag. A valid value takes at most five reads.
+        self.reads -= 1
+        if self.reads < 0:
+            raise _TooManyValuesError
+        return super().read(size)
 
     def __call__(self, value: object, num_bytes_read: int) -> None:
         self.left -= 1
@@ -43,7 +52,8 @@ def encode(node: Node) -> bytes:
 def decode(data: bytes, max_values: int = DEFAULT_MAX_VALUES) -> Node:
     """Decode canonical dag-cbor with at most `max_values` values. Raises MalformedNodeError."""
     try:
-        return _from_library(dag_cbor.decode(data, callback=_Budget(max_values)))
+        stream = _Budget(data, max_values)
+        return _from_library(dag_cbor.decode(stream, callback=stream))
     except _TooManyValuesError as error:
         raise MalformedNodeError("dag-cbor holds too many values", expected=f"at most {max_values}") from error
     except InvalidCidError as error:

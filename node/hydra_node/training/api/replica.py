@@ -113,7 +113,7 @@ class Replica:
             tensors = {name: torch.from_numpy(array) for name, array in arrays.items()}
             header = msgspec.json.decode(metadata["hydra"], type=Header)
             values = [tensors.pop(f"parameter.{index}") for index in range(len(self.parameters))]
-        except (InvalidTensorsError, msgspec.DecodeError, KeyError, ValueError) as error:
+        except (InvalidTensorsError, msgspec.DecodeError, RecursionError, KeyError, ValueError) as error:
             raise InvalidStateError(f"cannot decode the training state: {error}") from error
         shapes = [tuple(parameter.shape) for parameter in self.parameters]
         if header.step != step or [tuple(value.shape) for value in values] != shapes:

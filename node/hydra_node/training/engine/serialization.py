@@ -74,7 +74,7 @@ def load(data: bytes | memoryview) -> tuple[Tensors, dict[str, str]]:
         entries = {name: _entry.decode(raw) for name, raw in header.items()}
         _check_disjoint(entry.data_offsets for entry in entries.values())
         return {name: _tensor(data[start:], entry) for name, entry in entries.items()}, metadata
-    except (msgspec.DecodeError, UnicodeDecodeError, KeyError, ValueError) as error:
+    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError, KeyError, ValueError) as error:
         raise InvalidTensorsError(f"invalid safetensors data: {error}") from error
 
 

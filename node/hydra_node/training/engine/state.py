@@ -67,7 +67,7 @@ class TrainState:
         try:
             vectors, metadata = load(data)
             header = msgspec.json.decode(metadata[_HEADER], type=_Header)
-        except (InvalidTensorsError, msgspec.DecodeError, ValueError, KeyError, TypeError) as error:
+        except (InvalidTensorsError, msgspec.DecodeError, RecursionError, ValueError, KeyError, TypeError) as error:
             raise InvalidStateError(f"invalid training state: {error}", remedy="fetch it from another peer") from error
         expected = {"parameters", *optimizer.slots}
         if set(vectors) != expected or any(

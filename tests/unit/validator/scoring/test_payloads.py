@@ -21,6 +21,7 @@ from hydra_node.datasets import items
 from hydra_node.host import Host
 from hydra_node.storage.errors import QuotaExceededError
 from hydra_node.storage.ipld import dag, unixfs
+from hydra_node.storage.ipld.cid import Cid, Codec
 from hydra_validator.campaign.payloads import Payloads, Reveal
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import Submission, score_campaign
@@ -86,6 +87,7 @@ NODE: Any = dag.decode(PACKED)
         (dag.encode({**NODE, "items": []}), "payload-malformed"),
         (dag.encode({**NODE, "items": [["text", 1]]}), "payload-malformed"),
         (dag.encode({**NODE, "items": [[bytes(64), True]]}), "payload-malformed"),
+        (items.pack(SCHEMA, GOOD * 2), "payload-malformed"),
         (bytes(10_000_000), "payload-too-large"),
         (items.pack(SCHEMA, GOOD[:10]), "item-count-differs"),
         (items.pack(SCHEMA, GOOD[::-1]), "items-root-differs"),
@@ -107,6 +109,7 @@ async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, re
     [
         (revealed(GOOD, count=10**9), "too-many-items"),
         (revealed(GOOD, licence="mine"), "licence-not-accepted"),
+        (replace(revealed(GOOD), cid=str(Cid.of(Codec.DAG_CBOR, b""))), "payload-malformed"),
     ],
 )
 async def test_what_is_refused_before_it_is_fetched(event: Any, reason: str) -> None:
