@@ -97,7 +97,9 @@ class Validator:
             if maturity := client.stakes.maturity_seconds():
                 text += f"; the new stake counts from {format_timestamp(staked.timestamp + maturity)}"
             self.services.report("staked", text, {"stake_wei": self.stake})
-        elif present == 0:
+        elif present:
+            self.services.report("staked", f"total stake: {format_hydra(present)}", {"stake_wei": present})
+        else:
             raise CannotValidateError(
                 f"{client.address} has no validator stake", remedy='pass --stake, such as "300 HYDRA"'
             )
