@@ -78,6 +78,7 @@ contract InvariantsTest {
 
     function _walk(uint256 run) private {
         for (uint256 step = 0; step < 64; ++step) {
+            if (step % 16 == 15) invariant_I1_I4_I6_solvency_and_allocations();
             uint256 random = uint256(keccak256(abi.encode(run, step)));
             bytes memory data = abi.encodeWithSelector(_actions[random % _actions.length], random);
             (bool success, bytes memory reason) = address(_handler).call(data);
