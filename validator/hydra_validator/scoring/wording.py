@@ -6,14 +6,15 @@ hash functions, how many have the same least value over both (Broder 1997; the l
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Self
 
 import numpy as np
-from datasketch import MinHash, MinHashLSH
+from datasketch import MinHash
 
-from hydra_validator.scoring.rows import Mask
+from hydra_validator.scoring.rows import Integers, Mask
 from hydra_validator.scoring.rule import RULE, Rule
 
 HASHES = 128
@@ -32,8 +33,7 @@ class Wording:
     def fit(cls, reference: Sequence[str], rule: Rule = RULE) -> Self:
         """The radius is a part of what lies between the reference's own texts, and never more than `wording_radius`."""
         sketches = tuple(_sketch(text) for text in reference)
-        index = _index(sketches)
-        own = sorted(_difference(sketches, place, index.query(sketch)) for place, sketch in enumerate(sketches))
+        own = sorted(_differences(sketches, 0, later=True))
         part, whole = rule.wording_part
         gap = own[len(own) * rule.near_quantile[0] // rule.near_quantile[1]]
         return cls(sketches, min(rule.wording_radius, gap * part // whole))
@@ -41,12 +41,7 @@ class Wording:
     def rejects(self, texts: Sequence[str]) -> Mask:
         """Which texts were written from an earlier one of them or from the reference."""
         sketches = [*self.reference, *(_sketch(text) for text in texts)]
-        index = _index(self.reference)
-        found = np.zeros(len(texts), dtype=np.bool_)
-        for place, sketch in enumerate(sketches[len(self.reference) :], len(self.reference)):
-            found[place - len(self.reference)] = _difference(sketches, place, index.query(sketch)) <= self.radius
-            index.insert(place, sketch)
-        return found
+        return np.fromiter(_differences(sketches, len(self.reference), later=False), np.int64) <= self.radius
 
 
 def _sketch(text: str) -> MinHash:
@@ -57,17 +52,22 @@ def _sketch(text: str) -> MinHash:
     return sketch
 
 
-def _index(sketches: Sequence[MinHash]) -> MinHashLSH:
-    index = MinHashLSH(num_perm=HASHES, params=_BANDS)
-    for place, sketch in enumerate(sketches):
-        index.insert(place, sketch)
-    return index
+def _differences(sketches: Sequence[MinHash], start: int, *, later: bool) -> Iterator[int]:
+    """Yield, for each text from `start` on, the fewest hashes in which it differs from another that shares a band.
 
-
-def _difference(sketches: Sequence[MinHash], place: int, others: Sequence[int]) -> int:
-    """In how many hashes the text differs from the most alike of the others."""
-    mine = sketches[place].hashvalues
-    return min(
-        (int(np.count_nonzero(sketches[other].hashvalues != mine)) for other in others if other != place),
-        default=HASHES,
-    )
+    Only earlier texts count, unless `later`. Crafted texts all share bands, so pairs must not be visited in Python, as
+    datasketch's MinHashLSH does: that would exceed the time that `campaigns.capacity` allows.
+    """
+    hashes, (bands, width) = np.array([sketch.hashvalues for sketch in sketches], dtype=np.uint32), _BANDS
+    buckets: dict[int, list[Integers]] = defaultdict(list)
+    for band in np.split(hashes[:, : bands * width], bands, axis=1):
+        order = np.lexsort(band.T)
+        for members in np.split(order, np.flatnonzero(np.diff(band[order], axis=0).any(axis=1)) + 1):
+            for place in members.tolist() if len(members) > 1 else ():
+                buckets[place].append(members)
+    for place in range(start, len(hashes)):
+        others = np.zeros(len(hashes), dtype=np.bool_)
+        for members in buckets[place]:
+            others[members if later else members[: members.searchsorted(place)]] = True
+        others[place] = False
+        yield int((hashes[others] != hashes[place]).view(np.uint8).sum(axis=1, dtype=np.uint8).min(initial=HASHES))

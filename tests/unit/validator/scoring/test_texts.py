@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import csv
 import gzip
+import time
 
 import numpy as np
 import pytest
 
+from hydra_node.campaigns.capacity import Capacity
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_validator.scoring.score import Submission, score_campaign
+from hydra_validator.scoring.wording import Wording
 from tests.support.paths import SHARED_DATA
 
 TWEETS = SHARED_DATA / "hate_offensive_tweets.csv.gz"
@@ -48,3 +51,12 @@ def test_honest_texts_pass_and_edited_copies_do_not(tweets: list[tuple[str, int]
     assert shares[0] >= 0.94
     assert shares[1:] == [0, 0, 0]
     assert scored[3].reasons == ("not-text", "not-text")
+
+
+@pytest.mark.slow
+def test_texts_that_all_collide_stay_within_the_accepted_work() -> None:
+    texts = [f"a long common opening of the text {index}" for index in range(8000)]
+    wording, started = Wording.fit(texts[:30]), time.thread_time()
+    wording.rejects(texts)
+    schema = SCHEMA.model_copy(update={"shape": (64,)})
+    assert time.thread_time() - started < Capacity(schema, 30, 4, 2000).window
