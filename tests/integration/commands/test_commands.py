@@ -294,7 +294,7 @@ def test_invalid_campaign_is_rejected_before_escrow(
 BAD_JOBS: dict[str, tuple[list[str], str]] = {
     "invalid dataset CID": (["--dataset", "bafyfoo"], "bafyfoo"),
     "window overflows uint32": (["--dataset", DATASET, "--post-seconds", "4294967296"], "post"),
-    "a fee above the cap": (["--dataset", DATASET, "--validator-fee", "200 HYDRA"], "fee"),
+    "a fee above the cap": (["--dataset", DATASET, "--validator-fee", "200 HYDRA"], "validatorFee"),
     "a reward that does not pay for the samples": (
         ["--dataset", DATASET, "--reward", "1 HYDRA"],
         "at least 576.05 HYDRA",
