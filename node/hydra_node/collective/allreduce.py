@@ -260,7 +260,7 @@ class Round:
             held = [tables[owner][peer] for owner in owners if peer in tables[owner]]
             faults = [received.fault for received in held if received.fault]
             if faults:
-                rejected[peer] = faults[0][:200]
+                rejected[peer] = faults[0][:64]
             elif len({received.digest for received in held}) > 1:
                 rejected[peer] = "equivocation: two different contributions"
             elif held and not math.isfinite(sum(received.squared_norm for received in held)):

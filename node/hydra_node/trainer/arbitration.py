@@ -119,7 +119,10 @@ class Arbitration:
             # Not only its members complete a takeover, since they could otherwise suspend all leases indefinitely.
             if self._monitor.now >= pending.effective_at:
                 await asyncio.to_thread(self._complete)
-            elif role is Role.MEMBER and self._client.address not in pending.members:
+            elif self._member_since is not None and (
+                # Signatures do not expire, so the proposer may have kept one from an earlier outage.
+                self._client.address not in pending.members or now > self._member_since + 1.5 * self._window
+            ):
                 await self._object(pending)
         elif role is Role.MEMBER:
             await self._record_view()

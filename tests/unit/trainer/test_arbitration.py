@@ -1,9 +1,10 @@
 """The choice between pardoning a takeover and burning its bond."""
 
 from types import SimpleNamespace
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
-from hydra_node.jobs.rulings import ArbiterState
+from hydra_node.collective.protocol.events import Role
+from hydra_node.jobs.rulings import ArbiterState, PendingTakeover
 from hydra_node.trainer.arbitration import ArbiterRequest, Arbitration
 
 
@@ -23,3 +24,16 @@ async def test_bond_is_not_burned_because_a_peer_saw_the_takeover_late() -> None
     monitor.client.arbiter.cancel_takeover.assert_called_once_with(
         monitor.job_id, True, members, [b"pardon", b"pardon", b""]
     )
+
+
+async def test_a_working_member_objects_to_a_takeover_that_replays_its_old_signature() -> None:
+    monitor, collective = MagicMock(now=0), MagicMock()
+    monitor.client.address, collective().progress.role = "me", Role.MEMBER
+    arbitration = Arbitration(MagicMock(), monitor, 0, collective)
+    arbitration._state = ArbiterState(members=("eve", "me"), pending=PendingTakeover("eve", ("eve", "me"), 1))
+    arbitration._object = AsyncMock()
+    await arbitration.act()
+    arbitration._object.assert_not_called()
+    arbitration._member_since -= 3600
+    await arbitration.act()
+    arbitration._object.assert_called_once()

@@ -84,6 +84,7 @@ class Account(Struct):
         claimed: The step after the latest one that it claimed.
         applied: The same, counting only claims from the recorded state.
         strikes: Drawn sums that it left unclaimed, and drawn gradients from a wrong state.
+        redrawn: Whether it posted a step that was then replaced, after which all its work is audited.
         left_out: How often each leader excluded its assigned work. This exposes censorship.
     """
 
@@ -98,6 +99,7 @@ class Account(Struct):
     strikes: int = 0
     offence: str = ""
     ejected: bool = False
+    redrawn: bool = False
     left_out: dict[str, int] = {}
 
 

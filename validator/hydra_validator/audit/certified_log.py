@@ -16,7 +16,6 @@ from hydra_node.collective.tensor.sharding import layout
 from hydra_node.p2p.identity import verify
 from hydra_validator.audit.carryover import Branch, Step
 
-_SIGNATURE_BYTES = 64
 _verify = lru_cache(maxsize=1 << 16)(verify)  # unsettled records are checked again whenever evidence arrives
 
 
@@ -46,13 +45,9 @@ class Records:
         """Add and return a record. Raises CollectiveError if it or its certificate is malformed."""
         if (raw, proof) not in self._seen:
             made, parsed = record.decode(raw), certificate.decode(proof)
-            members = made.next.members if isinstance(made, ViewRecord) else made.members
-            # A repeated contributor could be blamed for the copy that it did not sign.
-            lists = () if isinstance(made, ViewRecord) else (made.contributors, made.owners)
-            distinct = all(len(set(peers)) == len(peers) for peers in lists)
-            if distinct and made.step < self._steps and self._trainers.issuperset(members):
-                # Certificates are carried over, so drop any padding.
-                votes = {p: v for p, v in parsed.votes.items() if p in self._trainers and len(v) == _SIGNATURE_BYTES}
+            members = made.next.members if isinstance(made, ViewRecord) else (*made.members, *made.ranges)
+            if made.step < self._steps and self._trainers.issuperset(members):
+                votes = {peer: vote for peer, vote in parsed.votes.items() if peer in self._trainers}
                 rivals = self._after.setdefault(made.previous_digest, {})
                 rivals.setdefault(record.digest(made), []).append(Entry(made, structs.replace(parsed, votes=votes)))
             self._seen[raw, proof] = made

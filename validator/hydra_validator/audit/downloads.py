@@ -1,6 +1,7 @@
 """Resumable evidence downloads, which separate a trainer's failure to deliver from this machine's own errors."""
 
 import asyncio
+import math
 import threading
 import time
 from collections import defaultdict
@@ -20,7 +21,8 @@ from hydra_validator.watch import Report
 STALL_SECONDS = 30.0
 DELAY_BUDGET_SECONDS = 120.0  # by which all transfers of a trainer together may exceed their transfer times
 LATENCY_SECONDS = 1.0  # per file, not counted as delay
-TRANSFERS = 2  # concurrent, for online and offline trainers each; every transfer holds one file in memory
+TRANSFERS = 16  # concurrent, for online and offline trainers each; every transfer holds one file in memory
+TRANSFER_BYTES = 256 << 20  # larger models get fewer transfers, but at least two
 CACHED_BYTES = 32 * FILE_BYTES  # of documents and small models' files, which are read repeatedly
 
 
@@ -44,10 +46,11 @@ class Downloads:
         self._errors: dict[File, Exception] = {}
         self._offline: set[str] = set()
         self._queues: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._slots = {offline: asyncio.Semaphore(TRANSFERS) for offline in (False, True)}
+        transfers = max(2, min(TRANSFERS, TRANSFER_BYTES // width))
+        self._slots = {offline: asyncio.Semaphore(transfers) for offline in (False, True)}
         self._changed = asyncio.Event()
         # Not the default executor: these threads wait for the embedded storage node, which runs on that one.
-        self._threads = ThreadPoolExecutor(4 * TRANSFERS, "evidence")
+        self._threads = ThreadPoolExecutor(4 * transfers, "evidence")
 
     async def forget(self, obsolete: Callable[[File], bool]) -> None:
         """Stop fetching the files that are `obsolete`, and no longer treat them as stored."""
@@ -81,12 +84,15 @@ class Downloads:
             raise errors[0]
         return [file for file in files if self.finished.get(file)]
 
-    async def require(self, file: File) -> bool:
-        """Fetch a file from anyone, without queuing, and return whether it is valid. Raises ContentNotFoundError."""
+    async def require(self, file: File, allowance: float = math.inf) -> bool:
+        """Fetch a file from anyone, without queuing, and return whether it is valid.
+
+        Raises ContentNotFoundError if it takes longer than its size limit, or `allowance` bytes, should.
+        """
         if file not in self.finished:
-            stop = threading.Event()
+            stop, seconds = threading.Event(), STALL_SECONDS + min(file.limit, allowance) / self.speed
             try:
-                await asyncio.get_running_loop().run_in_executor(self._threads, self._download, file, stop)
+                await asyncio.get_running_loop().run_in_executor(self._threads, self._download, file, stop, seconds)
             except (InvalidCidError, MalformedNodeError, TooLargeError) as error:
                 self.finished[file] = False
                 self._report("file_refused", f"evidence of {file.peer}: {error}", {"peer": file.peer, "cid": file.cid})
@@ -119,7 +125,8 @@ class Downloads:
             started = time.monotonic()
             self._errors.pop(file, None)
             try:
-                await self.require(file)
+                # A post can claim a large limit for its document, which only the background allows time for.
+                await self.require(file, math.inf if file.peer in self._offline else max(self._width, FILE_BYTES))
             except ContentNotFoundError as error:
                 self._offline.add(file.peer)
                 self._report("file_missing", f"evidence of {file.peer}: {error}", {"peer": file.peer, "cid": file.cid})
@@ -141,8 +148,8 @@ class Downloads:
         else:
             self._offline.discard(file.peer)
 
-    def _download(self, file: File, stop: threading.Event) -> None:
-        cid, deadline = Cid.parse(file.cid), time.monotonic() + STALL_SECONDS + file.limit / self.speed
+    def _download(self, file: File, stop: threading.Event, seconds: float) -> None:
+        cid, deadline = Cid.parse(file.cid), time.monotonic() + seconds
         size, offsets = self._sizes.get(file.cid), self._offsets.get(file.cid)
         if size is None or offsets is None or size > file.limit:
             data = self._ipfs.cat(

@@ -195,13 +195,16 @@ class Findings:
             elif source and made.ranges.get(peer):
                 # The swarm may have voided the rest of the post after seeing the seed, so all that remains is audited.
                 shortened = True
+                # Otherwise it could post rival records until one escapes the draw, and certify only that one.
+                verified = self.steps if made.swarm == self.facts.swarm else self.carry.head.first_step
+                account.redrawn |= made.step < verified
         period = account.periods.setdefault(str(account.period), Period())
         samples = {step.record.step: step.samples(peer) for step, *_ in claims}
         picked = draw_post(seed, peer, period.claimed, samples, rate)
         period.claimed += sum(samples.values())
         for step, state, source in claims:
             number = step.record.step
-            audited = rate > 0 and (shortened or number in picked)
+            audited = rate > 0 and (shortened or account.redrawn or number in picked)
             step.claims[peer] = Claim(source, account.period, seed, audited, state)
             account.claimed = max(account.claimed, number + 1)
             if state and state == step.record.state_digest:

@@ -133,6 +133,10 @@ class TrainingJudge(Judge):
             wanted.update(files)
             return await downloads.fetch(files)
 
+        async def stored(files: Mapping[File, int]) -> Collection[File]:
+            wanted.update(files)
+            return [file for file in files if downloads.finished.get(file)]
+
         async def collect() -> None:
             found = await self._in_thread(self._drawing, round_.prepare, fetch)
             facts, spec, since = round_.facts, round_.spec, found.carry.progress_at
@@ -144,6 +148,8 @@ class TrainingJudge(Judge):
 
         with self._voting():
             await self._unless(collect, lambda: self._watch.now >= deadline)
+            # A slow file may have kept `collect` from reaching others that are already stored.
+            await self._in_thread(self._drawing, round_.prepare, stored)
         return encode_report(bit for file, bit in wanted.items() if downloads.finished.get(file))
 
     async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
@@ -173,7 +179,8 @@ class TrainingJudge(Judge):
             except ContentNotFoundError:
                 return Check.WITHHELD
             self._report_audit(theirs)
-            check = await self._compare(theirs, proposal.result)
+            # A borderline verdict excuses the backers, but must not shield a forged carryover from an appeal.
+            check = Check.HOLDS if await self._publish(theirs) == proposal.result else Check.FALSE
             by_jury = proposal.challenger and not self._find("ResultProposed", voteId=proposal.inputs.vote_id)
             if check is Check.FALSE and by_jury and proposal.result.total == sum(theirs.rewards.values()):
                 return Check.UNKNOWN  # it may reimburse the challenger, which depends on the committee's inputs

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from hydra_validator.audit.replay import Auditor
 
 MAX_PENALTIES = 64  # of one result, as in the contract; more wait for the next round
+MAX_LEADERS = 3  # named in a statement, because the document must fit into one block
 # Voided work cannot be verified and may be the culprit's under another name, so the rest of its stake is burned.
 COMPENSATION_PERCENT = 50
 
@@ -203,7 +204,7 @@ class Settlement:
             offence=account.offence,
             posts=account.posts,
             verdicts=account.verdicts,
-            left_out=account.left_out,
+            left_out=dict(Counter(dict(sorted(account.left_out.items()))).most_common(MAX_LEADERS)),
         )
 
 

@@ -100,9 +100,24 @@ class Slot:
         """Return whether a proposal violates the known constraints; if so, mark its proposer for removal."""
         if self.context.constraints is None or self.context.can_apply(self.log, ranges, size):
             return False
+        self._distrust(sender)
+        return True
+
+    def _distrust(self, sender: str) -> None:
         if sender not in self.context.faulty_proposers:
             log.warning("invalid proposal for step %d from %s", self.log.step, sender)
             self.context.faulty_proposers.add(sender)
+
+    def _is_auditable(self, record: StepRecord, attempt: int) -> bool:
+        """Return whether an audit would pay every contributor, and hold voters liable only for their own sums."""
+        if not (record.attempt < attempt if record.result_digest else record.attempt == attempt):
+            return False
+        for peer, message, signature in records.signed_by_contributors(record):
+            ranges = record.ranges.get(peer, ())
+            held = self.context.contributions.find(record.step, peer, self.view.incarnation(peer), ranges)
+            verified = (held.commitment.message(), held.commitment.signature) if held and not held.fault else None
+            if verified != (message, signature) and not self.context.keys.verify(peer, message, signature):
+                return False
         return True
 
     def _on_part(self, sender: str, part: msg.Part) -> None:
@@ -113,10 +128,8 @@ class Slot:
             return
         if part.attempt < current.plan.attempt or not current.layout.column(part.owner):
             return
-        if not current.add_part(part.owner, part.spec_id, part.payload):
-            return
-        # After a round reset, an owner can receive its own part.
-        if part.owner != self.context.me:
+        # An owner's vote makes it liable for its shard, so it never takes that from a peer.
+        if part.owner != self.context.me and current.add_part(part.owner, part.spec_id, part.payload):
             self.context.send(current.layout.receivers(self.context.me, part.owner), part)
 
     def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
@@ -132,6 +145,9 @@ class Slot:
         except InvalidRecordError:
             return
         if isinstance(record, StepRecord) and self._reject_invalid(sender, record.ranges, record.size):
+            return
+        if isinstance(record, StepRecord) and not self._is_auditable(record, message.attempt):
+            self._distrust(sender)
             return
         self.acceptor.promise(message.attempt)
         if self.proposal is not None and self.proposal[0] == message.attempt:

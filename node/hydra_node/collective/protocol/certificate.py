@@ -75,11 +75,11 @@ def check(
     if record.view not in {GENESIS_VIEW, view.number}:
         raise InvalidCertificateError(f"certificate is for view {record.view}", expected=f"view {view.number}")
     message = ballot(record.swarm, record.view, record.height, certificate.attempt, wanted)
-    valid = sum(
-        peer in voters and keys.verify(peer, message, signature)
-        for peer, signature in list(certificate.votes.items())[: len(voters)]
-    )
+    votes = certificate.votes
+    valid = sum(peer in votes and keys.verify(peer, message, votes[peer]) for peer in voters)
     if valid < needed:
         raise InvalidCertificateError(
             f"only {valid} valid votes for height {record.height}", expected=f"{needed} of view {view.number}"
         )
+    if valid < len(votes):  # certificates are stored and posted as they are
+        raise InvalidCertificateError(f"the certificate for height {record.height} is padded with invalid votes")

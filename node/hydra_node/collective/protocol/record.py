@@ -19,6 +19,7 @@ EPOCH_VIEWS = 2**32
 TAKEOVER_ATTEMPT = -1
 """Reserved: never used by Paxos."""
 NO_DIGEST = b""
+_BASE_BYTES, _MEMBER_BYTES = 8192, 640  # bound a record, so that a leader cannot make segments too large to post
 
 
 class View(msgspec.Struct, frozen=True, array_like=True):
@@ -130,8 +131,12 @@ def check_well_formed(record: Record) -> None:
     """Raise InvalidRecordError unless the record is valid in isolation."""
     if isinstance(record, StepRecord):
         _check_step(record)
+        peers = len(record.members)
     else:
         _check_view(record.next)
+        peers = len(record.next.members) + min(len(record.removed), 64)
+    if (size := len(encode(record))) > (limit := _BASE_BYTES + _MEMBER_BYTES * peers):
+        raise InvalidRecordError(f"a record has {size:,} bytes", expected=f"at most {limit:,}")
 
 
 def genesis(
@@ -158,11 +163,11 @@ def _check_view(view: View) -> None:
 def _check_step(record: StepRecord) -> None:
     count = len(record.contributors)
     columns = (record.samples, record.clip_factors, record.contribution_digests, record.contribution_signatures)
-    if any(len(column) != count for column in columns) or not set(record.contributors) <= set(record.members):
+    if any(len(column) != count for column in columns) or len(set(record.contributors) & set(record.members)) < count:
         raise InvalidRecordError(
             "a step record must describe each contributor once", expected=f"{count} of each column"
         )
-    if not record.owners or not set(record.owners) <= set(record.members):
+    if not record.owners or len(set(record.owners) & set(record.members)) < len(record.owners):
         raise InvalidRecordError("the shard owners of a step must be a non-empty subset of its members")
     if not 0 <= record.size <= MAX_SIZE:
         raise InvalidRecordError(f"invalid vector size {record.size} in step record", expected=f"at most {MAX_SIZE}")

@@ -10,6 +10,7 @@ from hydra_node.errors import HydraError
 
 Range = tuple[int, int]
 Ranges = tuple[Range, ...]
+MAX_PLANNED_RETRIES = 256  # per step, which keeps its record within the size limit
 
 
 class InvalidPlanError(HydraError):
@@ -50,7 +51,7 @@ class SamplerState(msgspec.Struct, frozen=True):
         """
         capacity = {peer: size for peer, size in batch_sizes.items() if size > 0}
         planned: dict[str, list[Range]] = {peer: [] for peer in batch_sizes}
-        for retry in self.retries:
+        for retry in self.retries[:MAX_PLANNED_RETRIES]:
             start = retry.start
             while start < retry.stop:
                 others = [peer for peer in capacity if peer != retry.peer or len(batch_sizes) == 1]
@@ -81,6 +82,8 @@ class SamplerState(msgspec.Struct, frozen=True):
                 expected=f"retries or the {lookahead} positions from {self.cursor}",
                 remedy="leave the view of the member that planned this step",
             )
+        if length(assigned) > lookahead:
+            raise InvalidPlanError(f"a step assigns {length(assigned)} samples", expected=f"at most {lookahead}")
         cursor = max([self.cursor, *(stop for _, stop in assigned)])
         waiting = [(retry.start, retry.stop) for retry in self.retries]
         retries = [
