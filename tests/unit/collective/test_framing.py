@@ -32,7 +32,7 @@ TAMPERING: dict[str, Callable[[StepRecord], dict[str, Any]]] = {
 def committed(**classes: type) -> list[Any]:
     """Return the step entries that an honest member commits."""
     kind = type("Byzantine", (Member,), classes)
-    sim = Simulator(Schedule(seed=1, peers=4, steps=3, limit=2000.0), kind, Options(min_members=4))
+    sim = Simulator(Schedule(seed=1, peers=4, steps=3, limit=60.0), kind, Options(min_members=4))
     assert sim.run().steps == 3
     return [each for each in sim.machines["peer01"].member.log.since(0, 10**9) if isinstance(each.record, StepRecord)]
 

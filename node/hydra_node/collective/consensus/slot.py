@@ -141,6 +141,10 @@ class Slot:
             self._buffer_early(sender, message)
             return
         try:
+            records.check_well_formed(record)
+        except InvalidRecordError:
+            self._distrust(sender)
+        try:
             self.log.check_follows(record)
         except InvalidRecordError:
             return
