@@ -128,8 +128,11 @@ class Slot:
             return
         if part.attempt < current.plan.attempt or not current.layout.column(part.owner):
             return
-        # An owner's vote makes it liable for its shard, so it never takes that from a peer.
-        if part.owner != self.context.me and current.add_part(part.owner, part.spec_id, part.payload):
+        # An owner's vote makes it liable for its shard, so only a stand-in, which cannot sum, takes it from a peer.
+        own = part.owner == self.context.me
+        if own and self.view.incarnation(part.owner) == self.context.incarnation:
+            return
+        if current.add_part(part.owner, part.spec_id, part.payload) and not own:
             self.context.send(current.layout.receivers(self.context.me, part.owner), part)
 
     def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
