@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from hydra_node.chain.enums import Review
 from tests.support.training import trainers
 from tests.support.validator.audited_job import FEE, RATE, STAKE, audited_job
 from tests.support.validator.validators import World, running_world
@@ -17,8 +18,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    yield from running_world(tmp_path)
+def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
+    yield from running_world(tmp_path, **getattr(request, "param", {}))
 
 
 async def test_a_false_state_is_slashed_and_an_honest_trainer_resumes(world: World, outcome: Any) -> None:
@@ -66,3 +67,20 @@ async def test_dead_evidence_and_false_gradients_cost_only_their_authors(world: 
         loss = unpaid + max(0, FEE - share - fees - 10)  # each payment is rounded down
         gain = await job.profit("mallory") - share
         outcome("a copied attestation with a dead evidence CID", attacker_gain=gain, honest_loss=loss)
+
+
+@pytest.mark.parametrize("world", [{"appeal_seconds": 900, "grace_seconds": 900}], indirect=True)
+async def test_an_appeal_clears_and_pays_a_falsely_accused_trainer(world: World, outcome: Any) -> None:
+    validators = {"liar": ("--adversary", "false-result")}
+    async with audited_job(world, validators, "ann", "juror", min_trainers=1, round_steps=8) as job:
+        juror = world.validator("juror", str(job.host.address), "--stake", "700 HYDRA")
+        swarm, _ = await asyncio.gather(job.anchor("ann"), juror.wait_for("staked"))
+        await asyncio.to_thread(swarm.train, 8)
+        await job.post(swarm)
+        assert (await job.event("ResultProposed")).args["result"].penalties == [int(world.client("ann").address, 16)]
+        await juror.wait_for("appealed")
+        assert (await job.event("RoundSettled")).args["review"] == Review.FAULTED
+        gain, loss = await job.profit("liar") - FEE, 96 * RATE - await job.profit("ann")
+        outcome("a captured committee accuses a trainer and pays itself", attacker_gain=gain, honest_loss=loss)
+        assert loss == 0 and gain < -FEE and await job.profit("juror") > 0
+        assert (await job.settled(1)).model and not job.sponsor.history.find("TrainerBanned")
