@@ -61,6 +61,7 @@ REASONS = {
     "diverged": ("work in their pay period began from a wrong state", "no stake is lost; a peer may have sent it"),
     "capped": ("too many audits of this machine were inconclusive", "no stake is lost; next time try --device cpu"),
     "banned": ("a ban voids unsettled work", "to check or appeal, see: hydra-validator verify --help"),
+    "uncleared": ("validators could not confirm posted steps that the swarm abandoned", _STAY_ONLINE),
     "voided": ("a rollback voided them", "no stake is lost; a convicted trainer's stake compensates for them"),
 }
 

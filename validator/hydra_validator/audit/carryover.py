@@ -64,11 +64,13 @@ class Step(Struct):
 
 
 class Period(Struct):
-    """A pay period: its posted steps, and its claimed and accepted samples."""
+    """A pay period: its posted steps, and counts of samples. `voided` counts those since its last intact post."""
 
     steps: int = 0
     claimed: int = 0
     accepted: int = 0
+    voided: int = 0
+    charged: int = 0
     diverged: bool = False
 
 
@@ -80,6 +82,7 @@ class Account(Struct):
         period: Number of its current pay period.
         periods: Its unpaid periods, by decimal number.
         paid: Paid samples.
+        debt: Samples to deduct from its pay, for voided contributions that were drawn and not cleared.
         lost: Forfeited samples, by a key of `settlements.REASONS`.
         claimed: The step after the latest one that it claimed.
         applied: The same, counting only claims from the recorded state.
@@ -92,6 +95,7 @@ class Account(Struct):
     period: int = 0
     periods: dict[str, Period] = {}
     paid: int = 0
+    debt: int = 0
     lost: dict[str, int] = {}
     verdicts: dict[str, int] = {}
     claimed: int = -1
@@ -119,6 +123,7 @@ class Carryover(Struct):
     Attributes:
         head: The log after the last verified step.
         progress_at: Chain time of the first post of that step.
+        moved_at: The block of the latest post when `head` last changed.
         retained: The files that the `open` steps need, and `origin`.
         origin: The checkpoint of the latest rollback, from which trainers that join later start.
         voided: The end of the log that the latest rollback abandoned.
@@ -128,6 +133,7 @@ class Carryover(Struct):
 
     head: Branch = Branch()
     progress_at: int = 0
+    moved_at: int = -1
     accounts: dict[str, Account] = {}
     open: list[Step] = []
     retained: list[Source] = []

@@ -10,7 +10,7 @@ from hydra_node.collective.errors import CollectiveError
 from hydra_node.collective.protocol import certificate, record
 from hydra_node.collective.protocol.keys import DOMAIN
 from hydra_node.collective.protocol.log import Entry, Log
-from hydra_node.collective.protocol.record import NO_DIGEST, Record, StepRecord, ViewRecord
+from hydra_node.collective.protocol.record import EPOCH_VIEWS, NO_DIGEST, Record, StepRecord, ViewRecord
 from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.tensor.sharding import layout
 from hydra_node.p2p.identity import verify
@@ -39,6 +39,7 @@ class Records:
         self._trainers = frozenset(trainers)
         self._steps = steps
         self._after: dict[bytes, dict[bytes, list[Entry]]] = {}  # by the digests of the parent and of the record
+        self._by_digest: dict[bytes, list[Entry]] = {}
         self._seen: dict[tuple[bytes, bytes], Record] = {}
 
     def add(self, raw: bytes, proof: bytes) -> Record:
@@ -50,6 +51,7 @@ class Records:
                 votes = {peer: vote for peer, vote in parsed.votes.items() if peer in self._trainers}
                 rivals = self._after.setdefault(made.previous_digest, {})
                 rivals.setdefault(record.digest(made), []).append(Entry(made, structs.replace(parsed, votes=votes)))
+                self._by_digest[record.digest(made)] = rivals[record.digest(made)]
             self._seen[raw, proof] = made
         return self._seen[raw, proof]
 
@@ -62,6 +64,19 @@ class Records:
         if branch.proof:
             return list(self._grow(_open(branch, branch.proof)))
         return max(([log.lineage[0], *self._grow(log)] for log in self._beginnings(branch)), key=len, default=[])
+
+    def path(self, branch: Branch, made: Record) -> list[Entry] | None:
+        """Return the certified entries that lead from `branch` toward a record, or None if it forks earlier."""
+        tip = branch.proof[-1].record if branch.proof else None
+        end, digest = record.digest(tip) if tip else NO_DIGEST, record.digest(made)
+        ancestors = Records(self._trainers, self._steps)
+        while digest != end and digest in self._by_digest:
+            made = self._by_digest[digest][0].record
+            passed = tip and (made.height <= tip.height or made.view // EPOCH_VIEWS < tip.view // EPOCH_VIEWS)
+            if passed or made.swarm != branch.swarm:
+                return None
+            ancestors._after[made.previous_digest], digest = {digest: self._by_digest[digest]}, made.previous_digest
+        return ancestors.extend(branch)
 
     def forks_before(self, branch: Branch) -> bool:
         """Return whether the swarm has started over, or was taken over at a point before the end of `branch`."""
@@ -129,10 +144,10 @@ def advanced(branch: Branch, entries: Sequence[Entry], steps: int) -> Branch:
 
 def steps_of(entries: Iterable[Entry]) -> list[Step]:
     """Return the steps among certified entries, ready to be audited."""
-    return [_step(entry.record) for entry in entries if isinstance(entry.record, StepRecord)]
+    return [step_of(entry.record) for entry in entries if isinstance(entry.record, StepRecord)]
 
 
-def _step(made: StepRecord) -> Step:
+def step_of(made: StepRecord) -> Step:
     columns = zip(record.signed_by_contributors(made), made.contribution_digests, made.samples, strict=True)
     signed = {each[0]: digest for each, digest, samples in columns if samples and _KEYS.verify(*each)}
     return Step(made, record.digest(made), signed, list(signed))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
@@ -11,7 +11,7 @@ from hydra_node.collective.protocol.record import EPOCH_VIEWS, ViewRecord
 from hydra_node.training.config.deterrence import period_steps
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.carryover import Account, Carryover, Claim, Period, Source, Step, count
-from hydra_validator.audit.certified_log import advanced, steps_of
+from hydra_validator.audit.certified_log import advanced, step_of, steps_of
 from hydra_validator.audit.evidence import Evidence, PostedStep, Segment
 from hydra_validator.audit.rounds import Facts, Post
 from hydra_validator.audit.sampling import draw_post, drawn
@@ -20,7 +20,18 @@ if TYPE_CHECKING:
     from hydra_validator.audit.replay import Auditor, Recomputed
 
 MAX_INCONCLUSIVE = 3  # inconclusive contributions that a trainer is paid for in one job
+MAX_SAMPLES = 2**32  # of a void step, whose plan is unchecked; the carryover holds 64-bit counts
 MAX_STRIKES = 8  # beyond which a trainer is ejected; a power failure can cause a few
+
+
+class _Voided(NamedTuple):
+    """A post's drawn contributions to void steps, the replayable part of their branch, and the samples at stake."""
+
+    peer: str
+    claims: dict[bytes, Claim]
+    branch: list[Step]
+    period: Period
+    samples: int
 
 
 class Findings:
@@ -45,7 +56,8 @@ class Findings:
         anchor = tuple(sorted(facts.ruling.anchor or ()))
         head = structs.replace(carry.head, swarm=facts.swarm, founders=facts.ruling.founders, anchor=anchor)
         self._first = head.proof[-1].record.step + 1 if head.proof else head.first_step
-        entries = evidence.records.extend(head)
+        self._start, entries = head, evidence.records.extend(head)
+        self._voided: list[_Voided] = []
         self._views = [entry.record for entry in (*head.proof, *entries) if isinstance(entry.record, ViewRecord)]
         self.certified = steps_of(entries)
         for peer in (peer for step in self.certified for peer in step.record.members):
@@ -63,6 +75,8 @@ class Findings:
             self._open(step)
         self.rollback = self._rollback_reason(invalid, forked=forked)
         self._process_posts()
+        if facts.posts and (self.new or self.rollback):
+            carry.moved_at = facts.posts[-1].block
         evidence.fetch(source for step in carry.open for source in _needed(step))
 
     def account(self, peer: str) -> Account:
@@ -89,6 +103,28 @@ class Findings:
         self.carry.open = [step for step in self.carry.open if step.owed]
         self._eject()
         return None
+
+    def judge_voided(self, auditor: Auditor, checkpoint: str, progress: Callable[[int], None]) -> None:
+        """Charge for voided draws as for withheld ones, unless they are correct on their branch from `checkpoint`."""
+        for each in self._voided:
+            auditor.select(checkpoint, each.branch)
+            if each.samples > each.period.charged and not self._is_cleared(auditor, each, progress):
+                self.account(each.peer).debt += each.samples - each.period.charged
+                each.period.charged = each.samples
+
+    def _is_cleared(self, auditor: Auditor, voided: _Voided, progress: Callable[[int], None]) -> bool:
+        peer, claims = voided.peer, dict(voided.claims)
+        for index, step in enumerate(voided.branch):
+            progress(step.record.step)
+            state = auditor.state_digest(index)
+            if state is None or self._recorded_state(step) not in {b"", state}:
+                return True  # the rest would not have been paid with any seed
+            if claim := claims.pop(step.digest, None):
+                step.claims[peer] = claim
+                shown = self.evidence.has(claim.source, step.signed[peer])
+                if not shown or self._recompute(auditor, step, peer) not in {"verified", "inconclusive"}:
+                    return False
+        return not claims
 
     def blame(self, step: Step) -> None:
         """Convict those who certified a step's false state although they provably held the true one.
@@ -148,7 +184,8 @@ class Findings:
     def _rollback_reason(self, invalid: int | None, *, forked: bool) -> str:
         if invalid is not None:
             return f"step {self.steps} has a false state or an invalid plan"
-        if self.new or self.steps == self.spec.steps:
+        taken_over = forked and self._views[-1].next.epoch < self.facts.ruling.epoch
+        if (self.new and not taken_over) or self.steps == self.spec.steps:
             return ""
         if forked:
             return "the swarm abandoned verified steps"
@@ -180,31 +217,34 @@ class Findings:
             return True
         head = self.carry.head
         epoch = head.proof[-1].record.view // EPOCH_VIEWS if head.proof else 0
-        return all(claim.step < self.steps for claim in segment.unconfirmed) and all(
-            made.step < self.steps or made.swarm != head.swarm or made.view // EPOCH_VIEWS < epoch
-            for made, *_ in segment.entries.values()
-        )
+        records = [entry.record for entry in segment.entries.values()]
+        void = {made.step for made in records if made.swarm != head.swarm or made.view // EPOCH_VIEWS < epoch}
+        end = max(self.steps, max(void, default=-1) + 1)
+        waiting = any(made.step >= self.steps and made.step not in void for made in records)
+        return not waiting and all(claim.step < end for claim in segment.unconfirmed)
 
     def _draw(self, segment: Segment, account: Account, steps: dict[int, Step]) -> None:
         peer, seed, rate = segment.post.peer, self.facts.seed(segment.post.block), self.spec.audit_rate
-        claims, shortened = [], False
+        claims, void = [], []
         for digest, (made, state, _, source) in segment.entries.items():
             step = steps.get(made.step)
             if source and step and step.digest == digest and peer in step.owed and peer not in step.claims:
                 claims.append((step, state, source))
             elif source and made.ranges.get(peer):
                 # The swarm may have voided the rest of the post after seeing the seed, so all that remains is audited.
-                shortened = True
+                void.append(step_of(made))
                 # Otherwise it could post rival records until one escapes the draw, and certify only that one.
                 verified = self.steps if made.swarm == self.facts.swarm else self.carry.head.first_step
                 account.redrawn |= made.step < verified
         period = account.periods.setdefault(str(account.period), Period())
         samples = {step.record.step: step.samples(peer) for step, *_ in claims}
         picked = draw_post(seed, peer, period.claimed, samples, rate)
+        void_samples = self._draw_voided(segment, period, samples, void) if rate else 0
+        period.voided = period.voided + void_samples if void else 0
         period.claimed += sum(samples.values())
         for step, state, source in claims:
             number = step.record.step
-            audited = rate > 0 and (shortened or account.redrawn or number in picked)
+            audited = rate > 0 and (bool(void) or account.redrawn or number in picked)
             step.claims[peer] = Claim(source, account.period, seed, audited, state)
             account.claimed = max(account.claimed, number + 1)
             if state and state == step.record.state_digest:
@@ -215,6 +255,26 @@ class Findings:
                 step.claims.setdefault(peer, claim)
         period.steps += len(segment.post.steps)
         account.period += period.steps >= period_steps(rate)
+
+    def _draw_voided(self, segment: Segment, period: Period, kept: dict[int, int], void: list[Step]) -> int:
+        """Draw as if a post were intact, fetch what can clear the drawn steps, and return its `void` samples."""
+        peer, seed = segment.post.peer, self.facts.seed(segment.post.block)
+        void = [step for step in void if peer in step.signed and step.record.step >= self.account(peer).claimed]
+        lost = {step.record.step: min(max(1, step.samples(peer)), MAX_SAMPLES) for step in void}
+        samples, earlier = dict(sorted((kept | lost).items())), {period.claimed, period.claimed + period.voided}
+        # The preceding posts may have been voided before this one or along with it.
+        picked = {step for each in earlier for step in draw_post(seed, peer, each, samples, self.spec.audit_rate)}
+        if chosen := [step for step in void if step.record.step in picked]:
+            path = self.evidence.records.path(self._start, chosen[-1].record)
+            if path is not None or segment.post.block <= self.carry.moved_at:  # otherwise void before it had a seed
+                sources = {step.digest: segment.entries[step.digest].contribution for step in chosen}
+                claims = {
+                    digest: Claim(each, 0, seed, drawn=True, state=b"") for digest, each in sources.items() if each
+                }
+                self.evidence.fetch(claim.source for claim in claims.values())
+                branch = self._with_results(steps_of(path or ()))
+                self._voided.append(_Voided(peer, claims, branch, period, max(earlier) + sum(samples.values())))
+        return sum(lost.values())
 
     def _confirming(self, step: Step) -> set[str]:
         """Return the members that provably computed from a step's recorded state."""

@@ -60,6 +60,7 @@ class Round:
                 found.judge(auditor, progress)
                 if plan_holds and found.steps == step.record.step:
                     found.blame(step)
+            found.judge_voided(auditor, self.previous.checkpoint, progress)
         finally:
             auditor.select()
         return Settlement(found, self.previous)
@@ -184,7 +185,10 @@ class Settlement:
             if period.diverged or account.offence:
                 count(account.lost, "diverged", period.accepted)
             else:
-                account.paid += period.accepted
+                deducted = min(account.debt, period.accepted)
+                count(account.lost, "uncleared", deducted)
+                account.debt -= deducted
+                account.paid += period.accepted - deducted
         return account.paid - before
 
     def _statement(self, peer: str, account: Account) -> TrainerStatement:
