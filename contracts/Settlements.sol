@@ -199,7 +199,13 @@ contract Settlements {
         if (!decided && _canRetry(round_, job)) return _openVote(jobId, job, round_.attempt + 1);
         uint256 juryFee = round_.juryFee;
         round_.juryFee = 0;
-        _payBackers(jobId, round_.voteId, juryFee);
+        if (round_.review == Review.Replaced) {
+            // Anyone can cause a replacement by hiding an input, so jurors must not earn more from it than the round's fee.
+            _pay(jobId, round_.challenger, juryFee / 2);
+            _pay(jobId, address(0), juryFee / 2);
+        } else {
+            _payBackers(jobId, round_.voteId, juryFee);
+        }
         if (pending) {
             if (!decided) _review(jobId, Review.Undecided);
             round_.stage = Stage.Appealable;
@@ -264,9 +270,10 @@ contract Settlements {
         uint96 spent = escrow.ledger(jobId).feeSpent;
         uint96 fee = result.last ? job.validatorFee - spent : (job.validatorFee / 2 - spent) / 4;
         escrow.spendFee(jobId, fee);
-        if (round_.review >= Review.Replaced) _pay(jobId, round_.challenger, fee);
-        else if (round_.committeeVoteId == 0 || round_.committeeVoteId == voteId) _payBackers(jobId, voteId, fee);
-        else _payAfterFallback(jobId, fee);
+        bool blocked = round_.review == Review.None && round_.committeeVoteId != 0 && round_.committeeVoteId != voteId;
+        if (round_.review == Review.Faulted) _pay(jobId, round_.challenger, fee);
+        else if (blocked) _payAfterFallback(jobId, fee);
+        else _payBackers(jobId, voteId, fee);
         if (result.last) _end(jobId, State.Settled);
     }
 
@@ -302,11 +309,12 @@ contract Settlements {
         escrow.end(jobId, state);
     }
 
-    /// @dev The jury earns what the committee would have. If members that voted correctly kept their shares, they
-    /// would gain as jurors by making the others abstain.
+    /// @dev The jury earns the members' fees, but at most three times those of the smallest group that can block. That
+    /// group has under a third of the jury, so it never gains by blocking.
     function _payAfterFallback(uint256 jobId, uint256 amount) private {
         Committee memory committee = committees.committee(jobId);
-        uint256 juryFee = amount * committee.accepted / committee.total;
+        uint256 blocking = committee.accepted - committee.quorum + 1;
+        uint256 juryFee = amount * Math.min(committee.accepted, 3 * blocking) / committee.total;
         _payBackers(jobId, _rounds[jobId].voteId, juryFee);
         _pay(jobId, address(0), amount - juryFee);
     }

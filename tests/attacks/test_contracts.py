@@ -22,7 +22,7 @@ def test_attacks_on_the_contracts(outcome: Callable[..., None]) -> None:
     assert results
     assert not {name: result["reason"] for name, result in results.items() if result["status"] != "Success"}
     for name, result in results.items():
-        # Residual attacks do pay. Forge checks the bounds that docs/protocol.md states for them.
+        # Residual attacks cost their victims tokens. Forge checks the bounds that docs/protocol.md states for them.
         if not name.startswith("test_residual_"):
             amounts = {key: int(value) for key, value in (line.split(": ") for line in result["decoded_logs"])}
             outcome("contracts: " + name.removeprefix("test_").removesuffix("()").replace("_", " "), **amounts)

@@ -381,7 +381,7 @@ contract AttacksTest is Coalition {
     }
 
     /// @notice If only a quorum accepts, one ticket can force a jury, in which the coalition has a larger share.
-    function test_residual_blocking_a_bare_quorum() public {
+    function test_blocking_a_bare_quorum() public {
         id = open(Kind.Training, SPONSOR);
         draw(id, grind(id, 1));
         accept(id, 0, CORRUPT + 4);
@@ -390,18 +390,17 @@ contract AttacksTest is Coalition {
         next(work(id));
         _baseline();
         decide(id, CORRUPT, abstention(), _truth());
-        (int256 gain, int256 loss) = _measure();
-        require(gain < int96(FEE / 6) && loss == 0);
+        _judge();
     }
 
-    /// @notice A captured committee whose inputs are gone is replaced without fault, and then earns as jurors.
+    /// @notice A captured committee whose inputs are gone is replaced without fault, which costs the victims one fee.
     function test_residual_captured_committee_destroys_its_inputs() public {
         _begin(Kind.Training, SPONSOR, 12);
         openRound(id, validator(0));
         decide(id, CORRUPT, theft(id), _truth());
         appeal(id, WATCHER);
         (int256 gain, int256 loss) = _measure();
-        require(gain < int96(FEE / 3) && loss < int96(2 * FEE));
+        require(gain < 0 && loss <= int96(FEE));
     }
 
     /// @dev Starts a job in which the coalition holds `tickets` and WORKER works.
