@@ -1,9 +1,11 @@
 """Attacks on the availability and confidentiality of campaign data, against validator processes."""
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -14,10 +16,14 @@ from hydra_node.chain.contracts.lifecycle import JobEndedError
 from hydra_node.chain.enums import Review, Role
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.host import Host
+from hydra_node.jobs.rendezvous import discover_peers
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.dht.service import Dht
 from hydra_node.p2p.errors import PeerBusyError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from tests.support.chain.committee import skip_time
+from tests.support.p2p.peers import peer as start_peer
 from tests.support.validator.campaigns import BUDGET, open_campaign
 from tests.support.validator.validators import (
     HYDRA,
@@ -76,6 +82,29 @@ async def test_sponsor_withholds_the_reference(world: World, outcome: Outcome) -
             await campaign.sponsor.wait_for_committee(campaign.id)
     outcome(
         "the sponsor withholds the reference", attacker_gain=profit(world, "sponsor"), honest_loss=-profit(world, "val")
+    )
+
+
+async def test_hidden_provider_records(world: World, outcome: Outcome, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Dht, "publish", AsyncMock())
+    monkeypatch.setattr(Dht, "find", AsyncMock(return_value=[]))
+    world.fund("sponsor", "honest", "val")
+    async with contextlib.AsyncExitStack() as stack:
+        enter = stack.enter_async_context
+        entry, sponsor, host = [await enter(Host.start(world.folder / f"host-{n}")) for n in range(3)]
+        (validator,) = await start(world, entry, ["val"])
+        for _ in range(20):
+            sybil = await enter(start_peer())
+            await sybil.connect(PeerAddress.parse(validator.events("validator_started")[0]["listen"]))
+        await enter(discover_peers(sponsor.node, world.client("sponsor")))
+        await enter(discover_peers(host.node, world.client("honest")))
+        await enter(world.time_warp(contributors=1))
+        campaign = await open_campaign(world, sponsor, sealed=True)
+        honest = campaign.submitter(host, "honest")
+        await honest.outcome(submission := await honest.submit(campaign.data()))
+        await claim(world, host, "honest")
+    outcome(
+        "Sybils hide all DHT records", attacker_gain=profit(world, "sponsor"), honest_loss=unpaid(world, submission)
     )
 
 

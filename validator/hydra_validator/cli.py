@@ -70,6 +70,7 @@ def run(
     bootstrap: BootstrapOption = [],  # noqa: B006  as above
     listen: ListenOption = "",
     announce: AnnounceOption = "",
+    no_announce: Annotated[bool, typer.Option("--no-announce", help="Do not publish an address on chain.")] = False,
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
@@ -85,6 +86,8 @@ def run(
     from hydra_node.console.options import positive_amount, require_tokens
     from hydra_node.console.output import Output
 
+    if announce and no_announce:
+        raise typer.BadParameter("pass either --announce or --no-announce")
     device = _resolve(device)
     wei = positive_amount(stake) if stake else 0
     prices = parse_hydra(hourly_fee), annual_return, parse_hydra(appeal_budget) if appeal_budget else None
@@ -111,7 +114,8 @@ def run(
             facts = {"address": client.address, "peer": str(host.peer_id), "listen": str(host.address)}
             report("validator_started", f"validator {client.address} at {host.address}", facts)
             services = Services.create(host, client, report, device, ray)
-            await Validator(services, node.secrets(), wei, Policy(*prices), agent_class).run()
+            automatic = not (announce or no_announce)
+            await Validator(services, node.secrets(), wei, Policy(*prices), agent_class, automatic).run()
 
     session.run(main())
 

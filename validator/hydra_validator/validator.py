@@ -2,15 +2,18 @@
 
 import asyncio
 from dataclasses import dataclass, field
+from ipaddress import ip_address
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.logs import Event
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
+from hydra_node.jobs import rendezvous
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.agent import JobAgent
@@ -37,6 +40,7 @@ class Validator:
     Attributes:
         secrets: Persistent store for ballots between commit and reveal.
         stake: Target total stake in wei; 0 leaves the stake unchanged.
+        announce: Whether to publish the host's address on chain, if it is public or the chain is local.
     """
 
     services: Services
@@ -44,6 +48,7 @@ class Validator:
     stake: int = 0
     policy: Policy = field(default_factory=Policy)
     agent_class: type[JobAgent] = JobAgent
+    announce: bool = True
 
     async def run(self) -> None:
         """Top up the stake, then take part in every job until canceled.
@@ -53,6 +58,8 @@ class Validator:
             HydraError: An unrecoverable chain error, such as a deployment mismatch.
         """
         await asyncio.to_thread(self._top_up)
+        if self.announce:
+            await asyncio.to_thread(self._announce)
         watch, appealing = self.services.watch, asyncio.Lock()
         seen: set[int] = set()
         try:
@@ -81,6 +88,14 @@ class Validator:
                 reason = error.reason if isinstance(error, RevertedError) else error
                 self.services.report("not_seated", f"not in the validator set: {reason}", {})
             await watch.until_time(watch.now + SEAT_RETRY_SECONDS)
+
+    def _announce(self) -> None:
+        host, client = self.services.host, self.services.watch.client
+        if ip_address(host.address.host).is_global or client.deployment.chain_id in LOCAL_CHAINS:
+            rendezvous.announce(client, host.identity, host.address)
+        else:
+            text = f"{host.address.host} is not public, so this validator may miss work; pass --listen and --announce"
+            self.services.report("not_announced", text, {})
 
     def _top_up(self) -> None:
         client = self.services.watch.client

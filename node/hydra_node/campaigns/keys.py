@@ -83,7 +83,7 @@ class KeyExchange:
                         if record := await self._race(peers, job, payload, verify):
                             await asyncio.to_thread(self._store_keys, record)
                             return record.keys
-                    await asyncio.sleep(RETRY_INTERVAL)
+                    await self._host.exchange.pause(RETRY_INTERVAL)
         except TimeoutError:
             raise KeyMissingError(
                 f"no peer provided the keys for {payload} within {timeout:.0f} s",
@@ -150,7 +150,16 @@ class KeyExchange:
         self, peers: Sequence[PeerId], job: int, payload: Cid, verify: Callable[[Keys], bytes]
     ) -> KeyRecord | None:
         """Ask all peers at once, so that silent ones cannot use up the timeout."""
-        requests = [asyncio.create_task(self._request_keys(peer, job, payload, verify)) for peer in peers]
+        private, recipient = sealing.new_recipient()
+        context = self._signing_context(job, payload, recipient)
+        signature = await asyncio.to_thread(self._client.sign_message, context)
+        body = msgspec.msgpack.encode(KeyRequest(job, str(payload), recipient, signature))
+
+        def unseal(envelope: bytes) -> KeyRecord:
+            keys = sealing.open_envelope(envelope, private, context)
+            return KeyRecord(payload, job, keys, verify(keys))
+
+        requests = [asyncio.create_task(self._request_keys(peer, body, unseal)) for peer in peers]
         try:
             for response in asyncio.as_completed(requests):
                 if record := await response:
@@ -161,19 +170,12 @@ class KeyExchange:
                 request.cancel()
             await asyncio.gather(*requests, return_exceptions=True)
 
-    async def _request_keys(
-        self, peer: PeerId, job: int, payload: Cid, verify: Callable[[Keys], bytes]
-    ) -> KeyRecord | None:
-        private, recipient = sealing.new_recipient()
-        context = self._signing_context(job, payload, recipient)
-        signature = await asyncio.to_thread(self._client.sign_message, context)
-        body = msgspec.msgpack.encode(KeyRequest(job, str(payload), recipient, signature))
+    async def _request_keys(self, peer: PeerId, body: bytes, unseal: Callable[[bytes], KeyRecord]) -> KeyRecord | None:
         try:
             response = await self._host.node.request(peer, PROTOCOL, body, timeout=REQUEST_TIMEOUT)
-            keys = sealing.open_envelope(bytes(response.payload), private, context)
-            return KeyRecord(payload, job, keys, await asyncio.to_thread(verify, keys))
+            return await asyncio.to_thread(unseal, bytes(response.payload))
         except (PeerError, StorageError) as error:
-            log.debug("key request for %s to %s failed: %s", payload, peer, error)
+            log.debug("key request to %s failed: %s", peer, error)
         except (OSError, MemoryError):
             raise
         except Exception:  # one peer's input must not abort the requests to all others

@@ -22,6 +22,7 @@ from hydra_node.campaigns.keyring import KeyRecord, KeyRing
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPolicy
 from hydra_node.campaigns.scores import InvalidScoresError, read_scores, submission_bit
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.structs import Job, Result
 from hydra_node.chain.contracts import actions, lifecycle
@@ -152,7 +153,16 @@ def commit_for(client: ChainClient, campaign: int, contributor: str, commitment:
     registry, key = client.submissions, f"commit-{campaign}-{commitment.hex()}"
     fee, deadline = actions.max_submission_fee(client, campaign), registry.deadlines(campaign).commit_end
     with actions.ensure_allowance(client, registry.address, registry.terms(campaign).bond + fee):
-        receipt = registry.commit_for(campaign, contributor, commitment, fee, deadline, signature, key=key)
+        try:
+            receipt = registry.commit_for(campaign, contributor, commitment, fee, deadline, signature, key=key)
+        except RevertedError:
+            # Anyone who sees the signature can send it first, which creates the same submission.
+            client.history.refresh()
+            if found := client.history.find(
+                "Committed", jobId=campaign, contributor=contributor, commitment=commitment
+            ):
+                return int(found[0].args["submissionId"])
+            raise
     return int(receipt.event("Committed").args["submissionId"])
 
 

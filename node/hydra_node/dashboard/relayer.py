@@ -27,12 +27,17 @@ class Relayer:
         self._client = client
         self._budget = budget
         self._lock = threading.Lock()
+        self._sent: set[int] = set()  # includes front-run commitments, which count toward the budget to bound gas
 
     def sponsors(self, stored: StoredSubmission, number: int | None) -> bool:
         """Return whether the wallet paid for submission `number`, or can afford one that has no number yet."""
         client, history = self._client, self._client.history
         history.refresh()
-        commits = history.find("Committed", payer=client.address)
+        commits = [
+            each
+            for each in history.find("Committed")
+            if each.args["payer"] == client.address or each.args["submissionId"] in self._sent
+        ]
         paid = {each.args["submissionId"]: each.args for each in commits if each.args["contributor"] != client.address}
         if number is not None:
             return number in paid
@@ -59,6 +64,6 @@ class Relayer:
             if not self.sponsors(stored, number):
                 raise RelayRefusedError("the relayer's budget is exhausted", remedy="submit again with your own tokens")
             if number is None:
-                commit_for(client, stored.campaign, stored.account, stored.commitment, signature)
+                self._sent.add(commit_for(client, stored.campaign, stored.account, stored.commitment, signature))
             else:
                 client.sender.send(call)

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import math
 import random
 from collections.abc import AsyncIterator
 from ipaddress import IPv6Address, ip_address
@@ -23,10 +24,11 @@ log = logging.getLogger(__name__)
 MAX_BOOTSTRAP_PEERS = 16
 ISOLATED_POLL_SECONDS = 5.0
 CONNECTED_POLL_SECONDS = 600.0
+REDIAL_SECONDS = 5.0
 
 
 def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> bool:
-    """Publish this peer's address if it changed; return whether it did. Blocking. Opt-in: it is permanent."""
+    """Publish this peer's address if it changed; return whether it did. Blocking. The record is permanent."""
     bind_peer(client, identity)
     host = _pack_ip(address.host)
     client.history.refresh()
@@ -39,13 +41,26 @@ def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> b
 
 def announced_peers(client: ChainClient) -> list[PeerAddress]:
     """Return the self-reported addresses of the peers of staked wallets. Blocking."""
-    history, deployment = client.history, client.deployment
+    client.history.refresh()
+    wallets = {event.args["wallet"] for event in client.history.find("PeerAnnounced")}
+    return _addresses(client, {each for each in wallets if any(client.stakes.stake_of(role, each) for role in Role)})
+
+
+def validator_peers(client: ChainClient) -> list[PeerAddress]:
+    """Return the addresses of all possible voters: those seated at any time since the oldest running job opened."""
+    history = client.history
     history.refresh()
+    ended = {event.args["jobId"] for event in history.find("JobEnded")}
+    since = min((each.block for each in history.find("JobOpened") if each.args["jobId"] not in ended), default=math.inf)
+    seats = {event.args["operator"]: event for event in history.find("SeatChanged")}
+    return _addresses(client, {wallet for wallet, last in seats.items() if last.args["seated"] or last.block >= since})
+
+
+def _addresses(client: ChainClient, wallets: set[str]) -> list[PeerAddress]:
+    history, deployment = client.history, client.deployment
     newest = {event.args["wallet"]: event.args for event in history.find("PeerAnnounced")}
-    if not newest:
-        return []
-    staked = {wallet for wallet in newest if any(client.stakes.stake_of(role, wallet) for role in Role)}
-    bindings = [event for event in history.find("PeerBound") if event.args["wallet"] in staked]
+    announced = wallets & newest.keys()
+    bindings = [event for event in history.find("PeerBound") if event.args["wallet"] in announced]
     bound = bound_peers(bindings, deployment.chain_id, deployment.address("TrainingRegistry"))
     return [
         PeerAddress(_unpack_ip(newest[wallet]["host"]), newest[wallet]["port"], peer)
@@ -58,10 +73,12 @@ def announced_peers(client: ChainClient) -> list[PeerAddress]:
 async def discover_peers(node: PeerNode, client: ChainClient) -> AsyncIterator[None]:
     """Bootstrap from announced peers in the background: frequently while the node is isolated, then occasionally.
 
-    The occasional refresh merges disjoint networks that share a chain.
+    The occasional refresh merges disjoint networks that share a chain. The node also stays connected to the
+    validators, so that they obtain its work even if Sybils hide its provider records.
     """
     tasks = TaskOwner()
     tasks.start(_discover(node, client))
+    tasks.start(_stay_connected(node, client))
     try:
         yield
     finally:
@@ -88,6 +105,28 @@ async def _discover(node: PeerNode, client: ChainClient) -> None:
             log.warning("%s", warning)
             last_warning = warning
         await asyncio.sleep(CONNECTED_POLL_SECONDS if node.dht.contacts else ISOLATED_POLL_SECONDS)
+
+
+async def _stay_connected(node: PeerNode, client: ChainClient) -> None:
+    dialing: set[PeerAddress] = set()
+
+    async def dial(address: PeerAddress) -> None:
+        try:
+            await node.connect(address)
+        except HydraError as error:
+            log.debug("failed to connect to a validator: %s", error)
+        dialing.remove(address)
+
+    async with asyncio.TaskGroup() as group:
+        while True:
+            try:
+                for address in await asyncio.to_thread(validator_peers, client):
+                    if address not in dialing and _is_dialable(node, address):
+                        dialing.add(address)
+                        group.create_task(dial(address))
+            except HydraError as error:
+                log.debug("failed to read the validators' addresses: %s", error)
+            await asyncio.sleep(REDIAL_SECONDS)
 
 
 def _is_dialable(node: PeerNode, address: PeerAddress) -> bool:

@@ -105,3 +105,22 @@ async def test_silent_providers_and_aliases_do_not_hide_a_block(
         dead.cancel()
         await asyncio.wait([dead])
     assert store.has(CID)
+
+
+async def test_a_block_is_found_among_silent_connections(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def hang(_key: object) -> None:
+        await asyncio.Event().wait()
+
+    async def request(provider: str, cids: object) -> dict[Cid, bytes]:
+        if provider != "150":
+            await hang(cids)
+        return {CID: DATA}
+
+    async with peer() as validator:
+        exchange = BlockExchange(validator, store := BlockStore(tmp_path), ExchangeOptions(request_timeout=0.1))
+        monkeypatch.setattr("hydra_node.p2p.exchange.blocks.LOOKUP_SECONDS", 0.01)
+        monkeypatch.setattr(type(validator), "peers", tuple(map(str, range(300))))
+        monkeypatch.setattr(validator.dht, "find", hang)
+        monkeypatch.setattr(exchange, "_request", request)
+        await exchange.fetch(CID, timeout=15)
+    assert store.has(CID)

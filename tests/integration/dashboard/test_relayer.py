@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.campaigns.submit import commit_authorization
+from hydra_node.campaigns.submit import commit_authorization, commit_for
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.structs import JobTerms
 from hydra_node.chain.contracts.actions import open_job
@@ -49,3 +49,17 @@ def test_budget_holds_against_concurrent_requests_and_restarts(world: World) -> 
     with pytest.raises(RelayRefusedError, match="budget"):
         submit(5, signer=5)
     assert 2 * TERMS.bond < before - client.token.balance_of(client.address) <= budget
+
+
+def test_front_run_commitment_stays_sponsored(world: World) -> None:
+    world.fund("relayer", "attacker")
+    client, phone, commitment = world.client("relayer"), Wallet.create(), b"c" * 32
+    campaign = open_job(client, JobTerms(bytes(32), "cid", 10 * HYDRA, HYDRA, 2 * WINDOW, WINDOW), TERMS)
+    form_committee(client, campaign)
+    stored = StoredSubmission(campaign, phone.address, "a.csv", 1, "", b"", 1, "", b"", b"", 0, b"", commitment)
+    signature = phone.sign_typed_data(commit_authorization(client, campaign, phone.address, commitment))
+    relayer, call = Relayer(client, 2 * TERMS.bond), proposals.submit(client, stored, "", sponsored=True).call
+    number = commit_for(world.client("attacker"), campaign, phone.address, commitment, signature)
+    assert not relayer.sponsors(stored, number)
+    relayer.send(stored, None, call, signature)
+    assert relayer.sponsors(stored, number)

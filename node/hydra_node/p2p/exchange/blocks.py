@@ -10,6 +10,7 @@ import contextlib
 import hashlib
 import itertools
 import logging
+import random
 import weakref
 from collections import Counter, OrderedDict
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
@@ -47,6 +48,7 @@ BATCH_SIZE = 4
 """Sibling blocks per request. Larger batches would time out on slow links."""
 MAX_PARENTS = 65536
 MAX_FALLBACK_PEERS = 16
+LOOKUP_SECONDS = 10.0
 ABSENT = -1
 NOT_SENT = -2
 
@@ -147,8 +149,11 @@ class BlockExchange:
                 remedy="check that a provider is online",
             ) from error
 
-    async def candidates(self, cid: Cid) -> AsyncIterator[Sequence[PeerId]]:
-        """Yield groups of peers to try: holders of the parent block, providers, then recent and connected peers."""
+    async def candidates(self, cid: Cid, *, exhaustive: bool = True) -> AsyncIterator[Sequence[PeerId]]:
+        """Yield groups of peers to try: holders of the parent block, providers, then recent and connected peers.
+
+        If `exhaustive`, these include every connection, since Sybils could fill any shorter list.
+        """
         asked: set[PeerId] = set()
 
         def fresh(peers: Iterable[PeerId]) -> list[PeerId]:
@@ -158,10 +163,18 @@ class BlockExchange:
 
         if parent_holders := fresh(self._parents.get(cid.digest, ())):
             yield self._rotated(parent_holders)
-        if announced := fresh(await self.providers(cid)):
+        announced: list[PeerId] = []
+        with contextlib.suppress(TimeoutError):  # Sybils can prolong a lookup
+            announced = fresh(await asyncio.wait_for(self.providers(cid), LOOKUP_SECONDS))
+        if announced:
             yield self._rotated(announced)
-        if fallback := fresh((*reversed(self._recent), *self._node.peers)):
-            yield fallback[:MAX_FALLBACK_PEERS]
+        connected = self._node.peers
+        if fallback := fresh((*reversed(self._recent), *random.sample(connected, len(connected)))):
+            yield fallback if exhaustive else fallback[:MAX_FALLBACK_PEERS]
+
+    async def pause(self, seconds: float) -> None:
+        """Wait between exhaustive searches, longer with many connections, so that the request rate stays bounded."""
+        await asyncio.sleep(seconds * max(1, len(self._node.peers) / MAX_FALLBACK_PEERS))
 
     async def request_block(self, peer: PeerId, cid: Cid) -> bytes:
         """Request and verify one block from a peer.
@@ -212,12 +225,30 @@ class BlockExchange:
         if await asyncio.to_thread(self._store.has, cid):
             return
         delay = self._options.retry
-        while True:
-            async for providers in self.candidates(cid):
-                if await self._fetch_from(providers, [cid]):
-                    return
-            await asyncio.sleep(delay)
+        while not await self._search(cid):
+            await self.pause(delay)
             delay = min(delay * 2, self._options.max_retry)
+
+    async def _search(self, cid: Cid) -> bool:
+        """Ask each candidate once. Groups overlap, so that silent providers cannot use up the caller's timeout."""
+        races: list[asyncio.Task[Collection[Cid]]] = []
+        try:
+            async for providers in self.candidates(cid):
+                races.append(asyncio.create_task(self._fetch_from(providers, [cid])))
+                running = [race for race in races if not race.done() or race.result()]
+                done, _ = await asyncio.wait(
+                    running, timeout=self._options.request_timeout / 3, return_when=asyncio.FIRST_COMPLETED
+                )
+                if any(race.result() for race in done):
+                    return True
+            for finished in asyncio.as_completed(races):
+                if await finished:
+                    return True
+            return False
+        finally:
+            for race in races:
+                race.cancel()
+            await asyncio.gather(*races, return_exceptions=True)
 
     async def _fetch_from(self, providers: Sequence[PeerId], cids: Sequence[Cid]) -> Collection[Cid]:
         """Store the blocks of the first provider that has any of them, and return their CIDs."""
@@ -271,7 +302,9 @@ class BlockExchange:
         self._recent.move_to_end(source)
         while len(self._recent) > 16:
             self._recent.popitem(last=False)
-        peers = (source, *(peer for peer in providers if peer != source))
+        # In a long list of candidates, most are mere connections that would delay every child block.
+        others = providers if len(providers) <= MAX_FALLBACK_PEERS else ()
+        peers = (source, *(peer for peer in others if peer != source))
         for child in children:
             self._parents[child.digest] = peers
             self._parents.move_to_end(child.digest)

@@ -234,7 +234,7 @@ class _Download:
         """Join candidate peers periodically, since new peers appear and Have messages can be lost."""
         async with asyncio.TaskGroup() as joins:
             while True:
-                async for peers in self._exchange.candidates(self.segment.root):
+                async for peers in self._exchange.candidates(self.segment.root, exhaustive=False):
                     for peer in peers:
                         if self._is_due(peer):
                             self._last_join[peer] = self._loop.time()

@@ -261,6 +261,10 @@ class PeerNode:
         assert self.address is not None
         return await self._reachability.request_dial_back(address, self.address.port)
 
+    async def connect(self, address: PeerAddress) -> None:
+        """Dial `address` without the DHT, unless its peer is connected. Raises PeerUnreachableError."""
+        await self._transport.connect(address.peer_id, [address])
+
     def add_addresses(self, addresses: Iterable[PeerAddress]) -> None:
         """Add `addresses` to the peer store."""
         self._peerstore.add(addresses)
