@@ -7,6 +7,8 @@ import os
 import signal
 from pathlib import Path
 
+import pytest
+
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.wallet.keystore import Wallet
@@ -103,3 +105,14 @@ def test_store_resumes_after_a_crash_during_sync(network: Network, tmp_path: Pat
     assert heir.history.all() == client.events.poll(0)
     again = connect(network.url, deployment, state_dir=tmp_path / "state")
     assert transfers_to(again, receiver) == sent
+
+
+def test_stale_head_removes_no_events(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = network.client(tokens=1)
+    stale = client.events.tip()
+    client.token.transfer(client.address, 1)
+    client.history.refresh()
+    before = client.history.all()
+    monkeypatch.setattr(client.events, "tip", lambda: stale)
+    client.history.refresh()
+    assert client.history.all() == before

@@ -147,7 +147,7 @@ class EventStore:
     def refresh(self) -> None:
         """Sync to the latest block. Errors of `EventLog.batches` propagate without losing or duplicating events."""
         with self._lock, self._translate_errors():
-            tip = self._log.tip()
+            tip = self._latest_block()
             if tip == self._tip:
                 return
             self._head = tip[0]
@@ -160,6 +160,13 @@ class EventStore:
                 self._replace(batch)
                 self._move_anchor(batch.last)
             self._tip = tip
+
+    def _latest_block(self) -> tuple[int, str]:
+        """Return the head's number and hash. A stale reply must not pass for a rollback, which removes events."""
+        tip, synced = self._log.tip(), self._progress().next - 1
+        if tip[0] < synced and not self._finality and (block_hash := self._log.block_hash(synced)):
+            return synced, block_hash
+        return tip
 
     def _is_same_chain(self) -> bool:
         """Return whether the anchor block is still canonical."""
