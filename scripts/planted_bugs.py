@@ -103,6 +103,8 @@ RULES = {
         "_pay(jobId, address(0), fee);": "_pay(jobId, job.sponsor, fee);",
         "_pay(jobId, round_.challenger, juryFee);": "",
         "committees.release(jobId);": "",
+        "3 * blocking": "18 * blocking",
+        "round_.review == Review.Replaced": "false",
     },
     "SubmissionRegistry": {
         "token.burnFrom(msg.sender, fee);": "",

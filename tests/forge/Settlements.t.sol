@@ -138,7 +138,7 @@ contract SettlementsTest is World {
         next(id);
         decide(id, 6, _correct());
         eq(staked(validator(4)), STAKE);
-        eq(_fees(5), FEE / 8 * 5 / 6 / 6);
+        eq(_fees(5), FEE / 8 * 12 / 18 / 6); // four of the 15 accepted tickets can block
     }
 
     function test_a_result_beyond_the_budget_is_no_result() public {

@@ -8,14 +8,15 @@ import time
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 from typer.testing import CliRunner
 
-from hydra_node.chain.bindings.structs import Campaign, CampaignTerms, Round, Submission
+from hydra_node.chain.bindings.structs import CampaignTerms, Result
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import Projection
-from hydra_node.chain.enums import RoundState, State, SubmissionState
+from hydra_node.chain.contracts.projection import Campaign, Projection, Submission
+from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.cli import app
 from hydra_node.commands import tokens
@@ -24,7 +25,6 @@ from hydra_node.commands.data import submission_status
 from hydra_node.console import session
 from hydra_node.console.output import Output
 from hydra_node.jobs import registration
-from hydra_node.p2p.identity import Identity
 
 
 @pytest.fixture
@@ -56,14 +56,12 @@ def test_interrupted_sponsor_gets_resume_hint(capsys: pytest.CaptureFixture[str]
     assert interrupted == "resume with: hydra-node campaign wait 7 --wallet ada"
 
 
-@pytest.mark.parametrize(("thawed", "locked"), [(1_800_000_000, 1_900_000_000), (1_900_000_000, 0)])
-def test_unstake_reports_later_of_unbonding_and_lock(monkeypatch: pytest.MonkeyPatch, thawed: int, locked: int) -> None:
-    event = SimpleNamespace(args={"readyAt": thawed})
-    stakes = SimpleNamespace(
-        request_withdraw=lambda _role, _wei: SimpleNamespace(event=lambda _name: event),
-        locked_until=lambda _role, _address: locked,
-    )
-    monkeypatch.setattr(session, "open_chain", lambda *_, **__: SimpleNamespace(stakes=stakes, address="0x"))
+def test_unstake_reports_the_end_of_unbonding_and_spares_allocated_stake(monkeypatch: pytest.MonkeyPatch) -> None:
+    client = MagicMock()
+    client.stakes.request_withdraw().event().args = {"readyAt": 1_900_000_000}
+    client.stakes.account_of.return_value = SimpleNamespace(active=150 * 10**18, allocated=50 * 10**18)
+    monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
+    assert "50 HYDRA is allocated" in str(CliRunner().invoke(app, ["unstake", "101 HYDRA"]).exception)
     result = CliRunner().invoke(app, ["unstake", "100 HYDRA"])
     assert f"100 HYDRA can be withdrawn from {format_timestamp(1_900_000_000)}" in result.stdout
     result = CliRunner().invoke(app, ["unstake", "100 HYDRA", "--json"])
@@ -80,22 +78,22 @@ def test_unbonded_stake_is_shown_as_withdrawable() -> None:
 
 
 @pytest.mark.parametrize(
-    ("state", "now", "scoring", "word"),
+    ("state", "now", "penalties", "word"),
     [
         (SubmissionState.COMMITTED, 199, None, "committed"),
         (SubmissionState.COMMITTED, 200, None, "missed"),
-        (SubmissionState.EXPIRED, 300, None, "missed"),
-        (SubmissionState.REVOKED, 300, RoundState.TALLIED, "revoked"),
-        (SubmissionState.REVEALED, 300, RoundState.COMMIT, "revealed"),
-        (SubmissionState.REVEALED, 300, RoundState.TALLIED, "scored"),
+        (SubmissionState.REVEALED, 300, [1 << 8], "unavailable"),
+        (SubmissionState.REVOKED, 300, [], "revoked"),
+        (SubmissionState.REVEALED, 300, None, "revealed"),
+        (SubmissionState.REVEALED, 300, [], "scored"),
     ],
 )
-def test_submission_status(state: SubmissionState, now: int, scoring: RoundState | None, word: str) -> None:
-    terms = CampaignTerms(100, 100, 100, 100, 2 * 10**18, 1000, 1, 1, 0, 0)
+def test_submission_status(state: SubmissionState, now: int, penalties: list[int] | None, word: str) -> None:
+    terms = CampaignTerms(100, 1000, 64, 2 * 10**18)
     held = Projection(campaigns={3: Campaign(terms, commit_end=100, reveal_end=200)})
-    held.submissions[9] = Submission(3, "0x", state, bytes(32), 0, 1)
-    if scoring is not None:
-        held.rounds[1] = Round(3, scoring, 0, 0, 0, bytes(32), 0)
+    held.submissions[9] = Submission(3, "0x", "0x", state)
+    if penalties is not None:
+        held.rewards[3] = Result(bytes(32), 0, 0, last=True, rollback=False, penalties=penalties, evidence_cid="")
     assert submission_status(held, 9, now) == word
 
 
@@ -104,14 +102,9 @@ def test_stake_hint_includes_the_wallet_name(name: str, command: str) -> None:
     client: Any = ChainClient.__new__(ChainClient)
     client.__dict__ |= {
         "sender": SimpleNamespace(address="0x", wallet_name=name),
-        "stakes": SimpleNamespace(stake_of=lambda _role, _address: 0),
-        "escrow": SimpleNamespace(job=lambda _number: SimpleNamespace(state=State.COLLECTING)),
-        "training": SimpleNamespace(
-            is_banned=lambda _number, _address: False,
-            trainer_peer=lambda _number, _address: bytes(32),
-            terms=lambda _number: SimpleNamespace(min_stake=100 * 10**18),
-        ),
+        "stakes": SimpleNamespace(account_of=lambda *_: SimpleNamespace(active=0, allocated=0)),
+        "training": SimpleNamespace(terms=lambda _number: SimpleNamespace(stake=100 * 10**18)),
     }
     with pytest.raises(registration.RegistrationError) as refused:
-        registration.join(client, Identity.generate(), 2)
+        registration.require_stake(client, 2)
     assert refused.value.remedy == f"run: hydra-node stake '100 HYDRA' {command}"

@@ -1,6 +1,7 @@
 """The choice between pardoning a takeover and burning its bond."""
 
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import AsyncMock, MagicMock
 
 from hydra_node.collective.protocol.events import Role
@@ -29,7 +30,7 @@ async def test_bond_is_not_burned_because_a_peer_saw_the_takeover_late() -> None
 async def test_a_working_member_objects_to_a_takeover_that_replays_its_old_signature() -> None:
     monitor, collective = MagicMock(now=0), MagicMock()
     monitor.client.address, collective().progress.role = "me", Role.MEMBER
-    arbitration = Arbitration(MagicMock(), monitor, 0, collective)
+    arbitration: Any = Arbitration(MagicMock(), monitor, 0, collective)
     arbitration._state = ArbiterState(members=("eve", "me"), pending=PendingTakeover("eve", ("eve", "me"), 1))
     arbitration._object = AsyncMock()
     await arbitration.act()

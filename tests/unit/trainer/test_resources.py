@@ -199,7 +199,7 @@ class Store:
 
 async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
     train, validation = DATA.split(SPEC)
-    job = Job(1, load_task(SPEC), TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, validation)
+    job = Job(1, load_task(SPEC), TrainingTerms(1, 1, 8, 4, 5, 1), train, validation)
     reported: list[dict[str, Any]] = []
     store = Store()
     checkpoints = CheckpointManager(
@@ -219,7 +219,7 @@ async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
 
 async def test_crash_during_unpin_does_not_break_later_checkpoints(tmp_path: Path) -> None:
     train, validation = DATA.split(SPEC)
-    job = Job(1, load_task(SPEC), TrainingTerms(1, 1, 1, 1, 8, 4, 5), train, validation)
+    job = Job(1, load_task(SPEC), TrainingTerms(1, 1, 8, 4, 5, 1), train, validation)
     store = Store()
     checkpoints = CheckpointManager(cast(IpfsClient, store), job, tmp_path, lambda *_: None, store.unpin)
     with TrainingWorkload(load_task(SPEC), train, "me") as workload:

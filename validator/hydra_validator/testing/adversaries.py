@@ -46,7 +46,8 @@ class FalseResult(JobAgent):
             self._job_id, [Reward(self._me.lower(), self._job.reward - self._job.validator_fee, bytes(32))]
         )
         document: Any = await asyncio.to_thread(ipfs.get_node, Cid.parse(honest.result.evidence_cid))
-        cid = await asyncio.to_thread(ipfs.put_node, {**document, "leaves": tree.leaves(), "total": str(tree.total)})
+        document.update(leaves=tree.leaves(), total=str(tree.total))
+        cid = await asyncio.to_thread(ipfs.put_node, document)
         accused = [int(event.args["trainer"], 16) for event in self._find("TrainerJoined")]
         forged = replace(honest.result, root=tree.root, total=tree.total, penalties=accused, evidence_cid=str(cid))
         return replace(honest, result=forged)

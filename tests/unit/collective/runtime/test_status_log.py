@@ -6,11 +6,12 @@ from typing import Any
 import pytest
 
 from hydra_node.collective.protocol.events import Role
+from hydra_node.collective.protocol.ruling import no_chain
 from hydra_node.collective.runtime.status_log import StatusLog
 
 
 def member(role: Role, *, done: bool = False, synced: bool = True) -> Any:
-    context = SimpleNamespace(synced=synced, options=SimpleNamespace(min_members=2))
+    context = SimpleNamespace(synced=synced, options=SimpleNamespace(min_members=2), get_ruling=no_chain)
     log = SimpleNamespace(view=SimpleNamespace(members=("ada", "bob")))
     return SimpleNamespace(role=role, done=done, missing=("bob",), context=context, log=log)
 

@@ -97,7 +97,7 @@ async def test_a_document_that_trickles_until_the_deadline_hides_no_stored_evide
             await asyncio.sleep(0.01)
 
     services.watch.until = until
-    judge = TrainingJudge(services, 7)
+    judge: Any = TrainingJudge(services, 7)
     judge._loaded = audits.spec, downloads
     judge._round = AsyncMock(return_value=Round(audits.spec, audits.facts, audits.document, downloads))
     try:
@@ -112,7 +112,7 @@ async def test_a_borderline_verdict_does_not_shield_a_false_result_from_appeal(m
     settlement, result = audits.audit(), audits.settle()
     monkeypatch.setattr("hydra_node.settlements.fetch", lambda *_: forge(audits.document, carryover="forged"))
     services.watch.until = lambda *_: asyncio.Event().wait()
-    judge = TrainingJudge(services, 7)
+    judge: Any = TrainingJudge(services, 7)
     judge._loaded, judge._round = (audits.spec, MagicMock()), AsyncMock()
     judge._audit, judge._publish = AsyncMock(return_value=settlement), AsyncMock(return_value=result)
     assert await judge.check(Proposal(MagicMock(), replace(result, evidence_cid="forged")), 0) is Check.FALSE
