@@ -43,7 +43,7 @@ def test_times_use_the_local_time_zone() -> None:
 
 def test_interrupted_sponsor_gets_resume_hint(capsys: pytest.CaptureFixture[str]) -> None:
     async def scenario() -> None:
-        sponsor = SimpleNamespace(build_dataset=lambda _number: asyncio.Event().wait())
+        sponsor = SimpleNamespace(wait_for_committee=lambda _number: asyncio.Event().wait())
         waiting = asyncio.create_task(_finish(sponsor, Output(as_json=False), 7, "ada"))
         await asyncio.sleep(0)
         waiting.cancel()
