@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, MagicMock
 from hydra_node.collective.protocol.events import Role
 from hydra_node.jobs.rulings import ArbiterState, PendingTakeover
 from hydra_node.trainer.arbitration import ArbiterRequest, Arbitration
+from hydra_node.trainer.session import TrainingSession
 
 
 async def test_bond_is_not_burned_because_a_peer_saw_the_takeover_late() -> None:
@@ -38,3 +39,11 @@ async def test_a_working_member_objects_to_a_takeover_that_replays_its_old_signa
     arbitration._member_since -= 3600
     await arbitration.act()
     arbitration._object.assert_called_once()
+
+
+def test_only_a_recorded_member_suppresses_takeovers_by_posting_the_last_step() -> None:
+    session = MagicMock(_rollbacks=0)
+    session._monitor.arbiter = ArbiterState(members=("me", "peer"))
+    for author in ("outsider", "peer"):
+        session._history.find.return_value = [SimpleNamespace(block=1, args={"trainer": author})]
+        assert TrainingSession._is_left_behind(session, Role.WAITING) == (author == "peer")

@@ -10,7 +10,7 @@ from hydra_node.collective.errors import CollectiveError
 from hydra_node.collective.protocol import certificate, record
 from hydra_node.collective.protocol.keys import DOMAIN
 from hydra_node.collective.protocol.log import Entry, Log
-from hydra_node.collective.protocol.record import EPOCH_VIEWS, NO_DIGEST, Record, StepRecord, ViewRecord
+from hydra_node.collective.protocol.record import EPOCH_VIEWS, NO_DIGEST, Record, StepRecord, View, ViewRecord
 from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.tensor.sharding import layout
 from hydra_node.p2p.identity import verify
@@ -83,7 +83,7 @@ class Records:
         if not branch.proof:
             return False
         log = _open(branch, branch.proof)
-        return any(other.genesis != log.genesis for other in self._beginnings(branch)) or any(
+        return any(_restarted(branch.proof[0].record, other.view) for other in self._beginnings(branch)) or any(
             isinstance(made, ViewRecord)
             and made.takes_over
             and made.swarm == branch.swarm
@@ -103,16 +103,21 @@ class Records:
         shards, voters = layout(made.members, made.owners), self.voters(made, made.attempt)
         return tuple(owner for owner in made.owners if owner in voters and shards.column(owner) == (owner,))
 
-    def double_votes(self, swarm: bytes) -> dict[str, int]:
-        """Return the height at which each peer signed two records with the same parent in one attempt."""
-        signed: dict[tuple[str, int, int, int, bytes], set[bytes]] = {}
+    def double_votes(self, branch: Branch) -> Iterator[tuple[str, int, tuple[str, ...]]]:
+        """Yield the peer, height and view members (empty if unknown) of two votes with the same parent and attempt."""
+        signed: dict[tuple[str, int, int, int, bytes], dict[bytes, Record]] = {}
         forks = (rivals for parent, rivals in self._after.items() if parent != NO_DIGEST and len(rivals) > 1)
         for entry in (entry for rivals in forks for entries in rivals.values() for entry in entries):
             made = entry.record
-            for peer in _voters(entry) if made.swarm == swarm else ():
+            for peer in _voters(entry) if made.swarm == branch.swarm else ():
                 ballot = (peer, made.height, made.view, entry.certificate.attempt, made.previous_digest)
-                signed.setdefault(ballot, set()).add(record.digest(made))
-        return {peer: height for (peer, height, *_), digests in signed.items() if len(digests) > 1}
+                signed.setdefault(ballot, {})[record.digest(made)] = made
+        known = self._by_digest | {record.digest(entry.record): [entry] for entry in branch.proof}
+        for (peer, height, _, _, parent), votes in signed.items():
+            if len(votes) > 1:
+                # A view record names only the next view, so its voters follow from its parent.
+                steps = (made.members for made in votes.values() if isinstance(made, StepRecord))
+                yield peer, height, _view_after(known[parent][0].record).members if parent in known else next(steps, ())
 
     def _beginnings(self, branch: Branch) -> list[Log]:
         logs = {}
@@ -151,6 +156,17 @@ def step_of(made: StepRecord) -> Step:
     columns = zip(record.signed_by_contributors(made), made.contribution_digests, made.samples, strict=True)
     signed = {each[0]: digest for each, digest, samples in columns if samples and _KEYS.verify(*each)}
     return Step(made, record.digest(made), signed, list(signed))
+
+
+def _view_after(made: Record) -> View:
+    return made.next if isinstance(made, ViewRecord) else View(made.view, made.members, made.incarnations)
+
+
+def _restarted(genesis: Record, other: View) -> bool:
+    """Return whether at least half of the first view has a later incarnation in `other`, unlike in an old genesis."""
+    first = _view_after(genesis)
+    later = sum((other.incarnation(peer) or 0) > (first.incarnation(peer) or 0) for peer in first.members)
+    return 2 * later >= len(first.members)
 
 
 def _open(branch: Branch, proof: Sequence[Entry]) -> Log:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
+from hydra_node.collective.membership.quorum_recovery import STAND_IN_VIEW
 from hydra_node.collective.protocol.record import EPOCH_VIEWS, ViewRecord
 from hydra_node.training.config.deterrence import period_steps
 from hydra_node.training.config.spec import TrainingSpec
@@ -89,8 +90,8 @@ class Findings:
 
     def judge(self, auditor: Auditor, progress: Callable[[int], None]) -> int | None:
         """Judge the open steps in order. If a new one is invalid, return its index and leave `carry` unusable."""
-        for peer, height in self.evidence.records.double_votes(self.facts.swarm).items():
-            self._convict(peer, f"voted for two records at height {height}")
+        for peer, height, members in self.evidence.records.double_votes(self._start):
+            self._convict_voter(peer, members, f"voted for two records at height {height}")
         for step in self.carry.open:
             progress(step.record.step)
             if (index := step.record.step - self._first) >= 0:
@@ -138,8 +139,9 @@ class Findings:
             stayed = len({view.next.incarnation(peer) for view in (*before, *views)}) == 1
             knew = self.account(peer).applied == made.step if head.proof else head.anchor == (peer,)
             if stayed and knew and not self.account(peer).offence:
-                self._convict(peer, f"introduced a false state in step {made.step}")
-                self.culprits.append(peer)
+                self._convict_voter(peer, made.members, f"introduced a false state in step {made.step}")
+                if self.account(peer).offence:
+                    self.culprits.append(peer)
         for peer in () if head.proof else sorted(self._confirming(step)):
             self.account(peer).ejected = True
         for view in views:
@@ -339,10 +341,17 @@ class Findings:
             for owner in auditor.false_shards(step):
                 count(self.account(owner).verdicts, "false sum")
                 if owner in step.accountable:
-                    self._convict(owner, f"signed a false sum in step {made.step}")
+                    self._convict_voter(owner, made.members, f"signed a false sum in step {made.step}")
 
     def _convict(self, peer: str, offence: str) -> None:
         self.account(peer).offence = self.account(peer).offence or offence
+
+    def _convict_voter(self, peer: str, members: tuple[str, ...], offence: str) -> None:
+        """Convict for a vote, or only eject if it may be a stand-in's, which has lost its votes, sums and state."""
+        if len(members) in {0, STAND_IN_VIEW}:
+            self.account(peer).ejected = True
+        else:
+            self._convict(peer, offence)
 
     def _eject(self) -> None:
         """Eject the trainers that keep working while their evidence is overdue, which bounds the open steps."""

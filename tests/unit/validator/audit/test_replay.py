@@ -209,3 +209,39 @@ def test_witnesses_agree_between_machines_and_differ_between_votes() -> None:
         found.append(np.array([audits.auditor.witness(recomputed, vote) for vote in range(50)]))
     assert abs(found[0] - found[1]).max() < WITNESS_TOLERANCE / 100
     assert found[0].std() > 100 * WITNESS_TOLERANCE
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("vote", ["second step", "second view", "false sum", "false state"])
+def test_a_vote_that_a_stand_in_may_have_cast_costs_neither_stake_nor_pay(vote: str, size: int) -> None:
+    swarm = Swarm(spec(), DATA, identities(3)[-size:], false_sums={EVE: 2} if vote == "false sum" else {})
+    swarm.train(4)
+    swarm.change_view(())
+    if vote == "false state":
+        swarm.state.parameters[0] += 1
+    swarm.train(4)
+    audits = Audits.of(swarm).post_all(swarm, 0, 3).post_all(swarm, 4)
+    if vote.startswith("second"):
+        entry = swarm.views[1] if vote == "second view" else swarm.entries[BEN][3]
+        change = {"removed": {ANN: "left"}} if vote == "second view" else {"result_digest": bytes(32)}
+        made = forge(record.decode(entry.record), **change)
+        rival = forge(swarm.views[1], record=record.encode(made), certificate=swarm.certificate(made, swarm.here[-1:]))
+        swarm.views.append(rival)
+        audits.post(swarm.segment(BEN, 7))
+    audits.settle()
+    if size == 2:
+        assert not audits.facts.banned and wallet_of(EVE) in audits.document.ejected
+        assert audits.pay(EVE) == audits.document.steps * 6 * RATE > 0
+    else:
+        assert EVE in audits.facts.banned
+
+
+@pytest.mark.parametrize(("incarnations", "rollback"), [((1, 1, 1), False), ((1, 1, 9), False), ((2, 2, 1), True)])
+def test_another_genesis_causes_a_rollback_only_after_a_restart(incarnations: tuple[int, ...], rollback: bool) -> None:
+    swarm = trained(4)
+    audits = Audits.of(swarm).post_all(swarm, 0, 3)
+    audits.settle()
+    made = record.genesis(swarm.swarm, swarm.peers[::-1], incarnations, 0, 0)
+    swarm.views = [forge(swarm.views[0], record=record.encode(made), certificate=swarm.certificate(made, swarm.here))]
+    audits.post(swarm.segment(EVE, 3, 3))
+    assert audits.settle().rollback == rollback
