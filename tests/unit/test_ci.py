@@ -65,7 +65,11 @@ def test_everything_runs_for_shared_and_unknown_files(path: str) -> None:
 
 def test_rules_name_existing_suites_and_packages_select_their_own() -> None:
     assert {suite for _, suites in ci.RULES for suite in suites.split()} == ci.ALL
-    assert {suite for suite in ci.ALL if not list(ROOT.glob(f"tests/*/{suite}"))} == {"contracts", "schedules"}
+    assert {suite for suite in ci.ALL if not list(ROOT.glob(f"tests/*/{suite}"))} == {
+        "attacks",
+        "contracts",
+        "schedules",
+    }
     for package in ci.ALL & ci.PACKAGE_SUITES.keys():
         assert package in ci.suites_for([f"node/hydra_node/{package}/a.py"])
 

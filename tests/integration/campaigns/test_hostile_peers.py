@@ -3,6 +3,9 @@
 import ast
 import asyncio
 import contextlib
+import subprocess
+import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +29,22 @@ from tests.support.p2p.peers import address_of, peer, until
 DATA = b"a submission"
 CID = Cid.of(Codec.RAW, DATA)
 NESTED = b"\x91" * 50_000 + b"\0"
+
+
+@pytest.fixture(autouse=True)
+def default_recursion_limit() -> Iterator[None]:
+    """Other tests import py-evm, which raises the limit."""
+    before = sys.getrecursionlimit()
+    sys.setrecursionlimit(1000)
+    yield
+    sys.setrecursionlimit(before)
+
+
+def test_nodes_keep_a_recursion_limit_that_protects_the_c_stack() -> None:
+    modules = "sys, web3, hydra_node.cli, hydra_validator.validator"
+    subprocess.run([sys.executable, "-c", f"import {modules}; assert sys.getrecursionlimit() <= 3000"], check=True)
+
+
 """MessagePack arrays, which a decoder skips recursively in an unknown field."""
 
 

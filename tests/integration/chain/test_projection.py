@@ -23,7 +23,7 @@ def test_projection_and_phase_follow_a_campaign(network: Network) -> None:
     assert current_phase(client, training).label == "canceled"
     assert current_phase(client, campaign).label == "waiting for validators to accept"
 
-    form_committee(client, campaign)
+    form_committee(network.treasury, campaign)
     commit_submission(client, campaign, b"\x07" * 32)
     client.submissions.revoke(commit_submission(client, campaign, b"\x08" * 32))
     assert current_phase(client, campaign).label == "accepting data"
@@ -33,7 +33,11 @@ def test_projection_and_phase_follow_a_campaign(network: Network) -> None:
     assert current_phase(client, campaign).label == "being scored"
     assert_projection_matches_contracts(client)
 
-    decide(client, campaign, Result(b"r" * 32, HYDRA, 0, last=True, rollback=False, penalties=[], evidence_cid="bafy"))
+    decide(
+        network.treasury,
+        campaign,
+        Result(b"r" * 32, HYDRA, 0, last=True, rollback=False, penalties=[], evidence_cid="bafy"),
+    )
     skip_time(client, client.escrow.job(campaign).appeal_seconds)
     advance(client, campaign)
     assert current_phase(client, campaign).label == "settled"
