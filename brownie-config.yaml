@@ -23,7 +23,3 @@ networks:
     gas_limit: 30000000
     gas_price: 2000000000
     reverting_tx_gas_limit: false
-
-reports:
-  exclude_paths:
-    - contracts/mocks/*.*

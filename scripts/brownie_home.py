@@ -122,6 +122,7 @@ def free_port() -> int:
 
 def make_home(home: Path, node: str, url: str, chain_id: int) -> None:
     """Write everything below `home`; existing files are replaced."""
+    drop_stale_build()
     for name in ("node_modules/solc", "node_modules/ganache", "node_modules/@openzeppelin/contracts"):
         if not (ROOT / name).is_dir():
             sys.exit(f"{name} is missing; run `npm ci --ignore-scripts`")
@@ -148,6 +149,15 @@ def make_home(home: Path, node: str, url: str, chain_id: int) -> None:
     networks.write_text(text)
     for name in ("build/brownie", "build/interfaces", "build/reports"):  # brownie makes no parents
         (ROOT / name).mkdir(parents=True, exist_ok=True)
+
+
+def drop_stale_build() -> None:
+    """Delete brownie's build if it refers to a source that no longer exists, on which brownie would crash."""
+    build = ROOT / "build" / "brownie"
+    for artifact in build.glob("contracts/*.json"):
+        if not (ROOT / json.loads(artifact.read_text())["sourcePath"]).exists():
+            shutil.rmtree(build)
+            return
 
 
 def main() -> None:
