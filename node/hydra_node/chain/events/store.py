@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from hydra_node.chain.database import transaction
+from hydra_node.chain.database import enable_wal, transaction
 from hydra_node.chain.events.logs import Batch, Event, EventLog, LogRecord
 from hydra_node.chain.files import private_directory
 from hydra_node.errors import HydraError
@@ -260,7 +260,7 @@ class EventStore:
 
     def _connect(self, name: str) -> sqlite3.Connection:
         db = sqlite3.connect(name, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
-        db.execute("PRAGMA journal_mode = WAL")
+        enable_wal(db)
         db.execute("PRAGMA synchronous = NORMAL")
         db.executescript(_SCHEMA)
         db.execute("INSERT OR IGNORE INTO progress VALUES (1, ?, 0, 0, '')", (self._log.first,))

@@ -27,7 +27,7 @@ from typing import Any
 
 from filelock import FileLock, Timeout
 
-from hydra_node.chain.database import transaction
+from hydra_node.chain.database import enable_wal, transaction
 from hydra_node.chain.files import private_directory
 from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.transactions import ContractCall
@@ -142,7 +142,7 @@ class Outbox:
             self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
             path.chmod(0o600)
             self._db.row_factory = sqlite3.Row
-            self._db.execute("PRAGMA journal_mode = WAL")
+            enable_wal(self._db)
             self._db.executescript(_SCHEMA)
 
     def entry(self, number: int) -> Entry:
