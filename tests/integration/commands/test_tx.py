@@ -28,12 +28,12 @@ def test_list_and_show(hydra: Command) -> None:
 
 
 def test_failed_transaction_records_its_reason(hydra: Command) -> None:
-    refused = hydra("unstake", "999999 HYDRA")
+    refused = hydra("unstake", "--role", "validator")
     assert refused.returncode == 2
     newest = json.loads(hydra("tx", "list", "--json").stdout)["items"][-1]
     assert newest["state"] == "failed"
     assert newest["nonce"] is None
-    assert "stake" in newest["reason"]
+    assert "nothing thawing" in newest["reason"]
 
 
 def test_mined_transaction_cannot_be_replaced(hydra: Command) -> None:
