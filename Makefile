@@ -259,7 +259,7 @@ FORGE_HOME = $(PY) scripts/brownie_home.py
 # Unit tests of each function and revert, and invariant tests.
 test-forge: $(NODE)
 	$(FORGE_HOME)
-	$(PY) scripts/forge.py test
+	$(PY) scripts/forge.py test --fuzz-seed $(SEED)
 
 # A seeded sample of `make mutants`.
 planted-bugs: $(NODE)

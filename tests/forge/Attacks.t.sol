@@ -241,6 +241,14 @@ contract AttacksTest is Coalition {
         require(_judge() <= -int96(REWARD / 2));
     }
 
+    function test_self_appeal_after_destroying_the_inputs() public {
+        _begin(Kind.Training, SPONSOR, 12);
+        openRound(id, validator(0));
+        decide(id, CORRUPT, theft(id), _truth());
+        appeal(id, EVE);
+        require(_judge() <= -int96(FEE));
+    }
+
     function test_self_appeal_for_the_jury_fee() public {
         _begin(Kind.Campaign, SPONSOR, 6);
         next(id);

@@ -2,6 +2,7 @@
 pragma solidity 0.8.28;
 
 import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
+import {Strings} from "@openzeppelin/contracts/utils/Strings.sol";
 import "./Coalition.sol";
 
 /// @notice Honest actors that follow the protocol, against a coalition that the fuzzer controls.
@@ -130,7 +131,8 @@ contract Handler is Coalition {
     /// @notice I4: obstruction costs its documented price, and the victims' losses are bounded.
     function checkCosts() external view {
         for (uint256 id = escrow.jobCount(); id > 0; --id) {
-            require(_records[id].net <= _records[id].allowance, "I4: obstruction was too cheap");
+            string memory failure = string.concat("I4: obstruction was too cheap in job ", Strings.toString(id));
+            require(_records[id].net <= _records[id].allowance, failure);
         }
         vm.assertLe(_sponsorFloor, balance(SPONSOR), "I4: sponsor's loss");
         vm.assertLe(_watcherFloor, balance(WATCHER), "I4: challenger's loss");
@@ -374,13 +376,17 @@ contract Handler is Coalition {
         if (round.attempt != 0 && vote.contested == 0) {
             share = fee / 3;
             ++seen[round.committeeVoteId == 0 ? "escalated rounds" : "fallbacks"];
-        } else if (vote.contested != 0 && vote.winner != vote.contested) {
+        } else if (vote.contested != 0 && vote.faulted >= vote.quorum) {
             share = round.challenger == EVE ? fee : 0;
-            ++seen[vote.faulted >= vote.quorum ? "faults" : "replacements"];
-            if (vote.faulted >= vote.quorum) {
-                _records[id].allowance -= int96(jobOf(id).reward / 2);
-                if (round.challenger == WATCHER) _watcherFloor += round.juryFee;
-            }
+            _records[id].allowance -= int96(jobOf(id).reward / 2);
+            if (round.challenger == WATCHER) _watcherFloor += round.juryFee;
+            ++seen["faults"];
+        } else if (vote.contested != 0 && vote.winner != vote.contested) {
+            // The jury earns the round's fee instead of the appeal's, half of which returns to the challenger.
+            share = fee / 3 + (round.challenger == EVE ? round.juryFee / 2 : 0);
+            _records[id].allowance -= int96(round.juryFee / 3);
+            if (round.challenger == WATCHER) _watcherFloor += round.juryFee / 2;
+            ++seen["replacements"];
         }
         _records[id].allowance += int256(share);
     }
