@@ -225,7 +225,7 @@ class Member:
             case ev.Malformed(peer) if peer not in self.ignored:
                 self._ignore_peer(peer)
             case ev.Discovered(peers):
-                self._discover(peers)
+                self._discover(peers, now)
             case ev.Planned(step, ranges) if self.voter.proposer is not None:
                 self.voter.proposer.planned(step, ranges)
             case ev.Contributed():
@@ -374,11 +374,11 @@ class Member:
 
     # bootstrap and discovery
 
-    def _discover(self, peers: Iterable[str]) -> None:
+    def _discover(self, peers: Iterable[str], now: float) -> None:
         new = set(peers) - self.discovered - {self.context.me}
         self.discovered |= new
-        if self.log is None and new:
-            self._send(sorted(new), self.bootstrap.make_hello())
+        if self.log is None:
+            self.bootstrap.on_discovered(sorted(new), now)
 
     def _on_hello(self, sender: str, message: msg.Hello, now: float) -> None:
         if not self.bootstrap.is_compatible(sender, message):

@@ -4,12 +4,15 @@ A peer signs for one proposer at a time, until that proposer times out. Two side
 when they reconnect, the one without commits yields. If `min_members` is at least two thirds of all eligible peers, at
 most one of two genesis views can have a quorum, because too many members of the other have signed again.
 
+Without an anchor, nobody proposes before it has looked up the other peers and heard from each. Peers announce themselves
+before that lookup, so of any two, at least one waits for the other.
+
 An anchored view was signed by all its members on chain, so one that then defects must not block it: they take turns to
 propose, and a majority of signatures suffices after a timeout.
 """
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate, founding_ballot
@@ -20,6 +23,8 @@ from hydra_node.collective.protocol.record import GENESIS_VIEW, ViewRecord
 
 log = logging.getLogger(__name__)
 
+ANSWER_TIMEOUTS = 6
+"""How long a discovered peer that is reachable but silent delays a proposal, in multiples of `failure_timeout`."""
 TURN_TIMEOUTS = 4
 """Length of an anchored member's turn to propose, in multiples of `failure_timeout`."""
 
@@ -32,6 +37,8 @@ class Bootstrap:
         self._me = context.me
         self._options = context.options
         self._last_seen: dict[str, tuple[int, float]] = {}
+        self._awaited: dict[str, float] = {}  # when each peer that has not answered yet was discovered
+        self._looked_up = False
         self._incompatible: set[str] = set()
         self._proposed: tuple[ViewRecord, float] | None = None
         self._votes: dict[str, bytes] = {}
@@ -56,16 +63,24 @@ class Bootstrap:
             )
         return message.codec == self._options.codec
 
+    def on_discovered(self, peers: Sequence[str], now: float) -> None:
+        """Greet the new peers that a lookup has found, which may be none."""
+        self._looked_up = True
+        self._awaited |= dict.fromkeys(peers, now)
+        self._context.send(peers, self.make_hello())
+
     def on_hello(self, sender: str, message: Hello, now: float) -> None:
         """Record a live peer and respond if its incarnation is new."""
         known = self._last_seen.get(sender)
         self._last_seen[sender] = (message.incarnation, now)
+        self._awaited.pop(sender, None)
         if known is None or known[0] != message.incarnation:
             self._context.send((sender,), self.make_hello())
         self._propose(now)
 
     def on_peer_down(self, peer: str) -> None:
         self._last_seen.pop(peer, None)
+        self._awaited.pop(peer, None)
         if self._proposed is not None and peer in self._proposed[0].next.members:
             self._proposed = None
         if self._signed is not None and self._signed[0] == peer:
@@ -139,7 +154,9 @@ class Bootstrap:
         """Return the view to propose now, if any, beginning with its proposer."""
         if anchor is None:
             size = max(1, self._options.min_members)
-            return tuple(sorted(present)[:size]) if len(present) >= size else ()
+            since = now - ANSWER_TIMEOUTS * self._options.failure_timeout
+            silent = {peer for peer, found in self._awaited.items() if found > since} - self._incompatible
+            return tuple(sorted(present)[:size]) if self._looked_up and not silent and len(present) >= size else ()
         if 2 * len(anchor & present) <= len(anchor):
             return ()
         self._quorum_since = now if self._quorum_since is None else self._quorum_since

@@ -46,7 +46,7 @@ class PeerDown:
 
 @dataclass(frozen=True, slots=True)
 class Discovered:
-    """Peer discovery found candidate members of the swarm."""
+    """A lookup of the swarm's candidate members has finished. It may have found none."""
 
     peers: tuple[str, ...]
 

@@ -378,8 +378,7 @@ class Collective:
                         self._node.add_addresses([where])
                         found.append(where.peer_id)
             allowed = tuple(peer for peer in found if not self._eject(peer))
-            if allowed:
-                self._feed(ev.Discovered(allowed))
+            self._feed(ev.Discovered(allowed))
             await asyncio.sleep(backoff)
             backoff = min(MAX_DISCOVERY_SECONDS, 1.5 * backoff)
             if backoff == MAX_DISCOVERY_SECONDS and self._member is not None:

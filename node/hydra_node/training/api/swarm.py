@@ -63,8 +63,8 @@ class SwarmJob:
         steps: Total number of optimizer steps.
         global_batch: Samples per step, summed over all members.
         seed: Seed for shuffling the dataset. It does not seed torch.
-        min_trainers: Members required to start; more can join later. When launching many members at once, use two
-            thirds of their number, or two separate swarms may form.
+        min_trainers: Members required to start; more can join later. With less than two thirds of the members, a
+            network partition at launch can form two separate swarms.
         shares: Policy that sizes the local batches: "equal", "throughput" (proportional to samples per second),
             "waterfill" (all members finish at the same time) or "rl" (learned).
         bootstrap: `Swarm.address` of peers that are usually online; empty for the first member. A member with bootstrap
