@@ -20,6 +20,8 @@ pi_heif.register_heif_opener()
 def decode(data: bytes) -> Image.Image:
     """Decode an image file to upright 8-bit RGB, with transparency composited on white.
 
+    Only the first page or frame is decoded; `info["pages"]` is their number.
+
     Raises:
         InvalidDataError: The file is corrupt, has an unsupported format, or has more than `MAX_PIXELS` pixels.
     """
@@ -27,11 +29,14 @@ def decode(data: bytes) -> Image.Image:
         image: Image.Image = Image.open(io.BytesIO(data), formats=_FORMATS)
         if image.width * image.height > MAX_PIXELS:
             raise ValueError(f"{image.width} x {image.height} exceeds {MAX_PIXELS:,} pixels")
+        # The further frames of a camera's MPO file are previews and depth maps.
+        pages = 1 if image.format == "MPO" else getattr(image, "n_frames", 1)
         ImageOps.exif_transpose(image, in_place=True)
         if image.mode[0] in "IF":
             image = _to_8_bit(image)
         if image.has_transparency_data:
             image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
+        image.info["pages"] = pages
         return image.convert("RGB")
     except UnidentifiedImageError as error:
         raise InvalidDataError("not an image", expected=", ".join(_FORMATS)) from error

@@ -157,6 +157,10 @@ INVALID: dict[str, tuple] = {
     "corrupt.zip": (zipped({"cat/a.png": RED[:45], "cat/b.png": RED, "dog/c.jpg": b""}), "cat/a.png.*dog/c.jpg"),
     "concatenated.csv": (CSV + CSV, "line 4: the header is repeated"),
     "german_thousands.csv": ("a;b;label\n1,5;1.200;0\n3;950;1", "line 2, column 'b': ambiguous"),
+    "only_thousands.csv": ("a;label\n950;0\n1.200;1\n15.000;0", "line 3, column 'a': ambiguous"),
+    "unmarked.txt": ("hello world\n".encode("utf-16-le"), "UTF-16"),
+    "two_labels.jsonl": ('{"text": "a", "label": 0, "label": 1}', "line 1.*duplicate column 'label'"),
+    "two_labels.json": ('[{"text": "a", "label": 0, "label": 1}]', "duplicate column 'label'"),
     "absent_text.jsonl": ('{"text": "a"}\n{"txt": "b"}', "line 2, column 'text'"),
     "surrogate_key.jsonl": ('{"\\ud83d": 1, "label": 0}', "line 1"),
     "weight.jsonl": (json.dumps({"messages": [CHAT[0], CHAT[1] | {"weight": 0}]}), "message 2"),
@@ -261,6 +265,22 @@ def test_links_that_leave_the_folder_are_reported(tmp_path):
     write_files(tmp_path, {"private": "secret", "data/a.txt": "a"})
     (tmp_path / "data/b.txt").symlink_to(tmp_path / "private")
     assert "1 linked file(s) from outside the folder" in create(tmp_path / "data")[1]
+
+
+@pytest.mark.parametrize("source", ["data", "data/train.csv"])
+def test_linked_image_is_reported_and_must_be_an_image(tmp_path, source):
+    write_files(tmp_path, {"private": RED, "data/train.csv": "file,label\n.a.png,cat"})
+    (tmp_path / "data/.a.png").symlink_to(tmp_path / "private")
+    assert "linked images from outside the folder" in create(tmp_path / source)[1]
+    (tmp_path / "private").write_text("secret")
+    with pytest.raises(InvalidDataError, match=r"line 2, column 'file'.*links to"):
+        create(tmp_path / source)
+
+
+def test_further_pages_of_an_image_are_reported(tmp_path):
+    page = Image.new("RGB", (8, 8))
+    scan = encoded(lambda file: page.save(file, "TIFF", save_all=True, append_images=[page]))
+    assert "1 row(s) have several pages" in create(write_files(tmp_path, {"a/1.tif": scan, "b/1.png": RED}))[1]
 
 
 def test_image_paths_cannot_leave_the_folder(tmp_path):

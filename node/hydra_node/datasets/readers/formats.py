@@ -24,6 +24,7 @@ MAX_CLASSES = 50_000
 MAX_JSON_BYTES = 256 * 1024 * 1024
 TEXT_CHARACTERS = 16_384
 _BUFFER_BYTES = 1024 * 1024
+_MAX_BATCH_BYTES = 1 << 30
 _MAX_PARQUET_RATIO = 2000  # dictionaries store a repeated value, such as a system prompt, only once
 _BOMS = {"utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)}
 _STRAY_QUOTE = re.compile(r'(?:^|\t)(?!"(?:[^"\t]|"")*+"(?:[\t\r\n]|$))"')
@@ -66,6 +67,11 @@ class File:
             marked = next((name for name, marks in _BOMS.items() if file.peek(4).startswith(marks)), "")
             if marked or self.context.encoding:
                 return marked or self.context.encoding
+            if any(set(file.peek(16)[first:16:2]) == {0} for first in (0, 1)):
+                raise InvalidDataError(
+                    f"{self.name} appears to be UTF-16 without a byte order mark",
+                    remedy="use dataset create --encoding utf-16-le (or utf-16-be), or convert it",
+                )
             decoder, line, only_ascii = codecs.getincrementaldecoder("utf-8")(), 1, True
             try:
                 while chunk := file.read(_BUFFER_BYTES):
@@ -129,14 +135,24 @@ def _require_unique(names: list[str]) -> None:
         raise ValueError(f"duplicate column {repeated[0]!r}")
 
 
+def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(fields := dict(pairs)) < len(pairs):
+        _require_unique([name for name, _ in pairs])
+    return fields
+
+
+_parse_json = json.JSONDecoder(object_pairs_hook=_unique_fields).decode
+
+
 def read_jsonl(file: File) -> Records:
     """Read one JSON object per line."""
     for number, line in enumerate(file.lines("\n"), 1):
         if not line.isspace():
             try:
-                yield _record(f"{file.name}, line {number}", json.loads(line))
-            except json.JSONDecodeError as error:
-                raise InvalidDataError(f"{file.name}, line {number}: invalid JSON ({error.msg})") from error
+                yield _record(f"{file.name}, line {number}", _parse_json(line))
+            except ValueError as error:
+                reason = getattr(error, "msg", error)
+                raise InvalidDataError(f"{file.name}, line {number}: invalid JSON ({reason})") from error
 
 
 def read_json(file: File) -> Records:
@@ -146,7 +162,7 @@ def read_json(file: File) -> Records:
             return read_jsonl(file)
     if file.path.stat().st_size > MAX_JSON_BYTES:
         raise InvalidDataError(f"{file.name} is too large for one JSON document", remedy="convert it to JSON Lines")
-    rows = json.loads(file.path.read_text(file.encoding))
+    rows = _parse_json(file.path.read_text(file.encoding))
     for key in ("data", "rows", "records", "examples", "items"):
         if isinstance(rows, dict) and isinstance(rows.get(key), list):
             file.context.report(f"{file.name}: reading only the field {key!r}")
@@ -162,8 +178,11 @@ def _record(where: str, value: Any) -> tuple[str, dict[str, Any]]:
 
 def parquet_bytes(path: Path) -> int:
     """Return the uncompressed size that a Parquet file declares."""
-    metadata = pq.read_metadata(path)
-    return sum(metadata.row_group(i).total_byte_size for i in range(metadata.num_row_groups))
+    return sum(_row_group_bytes(pq.read_metadata(path)))
+
+
+def _row_group_bytes(metadata: Any) -> list[int]:
+    return [metadata.row_group(i).total_byte_size for i in range(metadata.num_row_groups)]
 
 
 def read_parquet(file: File) -> Records:
@@ -178,6 +197,8 @@ def read_parquet(file: File) -> Records:
         }
         file.context.names |= {name: tuple(names.values()) for name, names in classes.items()}
         size = min(256, 1 + _BUFFER_BYTES * source.metadata.num_rows // (1 + parquet_bytes(file.path)))
+        # Every row of a batch may repeat a dictionary value as large as its row group.
+        size = min(size, 1 + _MAX_BATCH_BYTES // (1 + max(_row_group_bytes(source.metadata), default=0)))
         limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
         for number, row in enumerate(_bounded_rows(source.iter_batches(size, use_threads=False), limit), 1):
             yield f"{file.name}, row {number}", row | {name: names.get(row[name]) for name, names in classes.items()}

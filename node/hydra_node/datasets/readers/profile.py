@@ -18,7 +18,7 @@ MAX_CATEGORIES = 1000
 _FEW = 20
 _PROSE_BYTES = 20
 _CODE = re.compile(r"0\d+|\d{17,}")
-_THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2},\d{3}")
+_THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2}[,.]\d{3}")
 _MESSAGE_FIELDS = {"role", "content", "from", "value"}
 
 
@@ -110,6 +110,7 @@ class Profile:
             self._count("comma or thousands" if _THOUSANDS.fullmatch(text) else "comma", where)
         elif "." in text:
             self._count("point", where)
+            self.counts["point or thousands"] += bool(_THOUSANDS.fullmatch(text))
         elif _CODE.fullmatch(text):
             self._count("code", where)
         if not number.is_integer():
@@ -133,6 +134,8 @@ class Profile:
             self._count("color", where)
         if ExifTags.IFD.GPSInfo in image.getexif():
             self._count("location", where)
+        if image.info["pages"] > 1:
+            self._count("pages", where)
 
     def _add_nested(self, value: Any, where: str) -> None:
         if isinstance(value, list) and value and all(type(v) is dict and v.keys() & {"role", "from"} for v in value):

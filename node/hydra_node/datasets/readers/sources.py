@@ -11,6 +11,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from hydra_node.datasets import images
 from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report, formats
@@ -49,8 +50,7 @@ class Source:
             self._is_folder = path.is_dir()
             self._root = (path if self._is_folder else path.parent).resolve()
             paths = self._select(list(self._walk(Path())) if self._is_folder else [Path(path.name)], split)
-            if self._is_folder:
-                self._report_files(paths)
+            self._report_files(paths)
         names = Counter(each.name for each in self._unlisted)
         self._by_name = {each.name: self._root / each for each in self._unlisted if names[each.name] == 1}
         if self._unlisted:
@@ -77,7 +77,7 @@ class Source:
         self._leave_out(self._unlisted, "images that no row refers to")
 
     def _report_files(self, paths: list[Path]) -> None:
-        if self._kind == "table":
+        if self._is_folder and self._kind == "table":
             self.context.report(f"reading {len(paths):,} table(s): {abbreviate(list(map(str, paths)))}")
         targets = ((self._root / path).resolve() for path in (*paths, *self._unlisted))
         if outside := [str(each) for each in targets if not each.is_relative_to(self._root)]:
@@ -153,7 +153,14 @@ class Source:
                 f"{where}: there is no image {value!r} in the data's folder", remedy="fix the path or --drop the column"
             )
         self._unlisted.discard(path.relative_to(self._root))
-        return _read_bytes(path)
+        data, target = _read_bytes(path), path.resolve()
+        if not target.is_relative_to(self._root):
+            self.context.report(f"reading linked images from outside the folder, in {target.parent}")
+            try:
+                images.decode(data)
+            except InvalidDataError as error:  # it could be any private file
+                raise InvalidDataError(f"{where}: {value!r} links to {target}: {error.what}") from error
+        return data
 
     def _leave_out(self, paths: Iterable[Path], reason: str) -> None:
         if names := sorted(map(str, paths)):

@@ -24,6 +24,7 @@ _PROGRESS_SECONDS = 10
 _SHOWN = 30
 _NOTES = {
     "location": "contain GPS coordinates, which datasets and jobs publish and campaigns remove",
+    "pages": "have several pages or frames, of which only the first is used",
     "message fields": "have message fields besides role and content, which are left out",
 }
 
@@ -141,6 +142,9 @@ class Table:
             raise _invalid(comma, name, "ambiguous comma: use one decimal separator and no thousands separators")
         if column.kind == "number" and "point" in first and self._has_decimal_commas:
             raise _invalid(first["point"], name, "ambiguous point: other columns have decimal commas")
+        counts, semicolons = self.profiles[name].counts, self._source.context.decimal_comma
+        if column.kind == "number" and semicolons and counts["point or thousands"] == counts["point"] > 0:
+            raise _invalid(first["point"], name, "ambiguous point: remove thousands separators, or use decimal commas")
         if column.kind in ("text", "category") and column.role != "unused":
             for form in sorted(first.keys() & {"nested", "array", "messages", "image"}):
                 raise _invalid(first[form], name, "got a list, object or file instead of a single value")

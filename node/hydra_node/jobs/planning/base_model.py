@@ -27,6 +27,7 @@ def locate(source: str, note: Note) -> tuple[Path, dict[str, str]]:
         UnsupportedModelError: The model does not exist or has no safetensors weights.
     """
     if (folder := Path(source).expanduser()).exists():
+        _refuse_outside_links(folder.resolve())
         origin = {"model": folder.resolve().name}
     else:
         name, _, revision = source.partition("@")
@@ -51,6 +52,17 @@ def locate(source: str, note: Note) -> tuple[Path, dict[str, str]]:
         with library_errors(f"read the license in {card}"):
             origin["model_license"] = str((huggingface_hub.metadata_load(card) or {}).get("license", ""))
     return folder, origin
+
+
+def _refuse_outside_links(folder: Path) -> None:
+    """A cloned repository can link to any local file, which the job would publish as a template or a vocabulary."""
+    roots = [folder, folder.parents[1] / "blobs"] if folder.parent.name == "snapshots" else [folder]  # the hub's cache
+    for path in (*folder.glob("[!.]*"), *folder.glob("[!.]*/*")):
+        if not any(map(path.resolve().is_relative_to, roots)):
+            raise UnsupportedModelError(
+                f"{path} links to {path.resolve()}, outside the model's folder",
+                remedy="remove the link, or replace it with a copy if the file may be published",
+            )
 
 
 def load(folder: Path, task: TaskName, labels: Sequence[str], seed: int, note: Note) -> Any:
