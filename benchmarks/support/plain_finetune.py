@@ -59,6 +59,7 @@ class PlainModel:
                 loss = self.model(**batch).loss * targets / total
                 loss.backward()
                 mean += loss.item()
+            torch.nn.utils.clip_grad_norm_(parameters, self.data.spec.max_grad_norm)
             optimizer.step()
             scheduler.step()
             optimizer.zero_grad()

@@ -123,6 +123,7 @@ def schedule(
     warmup = min(steps // 10, 500)
     return {
         "optimizer": {"name": "adamw", "lr": lr, "weight_decay": 0.01, "schedule": "linear", "warmup": warmup},
+        "max_grad_norm": 1.0,
         "global_batch": batch,
         "steps": steps,
         "round_steps": options.round_steps or min(steps, 200, max(20, math.ceil(steps / 10))),

@@ -130,6 +130,8 @@ class TrainingSpec(FrozenConfig):
         tolerance: Audit thresholds; defaults to the minimum for the precision.
         validation_split: Fraction of the dataset that is used for evaluation and never trained on.
         codec: Quantization of vectors on the wire; "bf16" and "int8" send a half and a quarter of the bytes.
+        max_grad_norm: Limit on the L2 norm of each step's aggregated gradient (with DiLoCo, the pseudo-gradient); 0
+            disables it. Auditors apply it too, so it bounds what one false step can do even if all trainers collude.
         clip: Maximum contribution norm as a multiple of the median, adjusted for local batch size; 0 disables clipping.
     """
 
@@ -156,6 +158,7 @@ class TrainingSpec(FrozenConfig):
     gradient_sketch: tuple[FiniteFloat, ...] = Field(default=(), max_length=64)
     validation_split: Fraction = 0.0
     codec: Literal["fp32", "bf16", "int8"] = "fp32"
+    max_grad_norm: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 0.0
     clip: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 4.0
 
     @model_validator(mode="after")

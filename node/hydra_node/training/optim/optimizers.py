@@ -5,6 +5,7 @@ corrections use repeated multiplication because `pow` varies between libraries. 
 fuse multiply-add, whereas torch's do and may take square roots from a vector math library.
 """
 
+import math
 from collections.abc import Iterator
 from typing import Protocol
 
@@ -29,7 +30,8 @@ class Optimizer(Protocol):
 
 def build(spec: TrainingSpec, size: int) -> Optimizer:
     """Create the optimizer of the replicated state: the spec's optimizer, or the outer optimizer with DiLoCo."""
-    return build_inner(spec, size, 0) if spec.local is None else OuterOptimizer(spec.local, size)
+    optimizer = build_inner(spec, size, 0) if spec.local is None else OuterOptimizer(spec.local, size)
+    return Clipped(optimizer, spec.max_grad_norm) if spec.max_grad_norm else optimizer
 
 
 def build_inner(spec: TrainingSpec, size: int, first_step: int) -> Optimizer:
@@ -39,6 +41,27 @@ def build_inner(spec: TrainingSpec, size: int, first_step: int) -> Optimizer:
         return Sgd(settings, steps, size)
     assert isinstance(settings, AdamWSpec), "muon cannot update replicated state"
     return AdamW(settings, steps, size, first_step)
+
+
+class Clipped:
+    """Applies `torch.nn.utils.clip_grad_norm_` (Pascanu et al. 2013) first. A non-finite gradient counts as zero."""
+
+    def __init__(self, optimizer: Optimizer, max_norm: float) -> None:
+        self.slots = optimizer.slots
+        self._optimizer = optimizer
+        self._max_norm = max_norm
+
+    def update(self, step: int, parameters: Vector, gradient: Vector) -> None:
+        # Reductions choose their order by instruction set, so accumulate elementwise and then sum exactly.
+        squares = np.zeros(min(BLOCK, len(gradient)))
+        for part in _blocks(len(gradient)):
+            squares[: len(gradient[part])] += np.square(gradient[part], dtype=np.float64)
+        norm = math.sqrt(math.fsum(squares.tolist()))
+        if not math.isfinite(norm):
+            gradient = np.zeros_like(gradient)
+        elif norm > self._max_norm:
+            gradient = gradient * np.float32(self._max_norm / norm)
+        self._optimizer.update(step, parameters, gradient)
 
 
 class OuterOptimizer:

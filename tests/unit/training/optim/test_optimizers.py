@@ -20,12 +20,13 @@ def spec(optimizer: SgdSpec | AdamWSpec) -> TrainingSpec:
     return digits_spec("x", seed=1).model_copy(update={"optimizer": optimizer})
 
 
+@pytest.mark.parametrize("max_norm", [0.0, 7.0], ids=["unclipped", "about half of the steps clipped"])
 @pytest.mark.parametrize("settings", [SGD, ADAMW])
-def test_matches_torch_optim(settings: SgdSpec | AdamWSpec) -> None:
+def test_matches_torch_optim(settings: SgdSpec | AdamWSpec, max_norm: float) -> None:
     random = np.random.default_rng(0)
     parameters = random.normal(size=50).astype(np.float32)
     tensor = torch.from_numpy(parameters.copy()).requires_grad_()
-    ours = optimizers.build(spec(settings), 50)
+    ours = optimizers.build(spec(settings).model_copy(update={"max_grad_norm": max_norm}), 50)
     theirs: torch.optim.Optimizer
     if isinstance(settings, SgdSpec):
         theirs = torch.optim.SGD(
@@ -36,9 +37,22 @@ def test_matches_torch_optim(settings: SgdSpec | AdamWSpec) -> None:
     for step in range(40):
         gradient = random.normal(size=50).astype(np.float32)
         tensor.grad = torch.from_numpy(gradient.copy())
+        torch.nn.utils.clip_grad_norm_(tensor, max_norm or float("inf"))
         theirs.step()
         ours.update(step, parameters, gradient)
     np.testing.assert_allclose(parameters, tensor.detach().numpy(), rtol=2e-5, atol=2e-6)
+
+
+@pytest.mark.parametrize("value", [1e30, np.inf, np.nan])
+@pytest.mark.parametrize("settings", [SGD, ADAMW])
+def test_one_false_update_cannot_disable_a_clipped_model(settings: SgdSpec | AdamWSpec, value: float) -> None:
+    size = optimizers.BLOCK + 5
+    optimizer = optimizers.build(spec(settings).model_copy(update={"max_grad_norm": 1.0}), size)
+    parameters = np.ones(size, np.float32)
+    optimizer.update(0, parameters, np.full(size, -value, np.float32))
+    for step in range(1, 100):
+        optimizer.update(step, parameters, parameters - 0.9)
+    assert np.allclose(parameters, 0.9, atol=0.02)
 
 
 def test_a_linear_schedule_ends_at_zero() -> None:
@@ -70,7 +84,7 @@ base = digits_spec("x", seed=9)
 digest = hashlib.sha256()
 for settings in (SgdSpec(name="sgd", lr=.03, momentum=.9, weight_decay=1e-3),
                  AdamWSpec(name="adamw", lr=3e-3, weight_decay=1e-2, schedule="linear")):
-    spec = base.model_copy(update={"optimizer": settings})
+    spec = base.model_copy(update={"optimizer": settings, "max_grad_norm": 1.0})
     parameters = FlatModel(load_task(spec)).vector()
     digest.update(parameters.tobytes())
     optimizer = optimizers.build(spec, len(parameters))
