@@ -25,3 +25,7 @@ class MalformedManifestError(StorageError):
 
 class InvalidDataError(StorageError):
     """A value, column or input file cannot be used as requested."""
+
+
+INVALID_DATA = (MalformedSubmissionError, MalformedManifestError, InvalidDataError)
+"""The errors that follow from a dataset's content alone, so that every reader gets them."""

@@ -1,5 +1,6 @@
 """From a model and data to a spec, its gradients and its export, compared with plain transformers."""
 
+import itertools
 import json
 import sys
 from importlib.metadata import EntryPoint, EntryPoints
@@ -24,11 +25,13 @@ from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.model_config import PluginSpec
+from hydra_node.training.data.samples import LazySamples
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.engine.calibration import UnauditableJobError, check_calibration
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.evaluate import checkpoint, evaluate, load_exported
+from hydra_node.training.engine.verification import relative_error
 from hydra_node.training.models import factory
 from hydra_node.training.tasks.registry import load_task
 from tests.support.storage.server import serving
@@ -234,6 +237,68 @@ def test_hostile_config_allocates_and_downloads_nothing(ipfs, draft, tmp_path, c
             task.build()
     else:
         assert task.build().config._attn_implementation == "sdpa"
+
+
+@pytest.mark.parametrize(
+    "rope",
+    [
+        {"rope_type": "dynamic"},
+        {"rope_type": "longrope", "short_factor": [1.0] * 4, "long_factor": [8.0] * 4},
+    ],
+    ids=lambda rope: rope["rope_type"],
+)
+def test_gradient_depends_on_neither_micro_batches_nor_earlier_batches(ipfs, draft, tmp_path, rope):
+    spec = draft(str(save_model("llama", tmp_path / "model", initializer_range=0.5)), ANSWERS)
+    config = tmp_path / "job" / "config.json"
+    ipfs.get(Cid.parse(spec.weights), config.parent, 1 << 24)
+    rope = rope | {"factor": 8.0, "rope_theta": 100.0, "original_max_position_embeddings": 32}
+    config.write_text(
+        json.dumps(json.loads(config.read_text()) | {"max_position_embeddings": 32, "rope_parameters": rope})
+    )
+    task = load_task(spec, config.parent.iterdir())
+    samples, auditor = open_samples(ipfs, task), FlatModel(task)
+    auditor.gradient(samples.take(np.array([19])))
+    batch = samples.take(np.array([8, 0, 1]))  # shorter than the last batch, and on both sides of the 32 positions
+    trained = FlatModel(task, micro_batch_size=1).gradient(batch)
+    assert relative_error(trained.vector, auditor.gradient(batch).vector) < 1e-5
+    assert (
+        relative_error(*(model.gradient(samples.take(np.array([8]))).vector for model in (auditor, FlatModel(task))))
+        == 0
+    )
+
+
+def test_endless_forward_pass_is_refused(ipfs, draft, monkeypatch):
+    task = open_task(ipfs, draft("llama", ANSWERS))
+    monkeypatch.setattr(profiler, "MAX_OPERATIONS", 10_000)
+    monkeypatch.setattr(
+        task, "loss", lambda _module, features, _labels: any(features.sum() < 0 for _ in itertools.count())
+    )
+    with pytest.raises(HydraError, match="10,000 operations"):
+        profiler.build_model_within_memory(task, open_samples(ipfs, task), "cpu", None)
+
+
+def test_throughput_is_not_measured_on_samples_that_the_sponsor_can_predict(ipfs, draft):
+    task = open_task(ipfs, draft("mlp", TABLE, batch=2))
+    samples, seen = open_samples(ipfs, task), set()
+
+    def read(indices):
+        seen.update(indices.tolist())
+        return samples.take(indices)
+
+    for _ in range(20):
+        profiler.measure(FlatModel(task), task.spec, LazySamples(len(samples), read))
+    assert len(seen) > 8
+
+
+def test_model_folder_may_link_only_into_the_hub_cache(draft, tmp_path):
+    folder = save_model("llama", tmp_path / "snapshots" / "main")
+    (tmp_path / "blobs").mkdir()
+    (template := folder / "chat_template.jinja").symlink_to(template.rename(tmp_path / "blobs" / "1"))
+    draft(str(folder), ANSWERS)
+    template.unlink()
+    template.symlink_to((tmp_path / "blobs" / "1").rename(tmp_path / "private"))
+    with pytest.raises(HydraError, match="private, outside the model's folder"):
+        draft(str(folder), ANSWERS)
 
 
 def test_machine_whose_library_computes_another_model_declines_the_job(ipfs, draft, monkeypatch):

@@ -21,7 +21,7 @@ from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_validator.audit.evidence import encode_report
 from hydra_validator.audit.judge import TrainingJudge
-from hydra_validator.committee.judge import Check, Proposal, Services
+from hydra_validator.committee.judge import Check, Proposal, Services, UnsuitableJobError
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.watch import Watch
 from tests.support.chain.committee import skip_time
@@ -116,3 +116,10 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
             ballot = await judge.ballot(proposal.inputs, censored)
             document = await asyncio.to_thread(settlements.fetch, host.ipfs, job.job.job_id, ballot.result)
             assert not ballot.fault and document.rewards()[censored.challenger] == 48 * RATE
+
+
+async def test_a_job_with_an_invalid_sample_is_declined(world: World) -> None:
+    async with audited_job(world, {}, classes=9, global_batch=1, steps=400) as job:  # the data has ten
+        judge = TrainingJudge(Services(Watch(job.sponsor, quiet), job.host, MagicMock(), quiet), job.job.job_id)
+        with pytest.raises(UnsuitableJobError, match=r"labels range from \d to 9"):
+            await judge.assess()

@@ -12,7 +12,7 @@ CHAT_TEMPLATE = (
 _ENCODER = {"hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2, "intermediate_size": 32}
 
 
-def save_model(kind: str, folder: Path) -> Path:
+def save_model(kind: str, folder: Path, **config: object) -> Path:
     """Save a `bert`, `llama` (bfloat16, with a chat template), `gpt2`, `vit` or `resnet` model."""
     torch.manual_seed(0)
     text = {"vocab_size": 257, "max_position_embeddings": 96, "bos_token_id": 256, "eos_token_id": 256}
@@ -24,7 +24,7 @@ def save_model(kind: str, folder: Path) -> Path:
         "resnet": {"embedding_size": 8, "hidden_sizes": [16], "depths": [1]},
     }[kind]
     auto = transformers.AutoModelForCausalLM if kind in ("llama", "gpt2") else transformers.AutoModel
-    model = auto.from_config(transformers.AutoConfig.for_model(kind, **settings))
+    model = auto.from_config(transformers.AutoConfig.for_model(kind, **settings | config))
     model.to(torch.bfloat16 if kind == "llama" else torch.float32).save_pretrained(folder)
     _processor(kind).save_pretrained(folder)
     (folder / "README.md").write_text("---\nlicense: mit\n---\n")

@@ -17,7 +17,7 @@ from hydra_node.settlements import SettlementDocument, TrainerStatement
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
-from hydra_node.training.data.samples import Samples
+from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.journal.journal import vectors_per_file
 from hydra_node.training.tasks.registry import load_task
 from hydra_validator.audit.downloads import index_vectors
@@ -41,7 +41,7 @@ class Audits:
     The CIDs in `hidden` are unavailable, and `asked` holds the report bits of the latest round's files.
     """
 
-    def __init__(self, spec: TrainingSpec, data: Samples, peers: Iterable[str], seed: object = 0) -> None:
+    def __init__(self, spec: TrainingSpec, data: SampleSource, peers: Iterable[str], seed: object = 0) -> None:
         self.spec, self.data, self.width = spec, data, 4 * parameter_count(spec)
         wallets, terms = (
             {p: wallet_of(p) for p in peers},

@@ -119,7 +119,7 @@ async def audited_job(
         for process in [world.validator(name, str(host.address), *options) for name, options in validators.items()]:
             await process.wait_for("staked")
         data = await asyncio.to_thread(publish_dataset, host, digits_files(world.folder)["honest"])
-        made = spec(dataset=data, shape=(8, 8), classes=10, optimizer={"name": "adamw", "lr": 0.01}, **changes)
+        made = spec(dataset=data, shape=(8, 8), optimizer={"name": "adamw", "lr": 0.01}, **{"classes": 10, **changes})
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())
         offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=7 * 86_400, window=3600)
         terms = TrainingTerms(RATE, STAKE, made.steps, made.round_steps, 20, made.min_trainers)

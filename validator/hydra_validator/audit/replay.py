@@ -13,9 +13,10 @@ import torch
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.sharding import layout
 from hydra_node.collective.tensor.vectors import Vector
+from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, SamplerState
-from hydra_node.training.data.samples import Samples, SampleSource
+from hydra_node.training.data.samples import InvalidSamplesError, Samples, SampleSource
 from hydra_node.training.engine import calibration, compute, evaluate, profiler, verification
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.tasks.base import Task
@@ -108,7 +109,10 @@ class Auditor:
                 self.model.load(self._store.vector(*step.parameters))
             else:
                 self.model.load(self.state(step.record.step - self._steps[0].record.step).parameters)
-            batch, seed = self._samples.draw(self._order, step.record.ranges[peer]), claim.seed + step.digest
+            try:
+                batch, seed = self._samples.draw(self._order, step.record.ranges[peer]), claim.seed + step.digest
+            except (InvalidSamplesError, *INVALID_DATA):  # the sponsor's fault, which must not block the others' pay
+                return Recomputed("inconclusive", False, ())
             replayed, loss = self.model.gradient(batch)
             submitted = self._store.vector(claim.source.cid, step.signed[peer])
             verdict, error = verification.verify(self.model, batch, submitted, seed, replayed)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
+from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
-from hydra_node.jobs.job import Job, input_bytes, load, load_spec
+from hydra_node.jobs.job import Job, input_bytes, load, load_spec, open_samples
 from hydra_node.jobs.planning import estimate
 from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
 from hydra_node.training.config.spec import TrainingSpec
@@ -28,7 +30,7 @@ def _declining() -> Iterator[None]:
     except estimate.InsufficientDiskError as error:  # its message names a local path, and reasons are published
         raise UnsuitableJobError("not enough disk space") from error
     except HydraError as error:
-        invalid = isinstance(error, InvalidCidError | MalformedNodeError | TooLargeError)
+        invalid = isinstance(error, (InvalidCidError, MalformedNodeError, TooLargeError, *INVALID_DATA))
         if isinstance(error, StorageError | RpcError | RpcUnavailableError) and not invalid:
             raise
         raise UnsuitableJobError(error.what) from error
@@ -67,4 +69,7 @@ def assess(services: Services, job_id: int, store: Store) -> tuple[Auditor, floa
             raise UnsuitableJobError("the reward does not cover the pay for all samples")
         if (needed := estimate.audit_window(job.spec, speed)) > state.window:
             raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {state.window:,} s")
+        deadline = time.monotonic() + state.window
+        if any(time.monotonic() > deadline for _ in open_samples(services.host.ipfs, job.task).scan(job.spec)):
+            raise UnsuitableJobError(f"the samples cannot be checked within the window of {state.window:,} s")
     return auditor, estimate.audit_seconds(job.spec, speed)

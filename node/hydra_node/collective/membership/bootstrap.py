@@ -4,8 +4,8 @@ A peer signs for one proposer at a time, until that proposer times out. Two side
 when they reconnect, the one without commits yields. If `min_members` is at least two thirds of all eligible peers, at
 most one of two genesis views can have a quorum, because too many members of the other have signed again.
 
-Without an anchor, nobody proposes before it has looked up the other peers and heard from each. Peers announce themselves
-before that lookup, so of any two, at least one waits for the other.
+Without an anchor, nobody proposes before it has looked up the other peers and heard from each. Peers announce
+themselves before that lookup, so of any two, at least one waits for the other.
 
 An anchored view was signed by all its members on chain, so one that then defects must not block it: they take turns to
 propose, and a majority of signatures suffices after a timeout.

@@ -1,6 +1,5 @@
 """Drafting and calibration of a job's spec. All functions block."""
 
-import math
 import tempfile
 from collections import deque
 from importlib.metadata import version
@@ -27,14 +26,12 @@ from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.model_config import ModelSpec, PluginSpec, PretrainedSpec
 from hydra_node.training.config.spec import TrainingSpec, make, parameter_count
-from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import Samples, SampleSource
+from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine import calibration, profiler
 from hydra_node.training.engine.compute import single_threaded
 from hydra_node.training.tasks.registry import load_task
 
 BUILTIN_MODELS = ("mlp", "cnn", "resnet")
-_RANDOM_READ_COST = 50  # relative to reading a row in order
 
 
 class Plan(NamedTuple):
@@ -136,7 +133,7 @@ def finalize(ipfs: IpfsClient, spec: TrainingSpec) -> Plan:
     samples = open_samples(ipfs, task)
     train, validation = samples.split(spec)
     pin_inputs(ipfs, spec)
-    _check_samples(spec, samples, train)
+    deque(samples.scan(spec), maxlen=0)
     model = profiler.build_model_within_memory(task, train, "cpu", None, vectors=0)
     software = ", ".join(f"{name} {version(name)}" for name in ("hydra-node", "torch", "transformers", "peft"))
     measured = {
@@ -147,16 +144,6 @@ def finalize(ipfs: IpfsClient, spec: TrainingSpec) -> Plan:
     spec = spec.model_copy(update=measured)
     speed = profiler.measure(model, spec, train).samples_per_s
     return Plan(spec, len(train), len(validation), train.draw_first(spec, 32), speed, input_bytes(ipfs, spec))
-
-
-def _check_samples(spec: TrainingSpec, samples: SampleSource, train: SampleSource) -> None:
-    """Collate every sample that the job will train on, so that an invalid one cannot stop it halfway."""
-    count, size = spec.steps * spec.global_batch, max(1, min(4096, (1 << 22) // math.prod(spec.shape)))
-    if count * _RANDOM_READ_COST >= len(samples):
-        deque(samples.batches(size), maxlen=0)
-        return
-    for start in range(0, count, size):
-        train.draw(Sampler(spec.seed, len(train)), [(start, min(start + size, count))])
 
 
 def _store_plugin_weights(ipfs: IpfsClient, spec: TrainingSpec) -> TrainingSpec:

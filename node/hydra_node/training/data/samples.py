@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -17,6 +18,7 @@ from hydra_node.training.data.sampler import Indices, Sampler, Words
 
 IGNORE_INDEX = -100
 """The label of a token that does not count toward the loss."""
+_RANDOM_READ_COST = 50  # relative to reading a row in order
 
 
 class InvalidSamplesError(HydraError):
@@ -48,6 +50,15 @@ class SampleSource(ABC):
     def draw_first(self, spec: TrainingSpec, count: int) -> Samples:
         """Return the first `count` samples that the job trains on."""
         return self.draw(Sampler(spec.seed, len(self)), [(0, count)])
+
+    def scan(self, spec: TrainingSpec) -> Iterator[Samples]:
+        """Collate every sample of this dataset that a job trains on, so that an invalid one raises before it starts."""
+        count, size = spec.steps * spec.global_batch, max(1, min(4096, (1 << 22) // math.prod(spec.shape)))
+        if count * _RANDOM_READ_COST >= len(self):
+            return self.batches(size)
+        train, _ = self.split(spec)
+        order = Sampler(spec.seed, len(train))
+        return (train.draw(order, [(start, min(start + size, count))]) for start in range(0, count, size))
 
     def head(self, count: int) -> SampleSource:
         """Return a view of the first `count` samples, or of all if there are fewer."""

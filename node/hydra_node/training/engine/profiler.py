@@ -1,21 +1,26 @@
 """Profiling of a job on this machine: maximum micro-batch size and throughput."""
 
 import time
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
 
+import numpy as np
 import psutil
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
+from torch.overrides import TorchFunctionMode
 
 from hydra_node.allocator import bounded_allocations
 from hydra_node.errors import HydraError
 from hydra_node.training.config.spec import TrainingSpec, parameter_count, total_parameter_count
+from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine import data_parallel
 from hydra_node.training.engine.compute import MAX_MICRO_BATCH_SIZE, FlatModel, single_threaded
 from hydra_node.training.tasks.base import Task
 
 MEASURE_SECONDS = 0.5
+MAX_OPERATIONS = 2_000_000  # in one forward pass; a config can repeat shared layers without limit
 CPU_ACTIVATION_BYTES = 1 << 29  # larger micro-batches are no faster on a CPU
 # Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2,
 # and 2 for temporaries that the allocator retains (measured by benchmarks.large_models)
@@ -111,6 +116,20 @@ def _require(spec: TrainingSpec, needed: int, free: int) -> None:
         )
 
 
+class _OperationLimit(TorchFunctionMode):
+    """Raises ModelFailedError after MAX_OPERATIONS calls of torch functions."""
+
+    _calls = 0
+
+    def __torch_function__(
+        self, func: Callable[..., Any], types: object, args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None
+    ) -> Any:
+        self._calls += 1
+        if self._calls > MAX_OPERATIONS:
+            raise ModelFailedError(f"the model's forward pass takes more than {MAX_OPERATIONS:,} operations")
+        return func(*args, **(kwargs or {}))
+
+
 @bounded_allocations()
 def activation_bytes(model: FlatModel, samples: Samples) -> int:
     """Return the activation memory saved for the backward pass, in bytes, without holding on to it."""
@@ -123,7 +142,7 @@ def activation_bytes(model: FlatModel, samples: Samples) -> int:
             saved[StorageWeakRef(storage)] = storage.nbytes()  # type: ignore[no-untyped-call]
 
     model.task.set_training(model.module)
-    with torch.autograd.graph.saved_tensors_hooks(count, lambda packed: packed):
+    with torch.autograd.graph.saved_tensors_hooks(count, lambda packed: packed), _OperationLimit():
         model.loss(samples)
     return sum(saved.values())
 
@@ -133,8 +152,11 @@ def measure(model: FlatModel, spec: TrainingSpec, samples: SampleSource) -> Prof
     single_threaded()
     model.gradient(samples.draw_first(spec, 1))  # warmup: the first call includes torch's lazy initialization
     count, enough = 1, max(4, min(16, model.micro_batch_size))  # several, because samples differ in length
+    order, random = Sampler(spec.seed, len(samples)), np.random.default_rng()
     while True:
-        batch = samples.draw_first(spec, count)
+        # The sponsor could put short samples at any positions that it can predict.
+        positions = random.integers(spec.steps * spec.global_batch, size=count).tolist()
+        batch = samples.draw(order, [(position, position + 1) for position in positions])
         started = time.perf_counter()
         model.gradient(batch)
         busy = time.perf_counter() - started

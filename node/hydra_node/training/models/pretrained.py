@@ -146,6 +146,23 @@ def _check_size(model_class: Any, config: Any, max_parameters: int) -> None:
         )
 
 
+def forward(model: nn.Module, **inputs: Any) -> torch.Tensor:
+    """Return a model's logits, and undo its assignments to its own attributes, buffers and layers.
+
+    Some models adapt themselves to their input, as dynamic RoPE scaling and BigBird do. A gradient would then depend on
+    earlier batches, which differ between a trainer and its auditor.
+    """
+    tables: list[dict[str, Any]]
+    tables = [table for layer in model.modules() for table in (vars(layer), layer._buffers, layer._modules)]
+    copies = [table.copy() for table in tables]
+    try:
+        return cast(torch.Tensor, model(**inputs).logits)
+    finally:
+        for table, copy in zip(tables, copies, strict=True):
+            table.clear()
+            table.update(copy)
+
+
 def select_trainable(model: Any, lora: int, head_only: bool, seed: int) -> nn.Module:
     """Freeze what a job does not train and add its adapters.
 

@@ -1,5 +1,6 @@
 """Fine-tuning of transformers models on a dataset that the sponsor has tokenized or resized."""
 
+import math
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -71,11 +72,21 @@ class PretrainedTask(Task):
 
 
 class _TextTask(PretrainedTask):
-    """Features have shape (N, 2, length): token IDs and segment IDs, padded on the right."""
+    """Features have shape (N, 2, length): token IDs and segment IDs, padded on the right.
+
+    Some models depend on the padded length, such as those with dynamic RoPE scaling. Samples are therefore bucketed by
+    length, so that each is padded alike on every machine, whichever micro-batch it is in.
+    """
 
     def micro_batches(self, samples: Samples, size: int) -> Iterable[Samples]:
-        lengths = (samples.features[:, 0] != PADDING).sum(axis=1)
-        return samples.take(np.argsort(lengths, kind="stable")).batches(size)
+        buckets = np.array([self._bucket(length) for length in (samples.features[:, 0] != PADDING).sum(axis=1)])
+        for bucket in np.unique(buckets):
+            yield from samples.take(np.flatnonzero(buckets == bucket)).batches(size)
+
+    def _bucket(self, length: int) -> int:
+        """Round a length up to a multiple of 16 or, for long samples, by at most an eighth."""
+        unit = max(16, 1 << int(length).bit_length() >> 4)
+        return min(self.spec.shape[0], math.ceil(length / unit) * unit)
 
     def largest(self, samples: Samples) -> Samples:
         # The largest IDs also show, before anything is staked, that the model accepts all that `collate` does.
@@ -98,14 +109,13 @@ class _TextTask(PretrainedTask):
         return np.stack([ids, segments], axis=1)
 
     def _logits(self, module: Any, features: torch.Tensor, **more: Any) -> torch.Tensor:
-        length = int((features[:, 0] != PADDING).sum(dim=1).max())
-        ids, segments = features[:, :, :length].unbind(1)
+        length = self._bucket(int((features[:, 0] != PADDING).sum(dim=1).max()))
+        ids, segments = _resize(features, length, PADDING).unbind(1)
         if self.settings.segments > 1:
-            more["token_type_ids"] = segments
+            more["token_type_ids"] = segments.clamp(min=0)
         mask = ids != PADDING
         ids = ids.where(mask, getattr(module.config, "pad_token_id", None) or 0)
-        logits: torch.Tensor = module(input_ids=ids, attention_mask=mask.long(), **more).logits
-        return logits
+        return pretrained.forward(module, input_ids=ids, attention_mask=mask.long(), **more)
 
 
 class CausalLanguageModeling(_TextTask):
@@ -123,7 +133,7 @@ class CausalLanguageModeling(_TextTask):
 
     def loss(self, module: nn.Module, features: torch.Tensor, labels: torch.Tensor) -> Loss:
         logits = self._logits(module, features, use_cache=False)
-        return next_token_loss(logits, labels[:, : logits.shape[1]])
+        return next_token_loss(logits, _resize(labels, logits.shape[1], IGNORE_INDEX))
 
 
 class TextClassification(_TextTask):
@@ -152,7 +162,7 @@ class ImageClassification(PretrainedTask):
         return Samples((pixels - mean) / std, self._labels(columns, rows))
 
     def loss(self, module: nn.Module, features: torch.Tensor, labels: torch.Tensor) -> Loss:
-        return cross_entropy(module(pixel_values=features).logits, labels)
+        return cross_entropy(pretrained.forward(module, pixel_values=features), labels)
 
 
 TASKS: dict[TaskName, type[PretrainedTask]] = {
@@ -180,6 +190,11 @@ def _pad(sequences: Sequence[NDArray[Any]], rows: Sequence[Row], value: int) -> 
     padded = np.full((len(rows), lengths.max()), value, np.int64)
     padded[np.arange(lengths.max()) < lengths[:, None]] = np.concatenate(sequences)
     return padded
+
+
+def _resize(tokens: torch.Tensor, length: int, value: int) -> torch.Tensor:
+    """Cut the last dimension to `length`, or pad it with `value`."""
+    return nn.functional.pad(tokens, (0, length - tokens.shape[-1]), value=value)
 
 
 def _check_range(what: str, values: NDArray[Any], count: int) -> None:

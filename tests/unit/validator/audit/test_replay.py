@@ -9,6 +9,7 @@ from msgspec.structs import replace as forge
 
 from hydra_node.collective.protocol import record
 from hydra_node.collective.tensor import sharding
+from hydra_node.training.data.samples import InvalidSamplesError, LazySamples, Samples
 from hydra_node.training.engine import verification
 from hydra_validator.committee.judge import WITNESS_TOLERANCE
 from tests.support.validator.audit_rounds import DAY, RATE, Audits
@@ -245,3 +246,17 @@ def test_another_genesis_causes_a_rollback_only_after_a_restart(incarnations: tu
     swarm.views = [forge(swarm.views[0], record=record.encode(made), certificate=swarm.certificate(made, swarm.here))]
     audits.post(swarm.segment(EVE, 3, 3))
     assert audits.settle().rollback == rollback
+
+
+def test_an_invalid_sample_blocks_nobodys_pay() -> None:
+    swarm = trained()
+    audits, (invalid,) = Audits.of(swarm).post_all(swarm), swarm.sampler.indices(80, 81)
+
+    def read(indices: Any) -> Samples:
+        if invalid in indices:
+            raise InvalidSamplesError("token IDs are out of range")
+        return DATA.take(indices)
+
+    audits.data = LazySamples(len(DATA), read)
+    audits.restart()
+    assert audits.settle().total == 8 * 12 * RATE and audits.verdicts()["inconclusive"] and not audits.facts.banned
