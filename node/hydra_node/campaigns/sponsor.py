@@ -14,7 +14,7 @@ from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.submit import fetch_policy, wait_for_committee
 from hydra_node.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.chain.amounts import format_hydra, pluralize
-from hydra_node.chain.bindings.structs import CampaignTerms, TrainingTerms
+from hydra_node.chain.bindings.structs import CampaignTerms, Job, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import current_phase, display_name
@@ -131,15 +131,30 @@ class Sponsor:
         try:
             async with asyncio.timeout(timeout):
                 await self.wait_for_committee(job)
-                ended = await lifecycle.wait_for(
-                    self._client, job, lambda now: now if now.ended_at else None, "its end"
-                )
+                await self._follow(job)
         except TimeoutError:
             remedy = f"keep waiting with: {self._client.command(f'job wait {job}')}"
             raise NotSeenOnChainError(f"job {job} was not settled in {timeout:.0f} s", remedy=remedy) from None
         phase = await asyncio.to_thread(current_phase, self._client, job)
-        fields = {"job": job, "state": ended.state.name}
+        fields = {"job": job, "state": lifecycle.job_state(self._history, job).state.name}
         self._report("job_settled", f"{display_name(Kind.TRAINING, job)}: {phase}", fields)
+
+    async def _follow(self, job: int) -> None:
+        """Report each change of a training job's phase and of its posted steps, until it has ended."""
+        seen, shown = 0, ""
+
+        def news(state: Job) -> bool:
+            return bool(state.ended_at) or len(self._history.all()) != seen
+
+        while not lifecycle.job_state(self._history, job).ended_at:
+            seen, posts = len(self._history.all()), self._history.find("RecordPosted", jobId=job)
+            text = str(await asyncio.to_thread(current_phase, self._client, job))
+            if steps := max((post.args["lastStep"] + 1 for post in posts), default=0):
+                text += f"; {pluralize(steps, 'step')} posted"
+            if text != shown:
+                self._report("progress", f"{display_name(Kind.TRAINING, job)}: {text}", {"job": job, "steps": steps})
+                shown = text
+            await lifecycle.wait_for(self._client, job, news, "its end")
 
     async def refund(self, job: int) -> int:
         """End `job` if that is due, and return the wei that its sponsor received.

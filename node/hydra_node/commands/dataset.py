@@ -24,6 +24,7 @@ from hydra_node.console.data_options import (
     MessagesColumn,
     PromptColumn,
     ScaleOption,
+    SkipUnlabeledOption,
     SplitOption,
     TextColumn,
 )
@@ -72,6 +73,7 @@ def create(
     encoding: EncodingOption = "",
     scale: ScaleOption = None,
     classes: ClassesOption = None,
+    skip_unlabeled: SkipUnlabeledOption = False,
     licence: LicenseOption = "none",
     wallet: WalletOption = "me",
     data_dir: DataDirOption = None,
@@ -91,7 +93,7 @@ def create(
 
     output = Output(as_json)
     options = ReadOptions(
-        label, text, image, prompt, completion, messages, tuple(drop), split, encoding, scale, classes
+        label, text, image, prompt, completion, messages, tuple(drop), split, encoding, scale, classes, skip_unlabeled
     )
     with offline_ipfs(NodeOptions(wallet, data_dir=data_dir)) as ipfs:
         data = sharded.open_dataset(ipfs, local.create(ipfs, source, options, license_name=licence, report=output.note))

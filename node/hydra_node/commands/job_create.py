@@ -49,7 +49,8 @@ if TYPE_CHECKING:
     from hydra_node.storage.kubo.client import IpfsClient
     from hydra_node.training.config.spec import TrainingSpec
 
-_READ_OPTIONS = ("label", "text", "image", "prompt", "completion", "messages", "drop", "split", "encoding", "scale")
+_COLUMN_OPTIONS = ("label", "text", "image", "prompt", "completion", "messages", "drop")
+_READ_OPTIONS = (*_COLUMN_OPTIONS, "split", "encoding", "scale", "skip_unlabeled")
 _MODEL_OPTIONS = ("model", "data", "task", "lora", "head_only", "epochs", "lr", "max_length", "image_size")
 _PRESET_OPTIONS = ("steps", "batch", "round_steps", "seed", "audit_rate", "min_trainers")
 _FIXED_RATE = "0.015 HYDRA"
@@ -100,6 +101,7 @@ def create(
     split: data_options.SplitOption = "",
     encoding: data_options.EncodingOption = "",
     scale: data_options.ScaleOption = None,
+    skip_unlabeled: data_options.SkipUnlabeledOption = False,
     license_name: data_options.LicenseOption = "none",
     reward: Annotated[str, _payment("--reward", "Total reward to escrow.")] = "2000 HYDRA",
     rate: Annotated[
@@ -213,7 +215,11 @@ class _Payment:
         from hydra_node.training.config import deterrence
 
         if not (rate := self.rate or sample_rate(spec, self.reward - self.validator_fee)):
-            raise InvalidOptionError("the reward leaves no pay for trainers", remedy="lower --validator-fee")
+            raise InvalidOptionError(
+                "the reward leaves no pay for trainers",
+                expected=f"more than the validator fee of {format_hydra(self.validator_fee)}",
+                remedy="raise --reward",
+            )
         if self.choose_audit_rate:
             needed = deterrence.required_rate(rate * spec.global_batch, self.stake)
             spec = spec.model_copy(update={"audit_rate": max(spec.audit_rate, math.ceil(100 * needed) / 100)})

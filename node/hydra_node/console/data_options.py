@@ -22,6 +22,7 @@ SplitOption = Annotated[
     str, typer.Option("--split", help="Split to read, or all. Default: train, if there are splits.")
 ]
 EncodingOption = Annotated[str, typer.Option("--encoding", help="Encoding of text files. Default: detected.")]
+SkipUnlabeledOption = Annotated[bool, typer.Option("--skip-unlabeled", help="Leave out rows without a label.")]
 LicenseOption = Annotated[str, typer.Option("--license", "--licence", help="License of the data, such as CC0-1.0.")]
 ScaleOption = Annotated[
     float | None,

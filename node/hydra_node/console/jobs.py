@@ -83,7 +83,7 @@ async def serve_until_settled(
     sponsor: Sponsor, output: Output, number: int, wallet: str, timeout: float | None
 ) -> None:
     """Wait for a training job's committee and settlement, and report the refund."""
-    text = f"keep this running until the job is settled; for progress, run: hydra-node job show {number}"
+    text = f"keep this running until the job is settled; then run: hydra-node job export {number} --out FOLDER"
     output.event("keep_running", text, job=number)
     with output.if_interrupted(f"resume with: hydra-node job wait {number} --wallet {wallet}", job=number):
         await sponsor.wait_for_settlement(number, timeout)

@@ -51,12 +51,12 @@ class TrainingScreen:
             self._show_status()
 
     def _show_status(self) -> None:
-        cells = status_cells(self._status)
+        cells, last = status_cells(self._status), self._status["step"] + 1 == self._status.get("steps")
         if self._live is not None:
             table = Table(*cells, box=None, pad_edge=False)
             table.add_row(*cells.values())
             self._live.update(table)
-        elif not self._output.as_json and time.monotonic() >= self._next_line_at:
+        elif not self._output.as_json and (last or time.monotonic() >= self._next_line_at):
             self._next_line_at = time.monotonic() + LOG_SECONDS
             self._output.event("status", ", ".join(f"{name} {value}" for name, value in cells.items()))
 

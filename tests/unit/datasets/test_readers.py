@@ -277,6 +277,20 @@ def test_linked_image_is_reported_and_must_be_an_image(tmp_path, source):
         create(tmp_path / source)
 
 
+def test_unlabeled_rows_are_left_out_on_request(tmp_path):
+    path = write_files(tmp_path, {"a.csv": "a,label\n1.5,0\n2,\n3,1\n4,NA\n"})
+    with pytest.raises(InvalidDataError, match="--skip-unlabeled"):
+        create(path)
+    data, report = create(path, skip_unlabeled=True)
+    assert named_values(data) == A and "left out 2 row(s) without a label" in report
+
+
+def test_photos_with_a_location_cause_a_warning(tmp_path):
+    (exif := Image.Exif())[0x8825] = {1: "N"}
+    photo = encoded(lambda file: Image.new("RGB", (8, 8)).save(file, "JPEG", exif=exif))
+    assert "\nWARNING: 1 photo(s) contain GPS" in create(write_files(tmp_path, {"a/1.jpg": photo, "b/1.png": RED}))[1]
+
+
 def test_further_pages_of_an_image_are_reported(tmp_path):
     page = Image.new("RGB", (8, 8))
     scan = encoded(lambda file: page.save(file, "TIFF", save_all=True, append_images=[page]))

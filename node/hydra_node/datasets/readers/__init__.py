@@ -23,6 +23,7 @@ class ReadOptions:
         encoding: Encoding of text files.
         scale: Divisor of numbers and arrays. By default, numbers are standardized and arrays are unchanged.
         classes: Number of classes, if labels are indices and some do not occur.
+        skip_unlabeled: Whether to leave out rows without a label instead of refusing them.
         keep_unused: Whether to store the columns that training does not use.
     """
 
@@ -37,4 +38,5 @@ class ReadOptions:
     encoding: str = ""
     scale: float | None = None
     classes: int | None = None
+    skip_unlabeled: bool = False
     keep_unused: bool = True

@@ -23,7 +23,6 @@ MAX_IMAGE_SIDE = 128
 _PROGRESS_SECONDS = 10
 _SHOWN = 30
 _NOTES = {
-    "location": "contain GPS coordinates, which datasets and jobs publish and campaigns remove",
     "pages": "have several pages or frames, of which only the first is used",
     "message fields": "have message fields besides role and content, which are left out",
 }
@@ -83,6 +82,8 @@ class Table:
         hidden = {column.name for column in plain[_SHOWN:]}
         for name, column in columns.items():
             self.report(f"  and {len(hidden):,} more number columns" if name in hidden else self._describe(column))
+            if located := self.profiles[name].counts["location"]:
+                self.report(f"WARNING: {located:,} photo(s) contain GPS coordinates, which datasets and jobs publish")
         return columns
 
     def rows(self, columns: Mapping[str, Column]) -> Iterator[tuple[str, Row]]:
@@ -92,14 +93,23 @@ class Table:
         converters = [(name, column.name, values.converter(column)) for name, column in columns.items()]
         # Exporters write an empty text as null.
         nulls = {name: "" for name, column in columns.items() if column.kind == "text" and column.role != "unused"}
+        skipped = 0
         for where, record in self._records("converted"):
             row = {}
             for name, target, convert in converters:
                 try:
                     row[target] = convert(nulls.get(name) if record.get(name, "") is None else record.get(name))
+                except values.MissingLabelError as error:
+                    if not self.options.skip_unlabeled:
+                        raise _invalid(where, name, error, "label it, or import with --skip-unlabeled") from error
+                    skipped += 1
+                    break
                 except (ValueError, TypeError) as error:
                     raise _invalid(where, name, error) from error
-            yield where, row
+            else:
+                yield where, row
+        if skipped:
+            self.report(f"left out {skipped:,} row(s) without a label")
 
     def _records(self, action: str) -> Records:
         reported, count = time.monotonic(), 0
@@ -209,5 +219,5 @@ def _natural_order(name: str) -> tuple[list[Any], str]:
     return [int(part) if i % 2 else part for i, part in enumerate(re.split(r"(^-\d+|\d+)", name))], name
 
 
-def _invalid(where: str, column: str, reason: object) -> InvalidDataError:
-    return InvalidDataError(f"{where}, column {column!r}: {reason}")
+def _invalid(where: str, column: str, reason: object, remedy: str = "") -> InvalidDataError:
+    return InvalidDataError(f"{where}, column {column!r}: {reason}", remedy=remedy)

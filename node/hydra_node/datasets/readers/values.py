@@ -21,6 +21,10 @@ _MAX_FLOAT32 = float(np.finfo(np.float32).max)
 _SPEAKERS = {"human": "user"} | dict.fromkeys(("gpt", "chatgpt", "bing", "bard", "model", "bot", "ai"), "assistant")
 
 
+class MissingLabelError(ValueError):
+    """A row has no label."""
+
+
 def to_text(value: Any) -> str:
     """Return any value as a string, which is empty if the value is missing."""
     if isinstance(value, str):
@@ -55,6 +59,8 @@ def converter(column: Column) -> Callable[[Any], Any]:
 
     def checked(value: Any) -> Any:
         result = None if value is None else convert(value)
+        if result is None and column.role == "label":
+            raise MissingLabelError("the row has no label")
         if result is None and not optional:
             raise ValueError(f"the row has no {column.kind if column.role == 'input' else column.role}")
         return "" if result is None and (column.role, column.kind) == ("prompt", "text") else result
