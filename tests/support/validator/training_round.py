@@ -92,6 +92,7 @@ class Swarm:
     head: bytes = b""
     height: int = 0
     view: int = 0
+    attempt: int = 0  # in which members vote
     start: TrainState | None = None
 
     def __post_init__(self) -> None:
@@ -226,11 +227,11 @@ class Swarm:
 
     def certificate(self, made: Record, voters: list[Identity]) -> bytes:
         digest = record.digest(made)
-        message = certificate.ballot(self.swarm, made.view, made.height, 0, digest)
+        message = certificate.ballot(self.swarm, made.view, made.height, self.attempt, digest)
         votes = {str(voter.peer_id): IdentityKeys(voter).sign(message) for voter in voters}
         if made.height:
             votes.pop(self.silent_voter, None)
-        return certificate.encode(Certificate(digest, made.height, made.view, 0, votes))
+        return certificate.encode(Certificate(digest, made.height, made.view, self.attempt, votes))
 
 
 def identities(count: int) -> list[Identity]:

@@ -1,6 +1,7 @@
 """Extend a job's certified log with the records in untrusted segments."""
 
 import contextlib
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import lru_cache
 
@@ -56,14 +57,28 @@ class Records:
         return self._seen[raw, proof]
 
     def extend(self, branch: Branch) -> list[Entry]:
-        """Return the certified entries after `branch`, up to the first missing one.
+        """Return the certified entries after `branch`, up to the first missing one or a `conflict`.
 
-        At a fork, a takeover recorded on chain wins, then the record with more votes, then the higher digest. An
-        anchored view that lost its state starts over, so the longest log wins until a step is verified.
+        At a fork, a takeover recorded on chain wins, then the record that the swarm has extended, then the one with
+        more votes, then the higher digest. An anchored view that lost its state starts over, so the longest log wins
+        until a step is verified.
         """
         if branch.proof:
             return list(self._grow(_open(branch, branch.proof)))
         return max(([log.lineage[0], *self._grow(log)] for log in self._beginnings(branch)), key=len, default=[])
+
+    def conflict(self, branch: Branch, entries: Sequence[Entry]) -> set[str]:
+        """Return the peers that voted for two rivals after the extension `entries`, if the swarm has extended both.
+
+        Only Byzantine voters can cause this. Either branch may be a copy of the other's gradients, so neither counts.
+        """
+        if not (proof := branch.proof or entries[:1]):
+            return set()
+        log = _open(branch, proof)
+        for entry in entries if branch.proof else entries[1:]:
+            log.append_checked(entry)
+        votes = Counter(peer for entry in self._candidates(log) for peer in self.voters(entry.record))
+        return {peer for peer, count in votes.items() if count > 1}
 
     def path(self, branch: Branch, made: Record) -> list[Entry] | None:
         """Return the certified entries that lead from `branch` toward a record, or None if it forks earlier."""
@@ -128,14 +143,26 @@ class Records:
         return list(logs.values())
 
     def _grow(self, log: Log) -> Iterator[Entry]:
-        while valid := [e for rivals in self._after.get(log.head, {}).values() for e in _first_valid(log, rivals)]:
-            entry = valid[0] if len(valid) == 1 else max(valid, key=lambda each: self._rank(log, each.record))
-            log.append_checked(entry)
-            yield entry
+        while len(candidates := self._candidates(log)) == 1:
+            log.append_checked(candidates[0])
+            yield candidates[0]
+
+    def _candidates(self, log: Log) -> list[Entry]:
+        """Return the log's next entry, if any, or all that conflict."""
+        valid = [entry for rivals in self._after.get(log.head, {}).values() for entry in _first_valid(log, rivals)]
+        if len(valid) <= 1:
+            return valid
+        best = max(valid, key=lambda each: self._rank(log, each.record))
+        extended = [entry for entry in valid if self._is_extended(entry.record)]
+        return [best] if _view_after(best.record).epoch > log.view.epoch or not extended else extended
 
     def _rank(self, log: Log, made: Record) -> tuple[int, int, bytes]:
-        epoch = made.next.epoch if isinstance(made, ViewRecord) else log.view.epoch
-        return epoch, len(self.voters(made).intersection(log.view.members)), record.digest(made)
+        return _view_after(made).epoch, len(self.voters(made).intersection(log.view.members)), record.digest(made)
+
+    def _is_extended(self, made: Record) -> bool:
+        view = _view_after(made)
+        children = (entries[0].record for entries in self._after.get(record.digest(made), {}).values())
+        return any(len(self.voters(child).intersection(view.members)) >= view.majority for child in children)
 
 
 def advanced(branch: Branch, entries: Sequence[Entry], steps: int) -> Branch:

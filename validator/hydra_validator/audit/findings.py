@@ -74,7 +74,8 @@ class Findings:
         carry.head = advanced(head, entries, len(self.new))
         for step in self.new:
             self._open(step)
-        self.rollback = self._rollback_reason(invalid, forked=forked)
+        conflict = evidence.records.conflict(head, entries) if len(self.new) == len(self.certified) else set()
+        self.rollback = self._rollback_reason(invalid, conflict, forked=forked)
         self._process_posts()
         if facts.posts and (self.new or self.rollback):
             carry.moved_at = facts.posts[-1].block
@@ -183,9 +184,13 @@ class Findings:
         self.carry.open.append(step)
         self.carry.progress_at = first.time
 
-    def _rollback_reason(self, invalid: int | None, *, forked: bool) -> str:
+    def _rollback_reason(self, invalid: int | None, conflict: set[str], *, forked: bool) -> str:
         if invalid is not None:
             return f"step {self.steps} has a false state or an invalid plan"
+        if conflict and self.steps < self.spec.steps:
+            for peer in conflict:  # an honest one may have voted in an attempt that seemed to fail
+                self.account(peer).ejected = True
+            return f"the swarm extended two rival records before step {self.steps}"
         taken_over = forked and self._views[-1].next.epoch < self.facts.ruling.epoch
         if (self.new and not taken_over) or self.steps == self.spec.steps:
             return ""

@@ -8,8 +8,8 @@ from msgspec.structs import replace as forge
 
 from hydra_node.collective.protocol import record
 from tests.support.validator.audit_rounds import DAY, RATE, Audits
-from tests.support.validator.training_round import Swarm
-from tests.unit.validator.audit.test_replay import BEN, EVE, scaled, trained
+from tests.support.validator.training_round import Swarm, wallet_of
+from tests.unit.validator.audit.test_replay import ANN, BEN, EVE, scaled, trained
 
 STEP = 4 * RATE  # one member's pay
 
@@ -93,3 +93,31 @@ def test_an_enormous_void_contribution_harms_only_its_author() -> None:
     audits.post(swarm.posted(EVE, [forge(entry, record=record.encode(made))]))
     audits.post_all(swarm).settle()
     assert audits.pay(BEN) == STEP
+
+
+def rival_branch(steps: int, order: int) -> Swarm:
+    """Return a branch on which BEN and EVE, in another attempt at step 2, evict ANN and then train for `steps`."""
+    swarm = trained(2)
+    swarm.identities, swarm.attempt = swarm.identities[1:][::order], 1
+    swarm.here = swarm.identities
+    swarm.change_view(())
+    swarm.train(steps)
+    return swarm
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_majority_earns_nothing_by_repeating_work_on_a_rival_branch(order: int) -> None:
+    honest, copy = trained(silent_voter=BEN), rival_branch(6, order)
+    audits = Audits.of(honest).post_all(copy)
+    audits.post(honest.segment(ANN))
+    result = audits.settle()
+    assert (result.rollback, result.penalties, audits.document.steps) == (True, [], 2)
+    assert result.total <= 6 * STEP and audits.document.ejected == (wallet_of(EVE),)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_rival_record_that_nobody_extended_voids_nothing(order: int) -> None:
+    honest = trained(silent_voter=BEN)
+    audits = Audits.of(honest).post_all(honest)
+    audits.post(rival_branch(0, order).segment(EVE, 2, 2))
+    assert audits.settle().total == 24 * STEP and not audits.document.ejected
