@@ -76,6 +76,10 @@ def test_half_of_a_paid_swarm_cannot_force_its_state() -> None:
     assert one.step == odd.step == 1 and np.allclose(odd.parameters, one.parameters + 1), "states must not merge"
 
 
+def test_a_member_that_hears_of_a_new_epoch_from_a_learner_catches_up() -> None:
+    assert not run(Schedule.draw(68303222, max_peers=5)).waits
+
+
 @pytest.mark.parametrize("victim", [0, 1, 3])
 def test_recovery_is_fast_after_a_crash_at_any_message(victim: int) -> None:
     for after in range(1, 120, 3):

@@ -81,11 +81,13 @@ class StateTransfer:
         self.request(peers, now)
 
     def change_epoch(self, epoch: int, peer: str, now: float) -> None:
-        """Request a snapshot from a peer in a newer epoch, resetting the backoff once per epoch."""
+        """Request a snapshot from the peers seen in a newer epoch, resetting the backoff once per epoch."""
         if epoch > self._epoch:
-            self._epoch = epoch
+            self._epoch, self._peers = epoch, ()
             self._deadline, self._timeout = float("-inf"), self._min_timeout
-        self.request((peer,), now)
+        # Retries need alternatives: the first peer to report the epoch may be a learner, which serves no snapshot.
+        self._peers = tuple(dict.fromkeys((*self._peers, peer)))
+        self.request(self._peers, now)
 
     def request(self, peers: Iterable[str], now: float) -> None:
         """Request a snapshot from one of `peers`, rotating donors with exponential backoff.
