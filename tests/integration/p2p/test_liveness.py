@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.dht.records import PEER_PREFIX
+from hydra_node.p2p.dht import service
+from hydra_node.p2p.dht.records import PEER_PREFIX, make_record
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node import peer as nodes
 from hydra_node.p2p.node.liveness import ProbeResult, probe
@@ -44,9 +45,14 @@ async def test_restart_reuses_previous_port(tmp_path: Path) -> None:
             assert address_of(other).port != before.port, "an occupied port must not prevent startup"
 
 
-async def test_duplicate_identity_is_logged(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("simultaneous", [False, True])
+async def test_duplicate_identity_is_logged(
+    simultaneous: bool, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Two machines with copies of one data directory appear as a single peer with a flapping connection."""
     monkeypatch.setattr(nodes, "DUPLICATE_CHECK_INTERVAL", 0.1)
+    if simultaneous:  # both publish in the same millisecond
+        monkeypatch.setattr(service, "make_record", lambda *args, **kw: make_record(*args, **kw | {"sequence": 1}))
     async with peer() as other, peer(other) as first:
         async with peer(other, identity=first.identity):
             await until(lambda: "runs with a copy of this node's key" in caplog.text)

@@ -143,16 +143,23 @@ class Dht:
         self._storage.drop(location_of(key), self._identity.peer_id)
 
     async def is_superseded(self, key: str) -> bool:
-        """Return whether another process with this node's identity has published a newer record under `key`."""
-        me, found = self._identity.peer_id, await self.find(key)
+        """Return whether another process with this node's identity has published a record under `key` that is no older."""
+        found = [each for each in await self._find_all(key) if each.publisher == self._identity.peer_id]
         own = self._published.get(key)
-        return own is not None and any(each.publisher == me and each.sequence > own.sequence for each in found)
+        # Two processes that publish in the same millisecond choose the same sequence number.
+        return own is not None and any(
+            each.sequence > own.sequence or (each.sequence == own.sequence and each.value != own.value)
+            for each in found
+        )
 
     async def find(self, key: str) -> list[Record]:
         """Return the valid records under `key`, one per publisher, latest expiry first.
 
         A node that has just started waits for its first bootstrap attempt.
         """
+        return newest(await self._find_all(key))
+
+    async def _find_all(self, key: str) -> list[Record]:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(2 * self._options.request_timeout):
                 await self.wait_first_attempt()
@@ -172,7 +179,7 @@ class Dht:
             return None
 
         await self._lookup.nearest(location, query, enough=lambda: bool(found))
-        return newest(found.values())
+        return list(found.values())
 
     # Lifecycle
 
