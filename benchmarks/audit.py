@@ -92,7 +92,8 @@ class Job:
             document = SegmentDocument(1, "1", peer, first, last, self._views, bared, results, contributions)
             data = msgspec.msgpack.encode(document, order="deterministic")
             index, digest = first // len(steps), hashlib.sha256(data).digest()
-            posted.append(Post(peer, index, range(first, last + 1), digest, str(ipfs.add(data)), first + place, 1))
+            cid, number = str(ipfs.add(data)), first + place
+            posted.append(Post(peer, index, range(first, last + 1), digest, cid, number, 1, number))
         return posted
 
     def _step(self) -> list[JournalEntry]:

@@ -57,10 +57,12 @@ contract Committees is Controlled {
     event CommitteeDrawn(uint256 indexed jobId, Committee committee, address[] validators, uint256[] weights);
     event Accepted(uint256 indexed jobId, address indexed validator, uint8 draw, uint96 weight, uint96 allocation);
     event Declined(uint256 indexed jobId, address indexed validator, uint8 draw, string reason);
+    event Attested(uint256 indexed jobId, address indexed validator, uint256 first, uint256 posts, bytes32 blockHash);
 
     error AcceptanceClosed(uint256 jobId, uint8 draw);
     error NotDrawn(uint256 jobId, address validator);
     error AlreadyResponded(uint256 jobId, address validator);
+    error NotMember(uint256 jobId, address validator);
 
     constructor(StakeManager stakes_, JobEscrow escrow_, IBeacon beacon_, uint256 collateralPercent_, address admin)
         Controlled(admin)
@@ -90,6 +92,15 @@ contract Committees is Controlled {
         seat_.declined = true;
         _committees[jobId].declined += seat_.weight;
         emit Declined(jobId, msg.sender, draw, reason);
+    }
+
+    /// @notice State that posts of a training job lie on the log that the caller has replayed. Readers weigh the
+    /// statement by the caller's seat.
+    /// @param posts Bit i stands for the job's post number `first` + i, counted from zero in chain order.
+    /// @param blockHash Of the block with the last of these posts, so that a reorganization voids the statement.
+    function attest(uint256 jobId, uint256 first, uint256 posts, bytes32 blockHash) external {
+        if (_seatOf(jobId, msg.sender).acceptedAt == 0) revert NotMember(jobId, msg.sender);
+        emit Attested(jobId, msg.sender, first, posts, blockHash);
     }
 
     /// @notice Take the next step of forming a committee. The caller has checked `isDue`.

@@ -24,7 +24,8 @@ class TrainerStatement(msgspec.Struct, frozen=True):
     """A trainer's cumulative entry in a settlement.
 
     `unpaid` counts samples by a key of `REASONS`, `verdicts` contributions, and `left_out` the steps in which each
-    leader excluded its work. Its first `posts` posts have been processed.
+    leader excluded its work. Its first `posts` posts have been processed, and the first `confirmed` need no
+    attestation.
     """
 
     account: str
@@ -34,6 +35,7 @@ class TrainerStatement(msgspec.Struct, frozen=True):
     unpaid: dict[str, int] = {}
     offence: str = ""
     posts: int = 0
+    confirmed: int = 0
     verdicts: dict[str, int] = {}
     left_out: dict[str, int] = {}
 

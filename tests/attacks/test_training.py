@@ -1,6 +1,7 @@
 """Attacks on training jobs, against real validators."""
 
 import asyncio
+import copy
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,6 +11,7 @@ import numpy as np
 import pytest
 
 from hydra_node.chain.enums import Review
+from tests.support.chain.committee import skip_time
 from tests.support.training import trainers
 from tests.support.validator.audited_job import FEE, RATE, STAKE, audited_job
 from tests.support.validator.validators import World, running_world
@@ -84,3 +86,31 @@ async def test_an_appeal_clears_and_pays_a_falsely_accused_trainer(world: World,
         outcome("a captured committee accuses a trainer and pays itself", attacker_gain=gain, honest_loss=loss)
         assert loss == 0 and gain < -FEE and await job.profit("juror") > 0
         assert (await job.settled(1)).model and not job.sponsor.history.find("TrainerBanned")
+
+
+@pytest.mark.parametrize("world", [{"appeal_seconds": 900}], indirect=True)
+async def test_a_majority_cannot_take_attested_work_by_copying_it(world: World, outcome: Any) -> None:
+    async with audited_job(world, {"val": ()}, "ann", "eve", "sybil", round_steps=2) as job:
+        swarm = await job.anchor("ann", "eve", "sybil")
+        ann, *coalition = swarm.peers
+        await asyncio.to_thread(swarm.train, 2)
+        await job.post(swarm)
+        await job.event("ResultProposed")  # no other round can open during its appeal period
+        rival = copy.copy(swarm)
+        rival.state, rival.views, rival.entries = copy.deepcopy(swarm.state), swarm.views[:], {p: [] for p in coalition}
+        await asyncio.to_thread(swarm.train, 6)
+        await job.post(swarm, [ann])
+        await job.attested(ann)
+        rival.identities, rival.attempt = swarm.identities[1:], 1
+        rival.here = rival.identities
+        rival.change_view(())
+        await asyncio.to_thread(rival.train, 6)
+        await job.post(rival)
+        await asyncio.to_thread(skip_time, job.sponsor, 900)
+        await job.settled(1)
+        await asyncio.to_thread(skip_time, job.sponsor, 7 * 86_400)
+        await job.event("ResultProposed", round=2)
+        await asyncio.to_thread(skip_time, job.sponsor, 900)
+        gain = await job.profit("eve") + await job.profit("sybil") - 64 * RATE
+        loss = 32 * RATE - await job.profit("ann")
+        outcome("a majority signs a trainer's gradients on a rival branch", attacker_gain=gain, honest_loss=loss)

@@ -132,6 +132,13 @@ contract ViewArbiterTest is World {
         arbiter.completeTakeover(_job);
     }
 
+    function test_takeoverNamesOnlyRecordedMembers() public {
+        (address[] memory current, uint16[] memory indices) = (_members(_recorded), new uint16[](1));
+        indices[0] = uint16(current.length);
+        outOfRange();
+        arbiter.proposeTakeover(_job, current, indices, new bytes[](1));
+    }
+
     function test_takeoverNeedsAllItsMembersAndOneOfThemAsSender() public {
         _error = ViewArbiter.BadSignature.selector;
         _propose(A, A | B, A);

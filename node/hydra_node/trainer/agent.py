@@ -381,7 +381,7 @@ class Trainer:
         job_id, me, document = monitor.job_id, self._client.address.lower(), await self._explain(settled)
         if me in document.ejected and me not in monitor.ejected:
             self._report("ejected", f"job {job_id} gives this trainer no more work; no stake is lost", {"job": job_id})
-        monitor.ejected = document.ejected
+        monitor.ejected, monitor.confirmed = document.ejected, document.statement(me).confirmed
         await asyncio.to_thread(discard_settled, self._host, self._client, job_id, document)
         await asyncio.to_thread(self._claim, document.tree(settled))
 

@@ -92,15 +92,15 @@ class Arbitration:
         finally:
             unregister()
 
-    def read(self) -> None:
-        """Update the ruling from the monitor's latest poll."""
+    def read(self, *, paused: bool = False) -> None:
+        """Update the ruling from the monitor's latest poll. A `paused` trainer holds no lease."""
         monitor = self._monitor
         before, self._state = self._state, monitor.arbiter
         self._report_cancellation(before)
         # Leases are not renewed while a takeover is pending, so all of them expire before it takes effect.
         until = self.ruling.until if self._state.pending is not None else monitor.read_at + self._window / 2
-        if monitor.proposed is not None and monitor.proposed.args["result"].rollback:
-            until = -math.inf  # further steps would be void
+        if paused or (monitor.proposed is not None and monitor.proposed.args["result"].rollback):
+            until = -math.inf  # further steps might never be paid
         self.ruling = replace(self._state.ruling(monitor.roster, self.ruling.first_step), until=until)
 
     async def act(self) -> None:

@@ -8,6 +8,7 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.jobs.admission import Roster, roster
+from hydra_node.jobs.attestations import Attestations
 from hydra_node.jobs.registration import seconds_left
 from hydra_node.jobs.rulings import ArbiterState, arbiter_state
 from hydra_node.p2p.identity import PeerId
@@ -23,6 +24,9 @@ class JobMonitor:
     Attributes:
         roster: Everyone who joined.
         ejected: The wallets that the latest settlement excludes; set by the caller.
+        confirmed: How many of this trainer's posts the latest settlement confirms; set by the caller.
+        posts: The job's `RecordPosted` events.
+        unattested: This trainer's posts since the latest one that validators attested or confirmed.
         active: The wallets of the trainers that may work, by peer.
         arbiter: The views and takeovers on chain.
         proposed: The `ResultProposed` event of a result that is not final yet.
@@ -35,11 +39,15 @@ class JobMonitor:
         self.client, self.job_id, self.report = client, job_id, report
         self.roster = Roster({}, {})
         self.ejected: Collection[str] = ()
+        self.confirmed = 0
+        self.posts: list[Event] = []
+        self.unattested: list[Event] = []
         self.active: dict[PeerId, str] = {}
         self.arbiter = ArbiterState()
         self.proposed: Event | None = None
         self.closed = False
         self.now, self.read_at = 0, 0.0
+        self._attestations, self._tallied = Attestations(()), list[Event]()
         self._polled = asyncio.Condition()
 
     async def run(self) -> None:
@@ -61,10 +69,15 @@ class JobMonitor:
         now = await asyncio.to_thread(chain_time, client.rpc)
         await asyncio.to_thread(client.history.refresh)
         events, deployment = client.history.all(), client.deployment
+        own = [event for event in events if event.args.get("jobId") == job_id]
+        if own[-1:] != self._tallied:
+            self._attestations, self._tallied = await asyncio.to_thread(Attestations, own), own[-1:]
         self.roster = roster(events, job_id, deployment.chain_id, deployment.address("TrainingRegistry"))
         self.active = self.roster.active(self.ejected)
         self.arbiter = arbiter_state(events, job_id)
-        results = [event for event in events if event.name in _RESULT_EVENTS and event.args["jobId"] == job_id]
+        self.posts = self._attestations.posts
+        self.unattested = self._attestations.unattested(client.address, self.confirmed)
+        results = [event for event in own if event.name in _RESULT_EVENTS]
         self.proposed = results[-1] if results and results[-1].name == "ResultProposed" else None
         self.closed = not seconds_left(job_state(client.history, job_id), now)
         self.now, self.read_at = now, started

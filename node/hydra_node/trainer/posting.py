@@ -54,12 +54,21 @@ class SegmentPoster:
         self._report = report
         self._wakeup = asyncio.Event()
         self._trained = asyncio.Event()
+        self._due = -1  # the last step of an incomplete round to post
 
     def wake(self) -> None:
         """Signal that a step was appended to the journal."""
         self._wakeup.set()
         if self.ended:
             self._trained.set()
+
+    def flush(self, last: int) -> bool:
+        """Post the steps up to `last` without waiting for the end of their round; return whether there are any."""
+        rounds = self._journal.unposted(self._info.round_steps, ended=True)
+        if early := bool(rounds) and rounds[-1][0] <= last and (rounds[-1][1] + 1) % self._info.round_steps > 0:
+            self._due = min(last, rounds[-1][1])
+            self._wakeup.set()
+        return early
 
     def end(self) -> None:
         """Signal that training is complete, even if this trainer missed the last steps."""
@@ -93,9 +102,12 @@ class SegmentPoster:
             await self._post_rounds()
 
     async def _post_rounds(self, *, partial: bool = False) -> None:
-        """Post the completed rounds and, with `partial`, the round in progress."""
-        for first, last in self._journal.unposted(self._info.round_steps, ended=partial):
-            if last + 1 < self._info.steps:
+        """Post the completed rounds and what is due of the round in progress: with `partial`, all of it."""
+        due, self._due, size = self._info.steps if partial else self._due, -1, self._info.round_steps
+        complete = self._journal.unposted(size)
+        rest = [(first, min(last, due)) for first, last in self._journal.unposted(size, ended=True)[len(complete) :]]
+        for first, last in (*complete, *rest):
+            if first <= last < self._info.steps - 1:
                 await self._post_with_retry(first, last)
         if partial:
             await self._post_unconfirmed()

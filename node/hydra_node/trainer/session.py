@@ -21,6 +21,7 @@ from hydra_node.storage.errors import StorageError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.trainer.arbitration import Arbitration
 from hydra_node.trainer.checkpoints import CheckpointManager
+from hydra_node.trainer.exposure import Exposure
 from hydra_node.trainer.monitor import JobMonitor
 from hydra_node.trainer.posting import JournalInfo, PostRefusedError, SegmentPoster
 from hydra_node.trainer.rpc_retry import retry_rpc
@@ -72,6 +73,7 @@ class TrainingSession:
         info = JournalInfo(job.job_id, str(host.peer_id), job.spec.steps, job.spec.round_steps)
         self._journal = Journal(folder / "journal")
         self._last_reported = self._journal.last
+        self._applied: int | None = None  # the latest step of this session
         self._metrics = metrics.Metrics(folder)
         self._checkpoints = CheckpointManager(host.ipfs, job, folder, report, host.store.discard)
         self._local_checkpoint = LocalCheckpoint(folder / "state", job.spec.round_steps)
@@ -140,6 +142,7 @@ class TrainingSession:
         return False
 
     def _observe(self, step: StepReport) -> None:
+        self._applied = step.step
         self._poster.wake()
         self._checkpoints.on_step(step.step)
         self._local_checkpoint.on_step(step.step)
@@ -218,13 +221,15 @@ class TrainingSession:
             self._poster.end()
 
     async def _watch(self, arbitration: Arbitration, collective: Collective) -> None:
-        """Follow the arbiter until the job closes or is rolled back.
+        """Follow the arbiter and the attestations until the job closes or is rolled back.
 
         A ban of this trainer is handled by the collective, which first helps its peers commit a view without it.
         """
-        job_id = self._job.job_id
+        job_id, exposure = self._job.job_id, Exposure(self._monitor, self._job.spec)
         while self._is_current:
-            arbitration.read()
+            if self._poster.flush(exposure.update(self._applied)):
+                self._local_checkpoint.request()  # a restart must not resume before a posted step
+            arbitration.read(paused=exposure.paused)
             try:
                 # A takeover would void the last steps, for which other trainers are owed rewards.
                 if not self._monitor.arbiter.members or not self._is_left_behind(collective.role):

@@ -1,4 +1,4 @@
-"""Takeovers after quorum loss, with trainer processes on a real chain."""
+"""Takeovers after quorum loss and pauses for attestations, with trainer processes on a real chain."""
 
 import asyncio
 import time
@@ -10,9 +10,12 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.events.logs import Event
+from hydra_node.jobs.attestations import Attestations
 from hydra_node.jobs.rulings import ArbiterState
 from hydra_node.trainer.arbitration import ArbiterRequest, build_typed_data
-from tests.support.training.trainers import HYDRA, ROUND_STEPS, A, B, C, World, at, begin, is_, seen, wallet
+from hydra_node.trainer.exposure import EXPOSURE_SECONDS
+from tests.support.chain.committee import skip_time
+from tests.support.training.trainers import HYDRA, ROUND_STEPS, VALIDATOR, A, B, C, World, at, begin, is_, seen, wallet
 
 pytestmark = pytest.mark.slow
 
@@ -53,6 +56,23 @@ async def test_cold_restart_resumes_from_local_checkpoints(tmp_path: Path) -> No
             assert same["digest"] == there["digest"]
         assert min(trainer.steps()[0]["step"] for trainer in back) >= ROUND_STEPS, "the training began anew"
         assert (await seen(world, "TakeoverCompleted")).args["epoch"] == 1
+
+
+async def test_trainers_wait_for_validators_to_attest_their_posts(tmp_path: Path) -> None:
+    async with World.start(tmp_path) as world:
+        job, trainers = await begin(world, 100_000, A, B, cpu_limit=0.05)
+        await asyncio.gather(*(trainer.wait_for(is_("record_posted")) for trainer in trainers))
+        validator = world.client(VALIDATOR)
+        await asyncio.to_thread(skip_time, validator, EXPOSURE_SECONDS + 1)
+        await asyncio.gather(*(trainer.wait_for(is_("awaiting_attestation")) for trainer in trainers))
+        await asyncio.sleep(3)  # in which a swarm that has not paused commits many steps
+        reached = trainers[0].steps()[-1]["step"]
+        assert reached < 3 * ROUND_STEPS
+        await asyncio.to_thread(validator.history.refresh)
+        known = Attestations(validator.history.all())
+        (attestation,) = known.missing(validator.address, range(len(known.posts)))
+        await asyncio.to_thread(validator.committees.attest, job, *attestation)
+        await asyncio.gather(*(trainer.wait_for(at(reached + ROUND_STEPS)) for trainer in trainers))
 
 
 async def cancelled_takeover(path: Path, window: int, at_work: float) -> tuple[Event, int]:

@@ -45,7 +45,7 @@ class Audits:
         self.spec, self.data, self.width = spec, data, 4 * parameter_count(spec)
         wallets, terms = (
             {p: wallet_of(p) for p in peers},
-            TrainingTerms(RATE, STAKE, spec.steps, spec.round_steps, 5, 1),
+            TrainingTerms(RATE, STAKE, spec.steps, spec.round_steps, 0, 1),
         )
         view = frozenset(wallets)
         self.facts = Facts(
@@ -69,6 +69,18 @@ class Audits:
     def update(self, **facts: Any) -> None:
         self.facts = replace(self.facts, **facts)
 
+    def take_over(self, founder: str, *, before_posts: bool = False) -> None:
+        """Complete a takeover on chain, now or before all posts."""
+        ruling, block = replace(self.facts.ruling, founders=(founder,)), len(self.facts.posts) - 1
+        self.update(ruling=ruling, takeovers=(-1 if before_posts else block,))
+
+    def attest(self) -> "Audits":
+        """Attest the posts that an audit confirms now."""
+        found, attested = self.audit().found, self.facts.attested
+        confirmed = () if found.rollback else (post.number for post in found.confirmed)
+        self.update(attested=dict.fromkeys(confirmed, len(attested)) | dict(attested))
+        return self
+
     def post(self, posted: Posted, *, hide: str = "", author: str = "") -> None:
         """Post a segment. `hide` names its unavailable part: "document", "results" or "contributions"."""
         size = vectors_per_file(self.width) * self.width
@@ -79,7 +91,8 @@ class Audits:
         document = msgspec.structs.replace(posted.document, **cids)
         data, peer, posts = msgspec.msgpack.encode(document), author or document.peer, self.facts.posts
         steps, index = range(document.first, document.last + 1), sum(each.peer == peer for each in posts)
-        post = Post(peer, index, steps, hashlib.sha256(data).digest(), self.add([data]), len(posts), self.facts.time)
+        digest, number = hashlib.sha256(data).digest(), len(posts)
+        post = Post(peer, index, steps, digest, self.add([data]), number, self.facts.time, number)
         self._named[post] = (post.cid, *document.results, *document.contributions)
         self.hidden.update({**cids, "document": [post.cid], "": []}[hide])
         self.update(posts=(*posts, post))
@@ -106,7 +119,7 @@ class Audits:
         }
         self.update(number=facts.number + 1, banned=banned, slashed=STAKE * len(banned))
         if result.rollback:
-            self.update(swarm=facts.swarm + b"+", ruling=Ruling(anchor=frozenset()), view=frozenset())
+            self.update(swarm=facts.swarm + b"+", ruling=Ruling(anchor=frozenset()), view=frozenset(), takeovers=())
         keep = {document.checkpoint, document.carryover, document.model, *document.retained(self)}
         keep.update(cid for post, cids in self._named.items() if post.index >= self[post.peer].posts for cid in cids)
         self.files = {cid: data for cid, data in self.files.items() if cid in keep}

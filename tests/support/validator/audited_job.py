@@ -18,9 +18,11 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.store import EventStore
 from hydra_node.datasets import dataset, items
 from hydra_node.host import Host
 from hydra_node.jobs import registration
+from hydra_node.jobs.attestations import Attestations
 from hydra_node.jobs.job import Job, load, swarm_id
 from hydra_node.jobs.rulings import ArbiterState
 from hydra_node.p2p.identity import Identity
@@ -95,6 +97,15 @@ class AuditedJob:
 
     async def event(self, name: str, **args: Any) -> Event:
         return await self.sponsor.history.wait_for(lambda history: history.find(name, **args), name, HUNG_SECONDS)
+
+    async def attested(self, peer: str) -> None:
+        """Wait until a trainer's latest post is attested."""
+
+        def done(history: EventStore) -> list[Event]:
+            return [] if Attestations(history.all()).unattested(self.clients[peer].address, 0) else history.all()
+
+        await asyncio.to_thread(self.sponsor.history.refresh)
+        await self.sponsor.history.wait_for(done, "an attestation", HUNG_SECONDS)
 
     async def settled(self, number: int) -> settlements.SettlementDocument:
         """Wait for a round's final result."""

@@ -98,6 +98,20 @@ async def test_each_completed_round_is_posted_once(tmp_path: Path) -> None:
     assert [backend.stored[segment.contributions[0]] for segment in segments] == [b"sent" * 4] * 3
 
 
+async def test_a_flush_posts_only_the_steps_that_are_due(tmp_path: Path) -> None:
+    backend = FakeBackend()
+    with Journal(tmp_path / "journal") as journal:
+        posting = poster(backend, journal)
+        fill(journal, range(7))
+        task = asyncio.create_task(posting.run(lambda: False))
+        assert not posting.flush(3) and posting.flush(5)
+        await until(lambda: len(backend.posts) == 2)
+        fill(journal, range(7, 12))
+        posting.wake()
+        await asyncio.wait_for(task, 20)
+    assert [(first, last) for first, last, _, _ in backend.posts] == [(0, 3), (4, 5), (6, 7)]
+
+
 async def test_idle_trainer_posts_no_contributions(tmp_path: Path) -> None:
     backend = FakeBackend()
     with Journal(tmp_path / "journal") as journal:

@@ -1,7 +1,7 @@
 """Extend a job's certified log with the records in untrusted segments."""
 
 import contextlib
-from collections import Counter
+import math
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import lru_cache
 
@@ -34,51 +34,56 @@ _KEYS = _Verifier()
 
 
 class Records:
-    """The posted records of a job with `steps` steps that name only its `trainers`, with unverified certificates."""
+    """The posted records of a job with `steps` steps that name only its `trainers`, with unverified certificates.
+
+    Attributes:
+        timely: The digests of the steps that were posted within their epoch, and of the views just before them.
+        attested: The digests of the attested records and their ancestors, with the order in which they became so.
+    """
 
     def __init__(self, trainers: Collection[str], steps: int) -> None:
         self._trainers = frozenset(trainers)
         self._steps = steps
         self._after: dict[bytes, dict[bytes, list[Entry]]] = {}  # by the digests of the parent and of the record
         self._by_digest: dict[bytes, list[Entry]] = {}
-        self._seen: dict[tuple[bytes, bytes], Record] = {}
+        self._seen: dict[tuple[bytes, bytes], Entry] = {}
+        self.timely: set[bytes] = set()
+        self.attested: dict[bytes, int] = {}
 
-    def add(self, raw: bytes, proof: bytes) -> Record:
-        """Add and return a record. Raises CollectiveError if it or its certificate is malformed."""
+    def add(self, raw: bytes, proof: bytes) -> Entry:
+        """Add and return a record with its certificate. Raises CollectiveError if either is malformed."""
         if (raw, proof) not in self._seen:
             made, parsed = record.decode(raw), certificate.decode(proof)
+            votes = {peer: vote for peer, vote in parsed.votes.items() if peer in self._trainers}
+            self._seen[raw, proof] = entry = Entry(made, structs.replace(parsed, votes=votes))
             members = made.next.members if isinstance(made, ViewRecord) else (*made.members, *made.ranges)
             if made.step < self._steps and self._trainers.issuperset(members):
-                votes = {peer: vote for peer, vote in parsed.votes.items() if peer in self._trainers}
                 rivals = self._after.setdefault(made.previous_digest, {})
-                rivals.setdefault(record.digest(made), []).append(Entry(made, structs.replace(parsed, votes=votes)))
+                rivals.setdefault(record.digest(made), []).append(entry)
                 self._by_digest[record.digest(made)] = rivals[record.digest(made)]
-            self._seen[raw, proof] = made
         return self._seen[raw, proof]
 
-    def extend(self, branch: Branch) -> list[Entry]:
-        """Return the certified entries after `branch`, up to the first missing one or a `conflict`.
+    def mark_timely(self, made: StepRecord, attested: int | None) -> None:
+        """Record that a step was posted within its epoch. Call this in ascending order of `attested`."""
+        for digest, ancestor in self._ancestry(made):
+            if digest in self.timely or (isinstance(ancestor, StepRecord) and ancestor.step < made.step):
+                break
+            self.timely.add(digest)
+        for digest, _ in self._ancestry(made):
+            if attested is None or digest in self.attested:
+                break
+            self.attested[digest] = attested
 
-        At a fork, a takeover recorded on chain wins, then the record that the swarm has extended, then the one with
-        more votes, then the higher digest. An anchored view that lost its state starts over, so the longest log wins
-        until a step is verified.
+    def extend(self, branch: Branch) -> list[Entry]:
+        """Return the certified entries after `branch`, up to the first missing one.
+
+        At a fork, the record that was attested first wins, then a timely one of the earliest epoch, then a takeover,
+        then a record that the swarm has extended, then the one with more votes, then the higher digest.
         """
         if branch.proof:
             return list(self._grow(_open(branch, branch.proof)))
-        return max(([log.lineage[0], *self._grow(log)] for log in self._beginnings(branch)), key=len, default=[])
-
-    def conflict(self, branch: Branch, entries: Sequence[Entry]) -> set[str]:
-        """Return the peers that voted for two rivals after the extension `entries`, if the swarm has extended both.
-
-        Only Byzantine voters can cause this. Either branch may be a copy of the other's gradients, so neither counts.
-        """
-        if not (proof := branch.proof or entries[:1]):
-            return set()
-        log = _open(branch, proof)
-        for entry in entries if branch.proof else entries[1:]:
-            log.append_checked(entry)
-        votes = Counter(peer for entry in self._candidates(log) for peer in self.voters(entry.record))
-        return {peer for peer, count in votes.items() if count > 1}
+        logs = ([log.lineage[0], *self._grow(log)] for log in self._beginnings(branch))
+        return max(logs, key=lambda each: (self._priority(record.digest(each[0].record)), len(each)), default=[])
 
     def path(self, branch: Branch, made: Record) -> list[Entry] | None:
         """Return the certified entries that lead from `branch` toward a record, or None if it forks earlier."""
@@ -87,7 +92,7 @@ class Records:
         ancestors = Records(self._trainers, self._steps)
         while digest != end and digest in self._by_digest:
             made = self._by_digest[digest][0].record
-            passed = tip and (made.height <= tip.height or made.view // EPOCH_VIEWS < tip.view // EPOCH_VIEWS)
+            passed = tip and (made.height <= tip.height or epoch_of(made) < epoch_of(tip))
             if passed or made.swarm != branch.swarm:
                 return None
             ancestors._after[made.previous_digest], digest = {digest: self._by_digest[digest]}, made.previous_digest
@@ -105,7 +110,7 @@ class Records:
             and made.height < log.height
             and log.view.epoch < made.next.epoch <= len(branch.founders)
             and branch.founders[made.next.epoch - 1] in self.voters(made)
-            for made in self._seen.values()
+            for made in (entry.record for entry in self._seen.values())
         )
 
     def voters(self, made: Record, attempt: int | None = None) -> set[str]:
@@ -142,22 +147,29 @@ class Records:
                     logs[digest] = _open(branch, [entry])
         return list(logs.values())
 
+    def _ancestry(self, made: Record) -> Iterator[tuple[bytes, Record]]:
+        """Yield a record and its known ancestors. It may be uncertified and name any parent, hence the checks."""
+        digest = record.digest(made)
+        while digest in self._by_digest:
+            parent = self._by_digest[digest][0].record
+            if parent.swarm != made.swarm or parent.step > made.step or parent.view > made.view:
+                return
+            yield digest, (made := parent)
+            digest = made.previous_digest
+
     def _grow(self, log: Log) -> Iterator[Entry]:
-        while len(candidates := self._candidates(log)) == 1:
-            log.append_checked(candidates[0])
-            yield candidates[0]
+        while valid := [e for rivals in self._after.get(log.head, {}).values() for e in _first_valid(log, rivals)]:
+            entry = max(valid, key=lambda each: self._rank(log, each.record)) if len(valid) > 1 else valid[0]
+            log.append_checked(entry)
+            yield entry
 
-    def _candidates(self, log: Log) -> list[Entry]:
-        """Return the log's next entry, if any, or all that conflict."""
-        valid = [entry for rivals in self._after.get(log.head, {}).values() for entry in _first_valid(log, rivals)]
-        if len(valid) <= 1:
-            return valid
-        best = max(valid, key=lambda each: self._rank(log, each.record))
-        extended = [entry for entry in valid if self._is_extended(entry.record)]
-        return [best] if _view_after(best.record).epoch > log.view.epoch or not extended else extended
+    def _priority(self, digest: bytes) -> float:
+        return -self.attested.get(digest, math.inf)
 
-    def _rank(self, log: Log, made: Record) -> tuple[int, int, bytes]:
-        return _view_after(made).epoch, len(self.voters(made).intersection(log.view.members)), record.digest(made)
+    def _rank(self, log: Log, made: Record) -> tuple[float, bool, int, bool, int, bytes]:
+        digest, epoch = record.digest(made), _view_after(made).epoch
+        timely, votes = digest in self.timely, len(self.voters(made).intersection(log.view.members))
+        return self._priority(digest), timely, -epoch if timely else epoch, self._is_extended(made), votes, digest
 
     def _is_extended(self, made: Record) -> bool:
         view = _view_after(made)
@@ -172,6 +184,23 @@ def advanced(branch: Branch, entries: Sequence[Entry], steps: int) -> Branch:
     last = [index for index, entry in enumerate(entries) if isinstance(entry.record, StepRecord)][steps - 1]
     views = [entry for entry in (*branch.proof, *entries[:last]) if isinstance(entry.record, ViewRecord)]
     return structs.replace(branch, proof=(*views, entries[last]))
+
+
+def is_certified(branch: Branch, views: Iterable[Entry], entry: Entry) -> bool:
+    """Return whether `views` lead from the anchored view of `branch` to one that certified the entry."""
+    by_number = {each.record.next.number: each for each in views if isinstance(each.record, ViewRecord)}
+    proof = [entry]
+    while view := by_number.pop(proof[-1].record.view, None):
+        proof.append(view)
+    try:
+        _open(branch, proof[::-1])
+    except CollectiveError:
+        return False
+    return True
+
+
+def epoch_of(made: Record) -> int:
+    return made.view // EPOCH_VIEWS
 
 
 def steps_of(entries: Iterable[Entry]) -> list[Step]:

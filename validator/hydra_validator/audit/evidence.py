@@ -13,12 +13,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import NamedTuple, Protocol
 
 from hydra_node.collective.errors import CollectiveError
+from hydra_node.collective.protocol.certificate import Certificate
+from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.collective.tensor.vectors import DTYPE, Vector
 from hydra_node.training.config.spec import MAX_ROUND_STEPS, TrainingSpec, parameter_count
 from hydra_node.training.journal import journal
 from hydra_validator.audit.carryover import Carryover, Source
-from hydra_validator.audit.certified_log import Records
+from hydra_validator.audit.certified_log import Records, epoch_of
 from hydra_validator.audit.rounds import Facts, Post
 from hydra_validator.committee.judge import MAX_REPORT_BYTES
 
@@ -51,20 +53,22 @@ class Store(Protocol):
 
 
 class PostedStep(NamedTuple):
-    """An entry of a segment: its record, the state digest that its author claims, and its files."""
+    """An entry of a segment: its record, the state digest that its author claims, its files and its certificate."""
 
     record: StepRecord
     state: bytes
     result: Source
     contribution: Source | None
+    certificate: Certificate
 
 
 class Segment(NamedTuple):
-    """A post's entries by record digest, and its unconfirmed claims. An invalid document has neither."""
+    """A post's entries by record digest, its unconfirmed claims and its views. An invalid document has none."""
 
     post: Post
     entries: dict[bytes, PostedStep]
     unconfirmed: tuple[journal.UnconfirmedClaim, ...] = ()
+    views: tuple[Entry, ...] = ()
 
 
 class Evidence:
@@ -93,6 +97,10 @@ class Evidence:
         read = self._read(self._allocate(posts, facts.view.union(processed), len(retained)))
         self.segments = [read[post] for post in posts if post in read]
         self.unread = [post for post in posts if post not in read]
+        for segment in sorted(self.segments, key=lambda each: facts.attested.get(each.post.number, math.inf)):
+            for entry in segment.entries.values():
+                if facts.is_timely(segment.post, epoch_of(entry.record)):
+                    self.records.mark_timely(entry.record, facts.attested.get(segment.post.number))
 
     def fetch(self, sources: Iterable[Source]) -> None:
         """Fetch vector files concurrently."""
@@ -151,21 +159,20 @@ class Evidence:
         results, contributions = document.results[:files], document.contributions[:files]
         cids = (*results, *contributions, *(claim.cid for claim in document.unconfirmed))
         self._register([Source(post.peer, cid) for cid in cids], post.index, bit + 1)
-        for view in document.views:
-            self.records.add(view.record, view.certificate)
+        views = tuple(self.records.add(view.record, view.certificate) for view in document.views)
 
         def source(cids: tuple[str, ...], index: int) -> Source:
             return Source(post.peer, cids[index // self._per_file] if index < len(cids) * self._per_file else "")
 
         entries, sent = {}, 0
         for index, entry in enumerate(document.entries):
-            made = self.records.add(entry.record, entry.certificate)
-            if not isinstance(made, StepRecord) or made.step != entry.step:
+            certified = self.records.add(entry.record, entry.certificate)
+            if not isinstance(made := certified.record, StepRecord) or made.step != entry.step:
                 raise journal.InvalidJournalError(f"the entry of step {entry.step} holds another record")
             own, digest = source(contributions, sent) if entry.sent else None, hashlib.sha256(entry.record).digest()
-            entries[digest] = PostedStep(made, entry.pre_digest, source(results, index), own)
+            entries[digest] = PostedStep(made, entry.pre_digest, source(results, index), own, certified.certificate)
             sent += entry.sent
-        return Segment(post, entries, document.unconfirmed)
+        return Segment(post, entries, document.unconfirmed, views)
 
     def _register(self, sources: Iterable[Source], post: int, start: int) -> None:
         for bit, source in enumerate(sources, start):

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
 from hydra_node.collective.membership.quorum_recovery import STAND_IN_VIEW
-from hydra_node.collective.protocol.record import EPOCH_VIEWS, ViewRecord
+from hydra_node.collective.protocol.record import StepRecord, ViewRecord
 from hydra_node.training.config.deterrence import period_steps
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.carryover import Account, Carryover, Claim, Period, Source, Step, count
-from hydra_validator.audit.certified_log import advanced, step_of, steps_of
+from hydra_validator.audit.certified_log import advanced, epoch_of, step_of, steps_of
 from hydra_validator.audit.evidence import Evidence, PostedStep, Segment
+from hydra_validator.audit.forks import Fork, find_fork
 from hydra_validator.audit.rounds import Facts, Post
 from hydra_validator.audit.sampling import draw_post, drawn
 
@@ -46,6 +48,7 @@ class Findings:
         new: Those of them that this round replays.
         steps: The number of verified steps afterward.
         rollback: Why the swarm must resume from there, or an empty string.
+        confirmed: The posts that lie on the verified log, apart from steps that a takeover or rollback voided.
     """
 
     def __init__(
@@ -67,15 +70,20 @@ class Findings:
         for segment in evidence.segments:
             for digest, entry in segment.entries.items():
                 self._posted.setdefault(digest, {}).setdefault(segment.post.peer, (segment.post, entry))
-        forked = evidence.records.forks_before(head)
-        replayable = self._with_results(self.certified[:invalid])
-        self.new = replayable if forked or not self._awaits_takeover() else []
+        self._reached = {each.post.peer: each.post.steps[-1] for each in evidence.segments if each.entries}
+        forked = evidence.records.forks_before(advanced(head, entries, len(self.certified)))
+        fork = find_fork(head, entries, evidence)
+        uncontested = [step for step in self.certified[:invalid] if not fork or step.record.step < fork.step]
+        replayable = self._with_results(uncontested)
+        if not forked and self._awaits_takeover():
+            replayable = list(takewhile(lambda step: step.digest in evidence.records.timely, replayable))
+        self.new = list(takewhile(self._is_mature, replayable))
         self.steps = self._first + len(self.new)
         carry.head = advanced(head, entries, len(self.new))
         for step in self.new:
             self._open(step)
-        conflict = evidence.records.conflict(head, entries) if len(self.new) == len(self.certified) else set()
-        self.rollback = self._rollback_reason(invalid, conflict, forked=forked)
+        maturing = any(step.digest in evidence.records.timely for step in replayable[len(self.new) :])
+        self.rollback = "" if maturing else self._rollback_reason(invalid, fork, forked=forked)
         self._process_posts()
         if facts.posts and (self.new or self.rollback):
             carry.moved_at = facts.posts[-1].block
@@ -154,6 +162,13 @@ class Findings:
         complete = self._first + len(self.certified) == self.spec.steps
         return bool(unseen) and not (complete or self.facts.closing or self.facts.is_stalled(self.carry.progress_at))
 
+    def _is_mature(self, step: Step) -> bool:
+        """Return whether every trainer has had the time to post a rival of which this step may be a copy."""
+        first, _ = next(iter(self._posted[step.digest].values()))
+        if self.facts.closing or self.facts.time >= first.time + self.facts.terms.post_seconds:
+            return True
+        return all(self._reached.get(peer, -1) >= step.record.step for peer in self.waiting())
+
     def _with_results(self, steps: list[Step]) -> list[Step]:
         """Return the steps up to the first unavailable result."""
         members = self.carry.accounts
@@ -184,30 +199,39 @@ class Findings:
         self.carry.open.append(step)
         self.carry.progress_at = first.time
 
-    def _rollback_reason(self, invalid: int | None, conflict: set[str], *, forked: bool) -> str:
+    def _rollback_reason(self, invalid: int | None, fork: Fork | None, *, forked: bool) -> str:
         if invalid is not None:
             return f"step {self.steps} has a false state or an invalid plan"
-        if conflict and self.steps < self.spec.steps:
-            for peer in conflict:  # an honest one may have voted in an attempt that seemed to fail
+        if fork and fork.step == self.steps:
+            for peer in fork.equivocators:  # not slashed, because an honest one may have been sent either branch
                 self.account(peer).ejected = True
-            return f"the swarm extended two rival records before step {self.steps}"
+            return f"the swarm certified step {self.steps} on two branches"
         taken_over = forked and self._views[-1].next.epoch < self.facts.ruling.epoch
         if (self.new and not taken_over) or self.steps == self.spec.steps:
             return ""
         if forked:
-            return "the swarm abandoned verified steps"
+            return "the swarm abandoned posted steps"
+        return self._stall_reason() if self.facts.is_stalled(self.carry.progress_at) else ""
+
+    def _stall_reason(self) -> str:
         # Others can be recorded in a view without their consent, and have no weight for a takeover.
         paid = {peer for peer, account in self.carry.accounts.items() if account.paid}
         responsible = self.facts.view & {*(self.facts.ruling.anchor or ()), *paid}
-        if self.facts.is_stalled(self.carry.progress_at) and self.waiting() - responsible:
+        if self.waiting() - responsible:
             for peer in responsible.intersection(self.facts.wallets):
                 self.account(peer).ejected = True
             return "the anchored view made no progress while other trainers waited"
-        return ""
+        posted = (each.record for segment in self.evidence.segments for each in segment.entries.values())
+        gap = any(made.swarm == self.facts.swarm and made.step >= self.steps for made in posted)
+        return f"step {self.steps} is unavailable, so later ones cannot be verified" if gap else ""
 
     def _process_posts(self) -> None:
         """Process each trainer's posts in order, so that withholding one cannot change the draws of the next."""
         steps = {step.record.step: step for step in self.carry.open}
+        self.confirmed = [each.post for each in self.evidence.segments if self._is_on_log(each, steps)]
+        for post in (each.post for each in self.evidence.segments) if self.rollback else self.confirmed:
+            if account := self.carry.accounts.get(post.peer):
+                account.confirmed = max(account.confirmed, post.index + 1)
         for segment in self.evidence.segments:
             account = self.carry.accounts.get(segment.post.peer)
             if account and account.posts == segment.post.index and self._is_decided(segment):
@@ -218,14 +242,26 @@ class Findings:
     def _processed(self, peer: str) -> int:
         return self.carry.accounts[peer].posts if peer in self.carry.accounts else 0
 
+    def _is_void(self, made: StepRecord) -> bool:
+        """Return whether a step belongs to another log, or to an epoch before the last verified one."""
+        head = self.carry.head
+        return made.swarm != head.swarm or (bool(head.proof) and epoch_of(made) < epoch_of(head.proof[-1].record))
+
+    def _is_on_log(self, segment: Segment, steps: dict[int, Step]) -> bool:
+        # Of the steps that earlier rounds verified, only those with unjudged contributions are still known.
+        return all(
+            self._is_void(made)
+            or (made.step < self._first and not contribution)
+            or (made.step in steps and steps[made.step].digest == digest)
+            for digest, (made, _, _, contribution, _) in segment.entries.items()
+        )
+
     def _is_decided(self, segment: Segment) -> bool:
         """Return whether every record of a post is verified or void."""
         if self.rollback or self.facts.closing or self.steps == self.spec.steps:
             return True
-        head = self.carry.head
-        epoch = head.proof[-1].record.view // EPOCH_VIEWS if head.proof else 0
         records = [entry.record for entry in segment.entries.values()]
-        void = {made.step for made in records if made.swarm != head.swarm or made.view // EPOCH_VIEWS < epoch}
+        void = {made.step for made in records if self._is_void(made)}
         end = max(self.steps, max(void, default=-1) + 1)
         waiting = any(made.step >= self.steps and made.step not in void for made in records)
         return not waiting and all(claim.step < end for claim in segment.unconfirmed)
@@ -233,7 +269,7 @@ class Findings:
     def _draw(self, segment: Segment, account: Account, steps: dict[int, Step]) -> None:
         peer, seed, rate = segment.post.peer, self.facts.seed(segment.post.block), self.spec.audit_rate
         claims, void = [], []
-        for digest, (made, state, _, source) in segment.entries.items():
+        for digest, (made, state, _, source, _) in segment.entries.items():
             step = steps.get(made.step)
             if source and step and step.digest == digest and peer in step.owed and peer not in step.claims:
                 claims.append((step, state, source))

@@ -18,6 +18,7 @@ from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.jobs.attestations import Attestation, Attestations
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
@@ -25,6 +26,7 @@ from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_validator.audit import suitability
 from hydra_validator.audit.downloads import Downloads
 from hydra_validator.audit.evidence import Fetch, File, decode_report, encode_report
+from hydra_validator.audit.findings import Findings
 from hydra_validator.audit.rounds import facts_at
 from hydra_validator.audit.settlement import Round, Settlement
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services, reimburse
@@ -56,6 +58,8 @@ class TrainingJudge(Judge):
         self._drawing = ThreadPoolExecutor(2, "draws")
         self._preview: Settlement | None = None
         self._requested: tuple[object, int] = None, 0  # the latest preview that was worth a round, and that round
+        self._attested: Findings | None = None  # the preview whose posts were last attested
+        self._rolling_back = 0  # the latest round whose inputs call for a rollback
         self._votes = 0  # calls in progress that take precedence over the preview
         self._reported: dict[str, str] = {}
 
@@ -102,11 +106,9 @@ class TrainingJudge(Judge):
 
     async def wants_round(self) -> bool:
         now, preview, opened = self._watch.now, self._preview, self._find("RoundOpened")
-        if preview is None:
+        if preview is None or self._preview_is_stale():
             return False
         facts, since = preview.found.facts, opened[-1].timestamp if opened else 0
-        if facts.previous != next(reversed(self._find("RoundSettled")), None):
-            return False
         retry = bool(self._find("RoundFailed", round=len(opened))) and now > since + facts.job.window
         for left in self._find("TrainerLeft"):
             staked = left.args["trainer"].lower() in map(facts.wallets.get, facts.left - facts.released - facts.banned)
@@ -123,6 +125,23 @@ class TrainingJudge(Judge):
         oldest = min((post.time for post in facts.posts if post.time >= since), default=0)
         complete = preview.found.new and not any(step.owed for step in preview.found.new)
         return preview.last or bool(complete) or facts.time >= oldest + facts.terms.post_seconds
+
+    def attestations(self) -> list[Attestation]:
+        found = self._preview and self._preview.found
+        if not found or found is self._attested or self._preview_is_stale():
+            return []
+        # A rollback that is being voted on voids later steps, although they may look fine in the preview.
+        if found.rollback or self._rolling_back > len(self._find("RoundSettled")) + len(self._find("RoundFailed")):
+            return []
+        self._attested, client = found, self._watch.client
+        known = Attestations([event for event in client.history.all() if event.args.get("jobId") == self.job_id])
+        posts = (post for post in found.confirmed if post.number < len(known.posts))
+        same = [post.number for post in posts if known.posts[post.number].args["cid"] == post.cid]  # despite reorgs
+        return list(known.missing(client.address, same))
+
+    def _preview_is_stale(self) -> bool:
+        latest = next(reversed(self._find("RoundSettled")), None)
+        return self._preview is None or self._preview.found.facts.previous != latest
 
     async def holdings(self, opened: Event, deadline: int) -> bytes:
         # Without the previous result's files this raises, so every report implies that they are held.
@@ -166,6 +185,8 @@ class TrainingJudge(Judge):
                 fee = round_.facts.job.validator_fee
                 settlement.rewards = reimburse(settlement.rewards, before, contested.challenger, fee)
             result = await self._publish(settlement)
+        if result.rollback:
+            self._rolling_back = round_.facts.number
         self._report_audit(settlement)
         assert self._auditor is not None
         witness = self._auditor.witness((each for _, each in settlement.found.recomputed), inputs.vote_id)

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache, partial
 
 from hydra_node.chain.bindings.structs import Job, TrainingTerms
@@ -10,6 +10,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
 from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.jobs.admission import roster
+from hydra_node.jobs.attestations import Attestations
 from hydra_node.jobs.job import swarm_id
 from hydra_node.jobs.rulings import arbiter_state
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
@@ -23,7 +24,7 @@ STALL_FRACTION = 0.25  # of the job's duration: the longest that a view may show
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """A `RecordPosted` event. `index` counts the earlier posts of `peer`."""
+    """A `RecordPosted` event. `index` counts the earlier posts of `peer`, and `number` those of the job."""
 
     peer: str
     index: int
@@ -32,6 +33,7 @@ class Post:
     cid: str
     block: int
     time: int
+    number: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,8 @@ class Facts:
         wallets: The lowercase wallet of every trainer that ever joined.
         seed: Returns the audit seed of the posts in a block. Blocking.
         view: The latest recorded view; empty while none is anchored.
+        takeovers: The block in which each takeover since the latest rollback was completed.
+        attested: The numbers of the attested posts, with keys that give the order in which they became so.
         released: Trainers that have left and whose stake can no longer be slashed.
         slashed: Wei that trainers have lost.
         previous: The latest `RoundSettled` event.
@@ -59,6 +63,8 @@ class Facts:
     ruling: Ruling
     view: frozenset[str]
     anchored_at: int = 0
+    takeovers: tuple[int, ...] = ()
+    attested: Mapping[int, int] = field(default_factory=dict)
     validators: int = 1
     left: frozenset[str] = frozenset()
     released: frozenset[str] = frozenset()
@@ -69,6 +75,10 @@ class Facts:
     @property
     def closing(self) -> bool:
         return self.time >= self.job.work_end
+
+    def is_timely(self, post: Post, epoch: int) -> bool:
+        """Return whether a post was made before a takeover ended `epoch`."""
+        return not 0 <= epoch < len(self.takeovers) or post.block <= self.takeovers[epoch]
 
     def speed(self, spec: TrainingSpec) -> float:
         """Return one validator's share of the slowest uplink, which also carries the all-reduce, in bytes/s."""
@@ -107,6 +117,7 @@ def facts_at(client: ChainClient, job_id: int, moment: Event | int) -> Facts:
     settled_until = find("RoundOpened")[previous.args["round"] - 1].timestamp if previous else 0
     latest = {each.args["trainer"]: each for each in events if each.name in {"TrainerJoined", "TrainerLeft"}}
     left = {peer: latest[wallet].timestamp for wallet, peer in peers.items() if latest[wallet].name == "TrainerLeft"}
+    completed = find("TakeoverCompleted")
     return Facts(
         job_id=job_id,
         job=job,
@@ -120,6 +131,8 @@ def facts_at(client: ChainClient, job_id: int, moment: Event | int) -> Facts:
         ruling=arbiter.ruling(known),
         view=frozenset(peers.get(wallet, "") for wallet in arbiter.members),
         anchored_at=max((event.timestamp for event in find("ViewRecorded") if not event.args["number"]), default=0),
+        takeovers=tuple(event.block for event in completed[len(completed) - len(arbiter.founders) :]),
+        attested=Attestations(events).attested,
         validators=len({event.args["validator"] for event in find("Accepted")}),
         left=frozenset(left),
         released=frozenset(peer for peer, at in left.items() if at + job.window <= settled_until),
@@ -131,10 +144,10 @@ def facts_at(client: ChainClient, job_id: int, moment: Event | int) -> Facts:
 
 def _posts(events: Sequence[Event], peers: Mapping[str, str]) -> list[Post]:
     posts, counts = [], Counter[str]()
-    for event in events:
+    for number, event in enumerate(event for event in events if event.name == "RecordPosted"):
         args = event.args
-        if event.name == "RecordPosted" and (peer := peers.get(args["trainer"])):
-            steps = range(args["firstStep"], args["lastStep"] + 1)
-            posts.append(Post(peer, counts[peer], steps, args["digest"], args["cid"], event.block, event.timestamp))
+        if peer := peers.get(args["trainer"]):
+            steps, moment = range(args["firstStep"], args["lastStep"] + 1), (event.block, event.timestamp, number)
+            posts.append(Post(peer, counts[peer], steps, args["digest"], args["cid"], *moment))
             counts[peer] += 1
     return posts

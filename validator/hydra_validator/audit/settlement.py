@@ -207,6 +207,7 @@ class Settlement:
             unpaid={"banned": unpaid.total()} if account.offence else dict(+unpaid),
             offence=account.offence,
             posts=account.posts,
+            confirmed=account.confirmed,
             verdicts=account.verdicts,
             left_out=dict(Counter(dict(sorted(account.left_out.items()))).most_common(MAX_LEADERS)),
         )

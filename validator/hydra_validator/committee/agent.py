@@ -1,4 +1,4 @@
-"""One validator's duties in one job: accept, report, commit, reveal, appeal, and advance the job.
+"""One validator's duties in one job: accept, attest, report, commit, reveal, appeal, and advance the job.
 
 The next duty always follows from the chain, so the agent resumes after a restart or a reorg. Its only state on disk is
 a ballot between commit and reveal.
@@ -68,7 +68,7 @@ class JobAgent:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._retry(self._judge.run, permanent=()))
             if not ended():
-                loops = (self._act, self._advance, self._prefetch)
+                loops = (self._act, self._advance, self._prefetch, self._attest)
                 tasks = [group.create_task(self._repeat(loop)) for loop in loops]
                 await self._watch.until(lambda: ended() or None, "the end of the job")
                 for task in tasks:
@@ -110,6 +110,10 @@ class JobAgent:
     async def _prefetch(self) -> None:
         if self._job.started_at and self._is_member():
             await self._judge.prefetch()
+
+    async def _attest(self) -> None:
+        for attestation in self._judge.attestations() if self._is_member() else ():
+            await self._send(self._client.committees, "attest", self._job_id, *attestation)
 
     async def _advance(self) -> None:
         job, stage = self._job, self._stage()

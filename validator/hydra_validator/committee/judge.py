@@ -12,6 +12,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
+from hydra_node.jobs.attestations import Attestation
 from hydra_validator.rewards import split
 from hydra_validator.watch import Report, Watch
 
@@ -83,8 +84,8 @@ class Judge(ABC):
     """Computes the results of one job, without sending transactions.
 
     Any method may be the first one called, may be canceled at a deadline, and is retried after an exception other than
-    UnsuitableJobError. So a judge that cannot check raises. Only `run` and `prefetch` overlap with other calls.
-    Deadlines are in chain time.
+    UnsuitableJobError. So a judge that cannot check raises. Only `run`, `prefetch` and `attestations` overlap
+    with other calls. Deadlines are in chain time.
     """
 
     def __init__(self, services: Services, job_id: int) -> None:
@@ -110,6 +111,10 @@ class Judge(ABC):
     async def wants_round(self) -> bool:
         """Return whether an interim round would settle anything new. Polled while no round is open."""
         return False
+
+    def attestations(self) -> list[Attestation]:
+        """Return the attestations that this member should send now. Polled while the job is active."""
+        return []
 
     @abstractmethod
     async def holdings(self, opened: Event, deadline: int) -> bytes:

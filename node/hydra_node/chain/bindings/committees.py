@@ -33,6 +33,26 @@ class Committees(Contract):
     def advance(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         return self._send("advance(uint256)", job_id, key=key, timeout=timeout)
 
+    def attest(
+        self,
+        job_id: int,
+        first: int,
+        posts: int,
+        block_hash: bytes,
+        *,
+        key: str | None = None,
+        timeout: float = TIMEOUT,
+    ) -> Receipt:
+        return self._send(
+            "attest(uint256,uint256,uint256,bytes32)",
+            job_id,
+            first,
+            posts,
+            block_hash,
+            key=key,
+            timeout=timeout,
+        )
+
     def beacon(self, *, at: int | None = None) -> str:
         return cast(str, self._view("beacon()", at=at))
 

@@ -48,7 +48,11 @@ class LocalCheckpoint:
         """Schedule a save if one is due after the committed `step`."""
         if not self._started or (step + 1) % self._every == 0:
             self._started = True
-            self._due.set()
+            self.request()
+
+    def request(self) -> None:
+        """Schedule a save."""
+        self._due.set()
 
     async def run(self, collective: Collective, workload: TrainingWorkload) -> None:
         """Save checkpoints as they become due, until canceled."""

@@ -1,6 +1,5 @@
 """Audits pay honest work, convict only on proof, and trust no posted record."""
 
-from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -121,19 +120,14 @@ def test_only_the_anchored_view_begins_a_log_and_only_trainers_extend_it() -> No
     assert audits.audit().found.steps == 0
 
 
-def test_an_anchored_view_that_starts_over_is_paid_for_all_steps() -> None:
-    lost, swarm = Swarm(spec(), DATA, identities(3)[::-1]), trained()
-    lost.train(2)
-    assert Audits.of(swarm).post_all(lost, 0, 1).post_all(swarm).settle().total == 8 * 12 * RATE
-
-
 @pytest.mark.parametrize("on_chain", [True, False])
 def test_a_takeover_voids_later_steps_and_what_remains_of_their_posts_is_fully_audited(on_chain: bool) -> None:
     swarm, gone = trained(4), trained(6)
     swarm.take_over(swarm.identities[1])
     swarm.train(4)
     audits = Audits.of(swarm, audit_rate=0.01).post_all(gone, 0, 5)
-    audits.update(ruling=replace(audits.facts.ruling, founders=(BEN,) * on_chain))
+    if on_chain:
+        audits.take_over(BEN, before_posts=True)
     assert audits.audit().found.steps == (0 if on_chain else 6), "the takeover's position is not known yet"
     audits.post(swarm.segment(BEN, 4))
     assert not audits.settle().penalties and audits.document.steps == (8 if on_chain else 6)

@@ -100,7 +100,7 @@ def test_a_founder_pays_for_its_false_state_and_training_resumes(voided: int, co
     swarm.change_view(())
     swarm.train(voided)
     audits = Audits.of(swarm).post_all(swarm, 0, 5)
-    audits.update(ruling=replace(audits.facts.ruling, founders=(EVE,)))
+    audits.take_over(EVE, before_posts=True)
     assert audits.settle().rollback and (audits.document.steps, audits.facts.banned) == (4, {EVE})
     audits.post_all(swarm, 6, but=EVE)  # the followers kept working until the rollback was final
     state = TrainState.from_bytes(swarm.job, audits.files[audits.document.checkpoint])
@@ -121,7 +121,7 @@ def test_a_founder_that_may_have_received_the_false_state_is_ejected_unslashed()
     swarm.state.parameters += np.float32(0.1)
     swarm.train(2)
     audits = Audits.of(swarm).post_all(swarm)
-    audits.update(ruling=replace(audits.facts.ruling, founders=(EVE,)))
+    audits.take_over(EVE, before_posts=True)
     assert audits.settle().rollback and not audits.facts.banned
     assert (audits.document.ejected, audits.pay(EVE)) == ((wallet_of(EVE),), 8 * RATE)
 
@@ -141,7 +141,7 @@ def test_a_takeover_cannot_void_verified_steps() -> None:
     swarm.train(6)
     audits.post(swarm.segment(EVE, 2))
     assert not audits.audit().found.rollback, "the chain knows no such takeover"
-    audits.update(ruling=replace(audits.facts.ruling, founders=(EVE,)))
+    audits.take_over(EVE, before_posts=True)
     result = audits.settle()
     assert (result.rollback, result.total, result.penalties, audits.document.steps) == (True, 48 * RATE, [], 4)
 

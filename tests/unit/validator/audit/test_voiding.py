@@ -1,6 +1,5 @@
 """Voiding a drawn forgery costs as much as withholding it, and voided honest work costs no other pay."""
 
-from dataclasses import replace
 from functools import cache
 
 import pytest
@@ -8,8 +7,8 @@ from msgspec.structs import replace as forge
 
 from hydra_node.collective.protocol import record
 from tests.support.validator.audit_rounds import DAY, RATE, Audits
-from tests.support.validator.training_round import Swarm, wallet_of
-from tests.unit.validator.audit.test_replay import ANN, BEN, EVE, scaled, trained
+from tests.support.validator.training_round import Swarm
+from tests.unit.validator.audit.test_replay import BEN, EVE, scaled, trained
 
 STEP = 4 * RATE  # one member's pay
 
@@ -25,7 +24,7 @@ def branches(fork: int, forged: int) -> tuple[Swarm, Swarm]:
 
 
 def void(audits: Audits, swarm: Swarm, fork: int) -> Audits:
-    audits.update(ruling=replace(audits.facts.ruling, founders=(BEN,)))
+    audits.take_over(BEN, before_posts=True)
     assert not audits.post_all(swarm, fork).settle().penalties
     return audits
 
@@ -54,7 +53,7 @@ def test_voided_work_is_cleared_only_by_its_evidence(hide: str, steps: int) -> N
 def test_a_post_that_was_void_from_the_start_is_free_and_a_hidden_one_is_not(hidden: bool, steps: int) -> None:
     gone, swarm = branches(4, 4)
     audits = Audits.of(gone)
-    audits.update(ruling=replace(audits.facts.ruling, founders=(BEN,)))
+    audits.take_over(BEN, before_posts=True)
     if hidden:
         audits.post(gone.segment(EVE, 0, 5), hide="document")
     audits.post_all(swarm, but=EVE).settle()
@@ -80,7 +79,8 @@ def test_a_restart_before_the_checkpoint_costs_no_verified_work() -> None:
     gone, swarm = branches(0, 6)
     audits = Audits.of(gone, audit_rate=0.5).post_all(gone, 0, 3)
     audits.settle()
-    void(audits.post_all(gone, 4, 5), swarm, 0).settle(40 * DAY)
+    audits.post_all(gone, 4, 5).take_over(BEN)
+    assert not audits.post_all(swarm).settle().penalties and audits.settle(40 * DAY).last
     assert audits.pay(EVE) == audits.pay(BEN) == 6 * STEP
 
 
@@ -93,31 +93,3 @@ def test_an_enormous_void_contribution_harms_only_its_author() -> None:
     audits.post(swarm.posted(EVE, [forge(entry, record=record.encode(made))]))
     audits.post_all(swarm).settle()
     assert audits.pay(BEN) == STEP
-
-
-def rival_branch(steps: int, order: int) -> Swarm:
-    """Return a branch on which BEN and EVE, in another attempt at step 2, evict ANN and then train for `steps`."""
-    swarm = trained(2)
-    swarm.identities, swarm.attempt = swarm.identities[1:][::order], 1
-    swarm.here = swarm.identities
-    swarm.change_view(())
-    swarm.train(steps)
-    return swarm
-
-
-@pytest.mark.parametrize("order", [1, -1])
-def test_a_majority_earns_nothing_by_repeating_work_on_a_rival_branch(order: int) -> None:
-    honest, copy = trained(silent_voter=BEN), rival_branch(6, order)
-    audits = Audits.of(honest).post_all(copy)
-    audits.post(honest.segment(ANN))
-    result = audits.settle()
-    assert (result.rollback, result.penalties, audits.document.steps) == (True, [], 2)
-    assert result.total <= 6 * STEP and audits.document.ejected == (wallet_of(EVE),)
-
-
-@pytest.mark.parametrize("order", [1, -1])
-def test_a_rival_record_that_nobody_extended_voids_nothing(order: int) -> None:
-    honest = trained(silent_voter=BEN)
-    audits = Audits.of(honest).post_all(honest)
-    audits.post(rival_branch(0, order).segment(EVE, 2, 2))
-    assert audits.settle().total == 24 * STEP and not audits.document.ejected

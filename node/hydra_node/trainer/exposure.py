@@ -1,0 +1,50 @@
+"""Limit the work that a trainer loses if validators never verify it: when to post early, and when to pause."""
+
+from hydra_node.trainer.monitor import JobMonitor
+from hydra_node.training.config.spec import TrainingSpec
+
+EXPOSURE_SECONDS = 300  # of chain time: for steps to be posted, and again for a post to be attested
+MAX_EARLY_POSTS = 100  # because of elapsed time, in one job
+
+
+class Exposure:
+    """Follows the chain for one session. A job without audits is for trainers who trust each other, and has no limit.
+
+    Attributes:
+        paused: Whether the trainer must wait for validators to attest its posts.
+    """
+
+    def __init__(self, monitor: JobMonitor, spec: TrainingSpec) -> None:
+        self.paused = False
+        self._monitor, self._spec = monitor, spec
+        self._seen = len(monitor.posts)
+        self._posted: tuple[int, int] | None = None  # the chain time and step of the latest post that was due
+
+    def update(self, step: int | None) -> int:
+        """Return the last step to post now, or -1, given the latest that this session has applied.
+
+        Steps that another trainer has posted are due at once, so that a copy of them cannot be attested unopposed.
+        """
+        monitor, spec = self._monitor, self._spec
+        news, self._seen = monitor.posts[self._seen :], len(monitor.posts)
+        # One post may wait, since validators fetch a segment while the next is computed.
+        overdue = len(monitor.unattested) > 1 and monitor.now > monitor.unattested[0].timestamp + EXPOSURE_SECONDS
+        self._set_paused(overdue and spec.audit_rate > 0)
+        if step is None:  # the journal may still hold steps that the swarm has abandoned
+            return -1
+        foreign = [post.args["lastStep"] for post in news if post.args["trainer"] != monitor.client.address]
+        if self._posted is None or len(foreign) < len(news):
+            self._posted = monitor.now, step
+        seconds, steps = monitor.now - self._posted[0], step - self._posted[1]
+        old = seconds > EXPOSURE_SECONDS and steps * MAX_EARLY_POSTS >= spec.steps
+        if old or self.paused or monitor.arbiter.pending is not None:
+            self._posted = monitor.now, step
+            return step
+        return max(foreign, default=-1)
+
+    def _set_paused(self, paused: bool) -> None:
+        if paused != self.paused:
+            self.paused, job_id = paused, self._monitor.job_id
+            waiting = "paused until validators confirm that they can verify this trainer's posts; keep it running"
+            text = f"job {job_id}: {waiting if paused else 'validators confirmed the posts; resuming'}"
+            self._monitor.report("awaiting_attestation" if paused else "attested", text, {"job": job_id})
