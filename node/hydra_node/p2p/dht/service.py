@@ -143,7 +143,7 @@ class Dht:
         self._storage.drop(location_of(key), self._identity.peer_id)
 
     async def is_superseded(self, key: str) -> bool:
-        """Return whether another process with this node's identity has published a record under `key` that is no older."""
+        """Return whether another process with this node's identity has published under `key` since this one."""
         found = [each for each in await self._find_all(key) if each.publisher == self._identity.peer_id]
         own = self._published.get(key)
         # Two processes that publish in the same millisecond choose the same sequence number.
