@@ -109,6 +109,7 @@ def test_a_canceled_job_pays_for_work_done_and_a_cheater_pays_for_repeated_work(
     paid = (honest, world.sponsor, *world.validators)
     before, supply = world.balances(*paid), world.token.totalSupply()
     world.send("record", honest, world.training.postRecord, job, 0, 19, HASH, CID)
+    world.send("attest up to 256 posts", world.validators[0], world.committees.attest, job, 0, 1, HASH)
     world.send("open an interim round", world.validators[0], world.settlements.openRound, job, 1)
     first = rewards(job, {honest: 50 * HYDRA})
     penalties = (int(cheater.address, 16),)

@@ -93,6 +93,7 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
                 "optimizer": AdamWSpec(name="adamw", lr=1e-3),
                 "validation_split": 0.2,
                 "global_batch": 128,
+                "audit_rate": 0.0,  # no validator runs, so nothing would be attested
             }
         )
         job = await asyncio.to_thread(world.open_job, spec)
