@@ -94,6 +94,7 @@ class Swarm:
     view: int = 0
     attempt: int = 0  # in which members vote
     start: TrainState | None = None
+    clip: float = 0.0
 
     def __post_init__(self) -> None:
         self.here = self.identities
@@ -175,7 +176,8 @@ class Swarm:
         ranges = {peer: ((cuts[i], cuts[i + 1]),) for i, peer in enumerate(peers)}
         parts = [self.spoil(step, peer, self._gradient(peer, ranges[peer])) for peer in peers]
         counts = tuple(cuts[i + 1] - cuts[i] for i in range(len(peers)))
-        result = vectors.weighted_mean(parts, counts, (1.0,) * len(peers))
+        factors = vectors.clip_factors([float(np.linalg.norm(part)) for part in parts], counts, self.clip)
+        result = vectors.weighted_mean(parts, counts, factors)
         for owner, (start, stop) in vectors.shards(len(result), peers).items():
             if self.false_sums.get(owner) == step:
                 result[start:stop] *= np.float32(1.5)
@@ -187,7 +189,7 @@ class Swarm:
         made = StepRecord(
             swarm=self.swarm, height=self.height, view=self.view, attempt=0, step=step, members=peers,
             incarnations=(1,) * len(peers), ranges=ranges, size=len(result), contributors=peers, samples=counts,
-            clip_factors=(1.0,) * len(peers), contribution_digests=digests, contribution_signatures=signed,
+            clip_factors=factors, contribution_digests=digests, contribution_signatures=signed,
             rejected={}, owners=peers, state_digest=self.state.digest(), previous_digest=self.head,
             result_digest=vectors.vector_digest(result),
         )  # fmt: skip

@@ -129,6 +129,8 @@ class Carryover(Struct):
         voided: The end of the log that the latest rollback abandoned.
         fund: Wei that remain to pay for work in that log, in decimal.
         compensated: Wei paid for voided work so far, in decimal.
+        halvings: How often correct steps have halved the model's capacity, which lowers its floor.
+        collapsed: Whether a loss of capacity has been rolled back. Every drop below the floor is then investigated.
     """
 
     head: Branch = Branch()
@@ -141,6 +143,8 @@ class Carryover(Struct):
     voided: Branch = Branch()
     fund: str = "0"
     compensated: str = "0"
+    halvings: int = 0
+    collapsed: bool = False
 
 
 def count(counts: dict[str, int], key: str, amount: int = 1) -> None:

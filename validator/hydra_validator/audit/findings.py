@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
@@ -13,6 +14,7 @@ from hydra_node.training.config.deterrence import period_steps
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.carryover import Account, Carryover, Claim, Period, Source, Step, count
 from hydra_validator.audit.certified_log import advanced, step_of, steps_of
+from hydra_validator.audit.collapse import draw_probes, find_collapse
 from hydra_validator.audit.evidence import Evidence, PostedStep, Segment
 from hydra_validator.audit.rounds import Facts, Post
 from hydra_validator.audit.sampling import draw_post, drawn
@@ -46,7 +48,10 @@ class Findings:
         new: Those of them that this round replays.
         steps: The number of verified steps afterward.
         rollback: Why the swarm must resume from there, or an empty string.
+        collapsed: Whether `judge` stopped at a step that made the model degenerate.
     """
+
+    collapsed = False
 
     def __init__(
         self, spec: TrainingSpec, facts: Facts, carry: Carryover, evidence: Evidence, invalid: int | None = None
@@ -93,6 +98,8 @@ class Findings:
         """Judge the open steps in order. If a new one is invalid, return its index and leave `carry` unusable."""
         for peer, height, members in self.evidence.records.double_votes(self._start):
             self._convict_voter(peer, members, f"voted for two records at height {height}")
+        seeding = [self._seeding(step) for step in self.new] if self.spec.audit_rate else []
+        probes = list(draw_probes(self.facts, self._first, seeding))
         for step in self.carry.open:
             progress(step.record.step)
             if (index := step.record.step - self._first) >= 0:
@@ -102,6 +109,12 @@ class Findings:
                 step.state = state
             step.owed = [peer for peer in step.owed if not self._resolve(auditor, step, peer)]
             self._check_sum(auditor, step)
+            for probe in (probe for probe in probes if probe.last == index):
+                if (
+                    false := find_collapse(auditor, self.carry, probe, partial(progress, step.record.step))
+                ) is not None:
+                    self.collapsed = True
+                    return false
         self.carry.open = [step for step in self.carry.open if step.owed]
         self._eject()
         return None
@@ -148,6 +161,12 @@ class Findings:
         for view in views:
             self.account(view.next.members[0]).ejected |= view.takes_over
 
+    def reject_collapse(self, step: Step) -> None:
+        """Record a collapse. Its culprit is unknown and may be a minority, so trainers are ejected only if it recurs."""
+        for peer in sorted(self.evidence.records.voters(step.record).union(step.signed)):
+            self.account(peer).ejected |= self.carry.collapsed
+        self.rollback, self.carry.collapsed = f"a false update in step {self.steps} made the model degenerate", True
+
     def _awaits_takeover(self) -> bool:
         """Return whether a takeover that nobody has posted yet may void the certified steps."""
         unseen = self._views and self._views[-1].next.epoch < self.facts.ruling.epoch
@@ -168,12 +187,17 @@ class Findings:
             step.result = found[0]
         return steps
 
-    def _open(self, step: Step) -> None:
+    def _seeding(self, step: Step) -> list[Post]:
+        """Return the first available post of a step, followed by the hidden ones that precede it."""
         made, (first, _) = step.record, next(iter(self._posted[step.digest].values()))
         # A member must not get a second draw by hiding the first post.
         hidden = (post for post in reversed(self.evidence.unread) if post.block < first.block)
         posts = {post.peer: post for post in hidden if made.step in post.steps and post.peer in made.members}
-        seeds = [self.facts.seed(post.block) for post in (first, *posts.values())]
+        return [first, *posts.values()]
+
+    def _open(self, step: Step) -> None:
+        made, posts = step.record, self._seeding(step)
+        first, seeds = posts[0], [self.facts.seed(post.block) for post in posts]
         step.since, step.sum_drawn = self.facts.time, drawn(seeds, made.step, "", self.spec.audit_rate, of="sum")
         step.accountable = self.evidence.records.accountable(made) if step.sum_drawn else ()
         for peer in made.members:

@@ -53,12 +53,15 @@ class Round:
         found = self.prepare(fetch)
         auditor.select(self.previous.checkpoint, found.new)
         try:
-            if (invalid := found.judge(auditor, progress)) is not None:
+            invalid = found.judge(auditor, progress)
+            while invalid is not None:  # a false state cuts a segment short, whose remainder may then fail its probes
                 step, plan_holds = found.new[invalid], auditor.state_digest(invalid) is not None
-                found = self.prepare(fetch, invalid)
+                collapsed, found = found.collapsed, self.prepare(fetch, invalid)
                 auditor.select(self.previous.checkpoint, found.new)
-                found.judge(auditor, progress)
-                if plan_holds and found.steps == step.record.step:
+                invalid = found.judge(auditor, progress)
+                if invalid is None and collapsed:
+                    found.reject_collapse(step)
+                elif invalid is None and plan_holds and found.steps == step.record.step:
                     found.blame(step)
             found.judge_voided(auditor, self.previous.checkpoint, progress)
         finally:

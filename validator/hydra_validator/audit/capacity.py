@@ -1,0 +1,70 @@
+"""Estimate how much computation the gradients of a model need (decision 0091). Imports torch."""
+
+import hashlib
+import math
+from dataclasses import replace
+
+import numpy as np
+import torch
+
+from hydra_node.collective.tensor.vectors import Vector
+from hydra_node.datasets.errors import INVALID_DATA
+from hydra_node.training.config.spec import SgdSpec, TrainingSpec
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.samples import IGNORE_INDEX, InvalidSamplesError, SampleSource
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.state import TrainState
+from hydra_node.training.optim.optimizers import scheduled_lr
+
+PROBE_SAMPLES = 64
+BLOCK_ROWS, SKETCH_COLUMNS = 16, 32
+MAX_NOISE = 0.04  # at the reject threshold of bf16, the capacity of honest models would fluctuate too much
+OVERHEAD = 4096  # the fixed cost of a gradient, in parameters; a smaller model cannot lose half of its capacity
+
+
+def measure(model: FlatModel, samples: SampleSource, seed: bytes) -> float:
+    """Return the capacity: log2 of the number of parameters whose gradients are independent and not negligible.
+
+    The probe batch has random labels, so that a converged model keeps its capacity. NaN if its samples are invalid.
+    """
+    spec = model.task.spec
+    order = Sampler(int.from_bytes(hashlib.sha256(seed).digest()[:7]), len(samples))
+    try:
+        batch = samples.draw(order, [(0, min(spec.global_batch, PROBE_SAMPLES))])
+    except (InvalidSamplesError, *INVALID_DATA):
+        return math.nan
+    labels = (order.keys(0, batch.labels.size) % np.uint64(spec.classes)).astype(np.int64).reshape(batch.labels.shape)
+    model.backward(replace(batch, labels=np.where(batch.labels == IGNORE_INDEX, IGNORE_INDEX, labels)))
+    gradients = [each.grad for each in model.trainable.values() if each.grad is not None]
+    norm = math.hypot(*(float(each.norm()) for each in gradients))
+    noise = min(spec.tolerance.reject, MAX_NOISE) * norm / math.sqrt(model.size)
+    matrices = [each.flatten(1) for each in gradients if each.dim() > 1 and 0 < norm < math.inf]
+    return math.log2(OVERHEAD + sum(_rank(each, noise, seed) * _rank(each.T, noise, seed) for each in matrices))
+
+
+def _rank(matrix: torch.Tensor, noise: float, seed: bytes) -> float:
+    """Sum the effective ranks of blocks of similar rows. Unlike the rank, this is not limited by the batch size."""
+    size = matrix.shape[1] * SKETCH_COLUMNS
+    projection = torch.tensor(np.frombuffer(hashlib.shake_128(seed).digest(size), np.int8)).to(matrix) + 0.5
+    sketch = (matrix @ projection.view(-1, SKETCH_COLUMNS)).cpu().double() / (noise * float(projection.norm()))
+    sketch = sketch[(sketch[:, 0].abs() / sketch.norm(dim=1)).argsort(stable=True)]  # parallel rows become neighbors
+    blocks = torch.nn.functional.pad(sketch, (0, 0, 0, -len(sketch) % BLOCK_ROWS)).view(-1, BLOCK_ROWS, SKETCH_COLUMNS)
+    power = torch.linalg.svdvals(blocks).square()
+    return float((power / (1 + power)).sum())
+
+
+@np.errstate(all="ignore")
+def settled_parameters(spec: TrainingSpec, state: TrainState) -> Vector:
+    """Estimate the parameters once the optimizer's momentum has decayed."""
+    settings, slots, lr = spec.optimizer, state.optimizer.slots, scheduled_lr(spec.optimizer, state.step, spec.steps)
+    if isinstance(settings, SgdSpec):
+        change = slots["velocity"] * np.float32(-lr * settings.momentum / (1 - settings.momentum))
+    else:
+        horizon = 1 / (1 - settings.beta1)
+        first, second = (1 - beta ** (state.step + horizon) for beta in (settings.beta1, settings.beta2))
+        change = np.sqrt(slots["square"])
+        change += np.float32(settings.eps * math.sqrt(second))
+        np.divide(slots["mean"], change, out=change)
+        change *= np.float32(-lr * (horizon - 1) * math.sqrt(second) / first)
+    change += state.parameters
+    return change
