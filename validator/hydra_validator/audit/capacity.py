@@ -17,9 +17,9 @@ from hydra_node.training.engine.state import TrainState
 from hydra_node.training.optim.optimizers import scheduled_lr
 
 PROBE_SAMPLES = 64
-BLOCK_ROWS, SKETCH_COLUMNS = 16, 32
+BLOCK_ROWS, SKETCH_COLUMNS = 32, 48
 MAX_NOISE = 0.04  # at the reject threshold of bf16, the capacity of honest models would fluctuate too much
-OVERHEAD = 4096  # the fixed cost of a gradient, in parameters; a smaller model cannot lose half of its capacity
+OVERHEAD = 4096  # the fixed cost of a gradient, in parameters, which exempts tiny models
 
 
 def measure(model: FlatModel, samples: SampleSource, seed: bytes) -> float:

@@ -16,7 +16,8 @@ from hydra_validator.audit.sampling import uniform
 if TYPE_CHECKING:
     from hydra_validator.audit.replay import Auditor
 
-CERTAIN_DROP = 0.5  # in bits; a smaller drop below the floor is investigated with a proportional probability
+FLOOR = 1.5  # bits of the initial capacity that may be lost without an investigation
+CERTAIN_DROP = 0.25  # in bits; a smaller drop below the floor is investigated with a proportional probability
 
 
 class Probe(NamedTuple):
@@ -54,7 +55,7 @@ def find_collapse(auditor: Auditor, carry: Carryover, probe: Probe, progress: Ca
     """Return the segment's first false step if retraining from there avoids most of a drop below the capacity floor."""
     start, stop, seed = probe.first, probe.last + 1, probe.seed
     after = auditor.capacity(stop, stop, seed, progress, settled=probe.settled)
-    if not after < auditor.initial_capacity - 1 - carry.halvings:  # also if either is NaN
+    if not after < auditor.initial_capacity - FLOOR - carry.halvings:  # also if either is NaN
         return None
     before = auditor.capacity(start, start, seed, progress, settled=True)
     if not before - after > (0 if carry.collapsed else probe.threshold):

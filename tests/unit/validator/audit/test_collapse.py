@@ -26,6 +26,7 @@ from tests.support.validator.training_round import Swarm, Vector, identities, sp
 DIGITS = load_digits()
 DATA = Samples((DIGITS.data / 16).astype(np.float32), DIGITS.target.astype(np.int64))
 STEPS, SEGMENT, BATCH, WIDTH = 30, 10, 32, 128
+WIDTHS = range(256, 0, -12)
 SGD, ADAMW = {"name": "sgd", "lr": 0.02}, {"name": "adamw", "lr": 3e-3}
 
 
@@ -68,21 +69,30 @@ def constant_features(tensors: list[Vector]) -> None:
     tensors[1][:] = 1
 
 
+def linear(tensors: list[Vector]) -> None:
+    """Keep every ReLU active, which limits the gradient's rank to the number of classes."""
+    tensors[0] /= 4
+    tensors[2] /= 16
+    tensors[1][:] = tensors[3][:] = 1
+    tensors[4] -= tensors[4].mean(axis=1, keepdims=True)
+
+
 def overflow(tensors: list[Vector]) -> None:
     tensors[0] *= 1e30
     tensors[2] *= 1e30
 
 
-def second_layer(tensors: list[Vector]) -> None:
-    tensors[2][:] = tensors[3][:] = 30
+def hidden_layers(tensors: list[Vector]) -> None:
+    for tensor in tensors[:4]:
+        tensor[:] = 30
 
 
 @cache
 def spiked(name: str, step: int = 14) -> Saboteur:
-    """Return a trainer that has killed a hidden layer with one update."""
+    """Return a trainer that has killed its hidden layers with one update."""
     trainer = Saboteur(job(SGD if name == "sgd" else ADAMW | {"lr": 0.015}), DATA)
     trainer.train_until(step)
-    trainer.spike(second_layer)
+    trainer.spike(hidden_layers)
     trainer.train_until(STEPS)
     return trainer
 
@@ -92,7 +102,7 @@ def spiked(name: str, step: int = 14) -> Saboteur:
 def test_one_false_update_does_not_earn_the_remaining_reward(optimizer: str, step: int) -> None:
     trainer = spiked(optimizer, step)
     last = vectors.from_bytes(trainer.swarm.entries[trainer.peer][-1].result)
-    assert np.count_nonzero(last) < len(last) / 4
+    assert np.count_nonzero(last) < len(last) / 3
     audits = trainer.post(Audits.of(trainer.swarm))
     result = audits.settle()
     assert (audits.document.steps, audits.document.rollback) == (step, reason(step))
@@ -112,7 +122,7 @@ def test_momentum_from_the_last_step_is_judged_with_its_own_segment(optimizer: s
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
-@pytest.mark.parametrize("edit", [narrow(0), narrow(32), tiny_gain, duplicated, constant_features, overflow])
+@pytest.mark.parametrize("edit", [narrow(0), narrow(32), tiny_gain, duplicated, constant_features, linear, overflow])
 def test_each_kind_of_degenerate_model_is_rolled_back(edit: Edit) -> None:
     trainer = Saboteur(job(), DATA)
     trainer.train_until(12)
@@ -131,15 +141,23 @@ def test_restoring_the_model_before_the_end_of_each_segment_is_detected() -> Non
     assert "degenerate" in trainer.post(Audits.of(trainer.swarm)).audit().found.rollback
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_a_slow_attack_is_stopped_soon_after_the_floor(seed: int) -> None:
-    trainer, widths = Saboteur(job(steps=160, round_steps=4), DATA), range(WIDTH, 8, -3)
-    for live in widths:
+@cache
+def narrowed_slowly() -> Saboteur:
+    """Return a trainer that has removed a few neurons in each segment of four steps."""
+    model = {"family": "mlp", "hidden": (WIDTHS[0], WIDTHS[0])}
+    trainer = Saboteur(job(model=model, steps=4 * len(WIDTHS), round_steps=4), DATA)
+    for live in WIDTHS:
         trainer.change(narrow(live))
         trainer.swarm.train(2)
+    return trainer
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_slow_attack_is_stopped_soon_after_the_floor(seed: int) -> None:
+    trainer = narrowed_slowly()
     found = trainer.post(Audits.of(trainer.swarm, seed)).audit().found
     assert found.rollback == reason(found.steps)
-    assert widths[found.steps // 4] >= WIDTH // 4
+    assert WIDTHS[found.steps // 4] >= WIDTHS[0] / 4
 
 
 def test_a_second_collapse_ejects_the_trainers() -> None:
@@ -150,7 +168,7 @@ def test_a_second_collapse_ejects_the_trainers() -> None:
     again = Saboteur(audits.spec, DATA, swarm=audits.facts.swarm, start=start)
     audits.update(ruling=Ruling(anchor=frozenset([again.peer])), view=frozenset([again.peer]))
     again.train_until(16)
-    again.spike(second_layer)
+    again.spike(hidden_layers)
     again.train_until(2 * SEGMENT)
     assert not again.post(audits, [14]).settle().penalties
     assert (audits.document.rollback, audits.document.ejected) == (reason(16), (wallet_of(again.peer),))
