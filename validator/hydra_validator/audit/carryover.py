@@ -129,7 +129,7 @@ class Carryover(Struct):
         voided: The end of the log that the latest rollback abandoned.
         fund: Wei that remain to pay for work in that log, in decimal.
         compensated: Wei paid for voided work so far, in decimal.
-        halvings: How often correct steps have halved the model's capacity, which lowers its floor.
+        halvings: Bits by which collapses that were not rolled back have lowered the capacity floor.
         collapsed: Whether a loss of capacity has been rolled back. Every drop below the floor is then investigated.
     """
 

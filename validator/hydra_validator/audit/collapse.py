@@ -52,7 +52,10 @@ def draw_probes(facts: Facts, first_step: int, posts: Sequence[Sequence[Post]]) 
 
 
 def find_collapse(auditor: Auditor, carry: Carryover, probe: Probe, progress: Callable[[], None]) -> int | None:
-    """Return the segment's first false step if retraining from there avoids most of a drop below the capacity floor."""
+    """Return the segment's first false step if retraining from there avoids most of a drop below the capacity floor.
+
+    A large drop that retraining does not avoid lowers the floor in `carry`.
+    """
     start, stop, seed = probe.first, probe.last + 1, probe.seed
     after = auditor.capacity(stop, stop, seed, progress, settled=probe.settled)
     if not after < auditor.initial_capacity - FLOOR - carry.halvings:  # also if either is NaN

@@ -162,7 +162,7 @@ class Findings:
             self.account(view.next.members[0]).ejected |= view.takes_over
 
     def reject_collapse(self, step: Step) -> None:
-        """Record a collapse. Its culprit is unknown and may be a minority, so trainers are ejected only if it recurs."""
+        """Record a collapse. Its culprit may be an unknown minority, so trainers are ejected only if it recurs."""
         for peer in sorted(self.evidence.records.voters(step.record).union(step.signed)):
             self.account(peer).ejected |= self.carry.collapsed
         self.rollback, self.carry.collapsed = f"a false update in step {self.steps} made the model degenerate", True

@@ -160,6 +160,20 @@ def test_a_slow_attack_is_stopped_soon_after_the_floor(seed: int) -> None:
     assert WIDTHS[found.steps // 4] >= WIDTHS[0] / 4
 
 
+@pytest.mark.xfail(strict=True, reason="a collapse in a later segment is not attributed (decision 0091)")
+def test_a_state_that_correct_steps_destroy_is_rolled_back() -> None:
+    def unstable(tensors: list[Vector]) -> None:
+        tensors[2] *= 30
+        tensors[3] *= 30
+        tensors[4] /= 30
+
+    trainer = Saboteur(job(), DATA)
+    trainer.train_until(SEGMENT - 2)
+    trainer.change(unstable)
+    trainer.train_until(STEPS)
+    assert trainer.post(Audits.of(trainer.swarm)).audit().found.rollback
+
+
 def test_a_second_collapse_ejects_the_trainers() -> None:
     trainer = spiked("sgd")
     audits = trainer.post(Audits.of(trainer.swarm))
