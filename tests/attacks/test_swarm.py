@@ -64,7 +64,7 @@ async def test_idle_accounts_that_anchor_first_are_replaced(world: World, outcom
             everyone = tuple(sorted((*wallets, world.client("ann").address), key=str.lower))
             eve.arbiter.record_view(job_id, 1, everyone, wallets, signed(ArbiterRequest("view", everyone, number=1)))
             skip_time(eve, 2 * 86_400)
-            assert set((await job.settled(1)).ejected) == set(map(str.lower, wallets))
+            assert set((await job.settled(2)).ejected) == set(map(str.lower, wallets))
             with pytest.raises(RevertedError, match=r"anchor too early|already anchored"):
                 eve.arbiter.anchor_view(job_id, wallets, signed(ArbiterRequest("view", wallets)))
             with pytest.raises(RevertedError, match="wrong members"):

@@ -40,7 +40,7 @@ async def test_a_false_state_is_slashed_and_an_honest_trainer_resumes(world: Wor
             swarm.state.parameters += np.float32(1)
             await asyncio.to_thread(swarm.train, 8)
             await job.post(swarm)
-            assert (await job.settled(1)).rollback
+            assert (await job.settled(2)).rollback
             assert await ann.end() == 0
         finally:
             await trainers.stop([ann])

@@ -34,11 +34,13 @@ class Attestations:
         self.attested: dict[int, int] = {}
         self._named: dict[str, set[int]] = {}
         weights, support = dict[str, int](), Counter[int]()
-        total = 0
+        total = self._anchored = 0
         for index, event in enumerate(events):
             if event.name == "CommitteeDrawn":
                 weights = dict(zip(event.args["validators"], event.args["weights"], strict=True))
                 total = event.args["committee"].total
+            elif event.name == "ViewRecorded" and not event.args["number"]:
+                self._anchored = len(self.posts)
             elif event.name == "RecordPosted":
                 self.posts.append(event)
             elif event.name == "Attested":
@@ -60,10 +62,11 @@ class Attestations:
             del left[: len(batch)]
 
     def unattested(self, trainer: str, confirmed: int) -> list[Event]:
-        """Return a trainer's posts after its latest attested one, and after the first `confirmed`."""
+        """Return a trainer's posts in the current log after its latest attested one and the first `confirmed`."""
         own = [number for number, post in enumerate(self.posts) if post.args["trainer"] == trainer][confirmed:]
-        latest = max(self.attested.keys() & own, default=-1)
-        return [self.posts[number] for number in own if number > latest]
+        first = max(self._anchored, max(self.attested.keys() & own, default=-1) + 1)
+        # A post that only claims unconfirmed contributions names step 0, and is never attested.
+        return [self.posts[number] for number in own if number >= first and self.posts[number].args["lastStep"]]
 
     def _numbers(self, event: Event) -> set[int]:
         first, bitmap = event.args["first"], event.args["posts"]

@@ -4,7 +4,7 @@ from hydra_node.trainer.monitor import JobMonitor
 from hydra_node.training.config.spec import TrainingSpec
 
 EXPOSURE_SECONDS = 300  # of chain time: for steps to be posted, and again for a post to be attested
-MAX_EARLY_POSTS = 100  # because of elapsed time, in one job
+EXPOSURE_FRACTION = 0.01  # of a job's steps, which may remain unposted for longer
 
 
 class Exposure:
@@ -18,7 +18,7 @@ class Exposure:
         self.paused = False
         self._monitor, self._spec = monitor, spec
         self._seen = len(monitor.posts)
-        self._posted: tuple[int, int] | None = None  # the chain time and step of the latest post that was due
+        self._mark: tuple[int, int] | None = None  # a chain time, and the step that was the latest then
 
     def update(self, step: int | None) -> int:
         """Return the last step to post now, or -1, given the latest that this session has applied.
@@ -32,15 +32,13 @@ class Exposure:
         self._set_paused(overdue and spec.audit_rate > 0)
         if step is None:  # the journal may still hold steps that the swarm has abandoned
             return -1
-        foreign = [post.args["lastStep"] for post in news if post.args["trainer"] != monitor.client.address]
-        if self._posted is None or len(foreign) < len(news):
-            self._posted = monitor.now, step
-        seconds, steps = monitor.now - self._posted[0], step - self._posted[1]
-        old = seconds > EXPOSURE_SECONDS and steps * MAX_EARLY_POSTS >= spec.steps
-        if old or self.paused or monitor.arbiter.pending is not None:
-            self._posted = monitor.now, step
-            return step
-        return max(foreign, default=-1)
+        foreign = (post for post in news if post.args["trainer"] != monitor.client.address)
+        due = max((post.args["lastStep"] for post in foreign), default=-1)
+        since, marked = self._mark = self._mark or (monitor.now, step)
+        if 2 * (monitor.now - since) > EXPOSURE_SECONDS and 2 * (step - marked) >= EXPOSURE_FRACTION * spec.steps:
+            # A complete round has usually posted the marked step by now.
+            due, self._mark = max(due, marked), (monitor.now, step)
+        return step if self.paused or monitor.arbiter.pending is not None else due
 
     def _set_paused(self, paused: bool) -> None:
         if paused != self.paused:

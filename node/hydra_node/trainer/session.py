@@ -101,6 +101,7 @@ class TrainingSession:
             options=self._worker,
             journal=self._journal,
             observer=self._observe,
+            rollbacks=self._rollbacks,
         )
         with workload:
             if self._rollbacks and not await self._restore_verified(workload):
@@ -215,6 +216,7 @@ class TrainingSession:
         await collective.run(
             self._job.spec.steps,
             eject=lambda peer: peer not in self._monitor.active,
+            state_digest=await asyncio.to_thread(workload.training.digest),
             checkpoint=await asyncio.to_thread(self._local_checkpoint.read),
         )
         if workload.training.step == self._job.spec.steps:

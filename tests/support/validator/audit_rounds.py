@@ -45,7 +45,7 @@ class Audits:
         self.spec, self.data, self.width = spec, data, 4 * parameter_count(spec)
         wallets, terms = (
             {p: wallet_of(p) for p in peers},
-            TrainingTerms(RATE, STAKE, spec.steps, spec.round_steps, 0, 1),
+            TrainingTerms(RATE, STAKE, spec.steps, spec.round_steps, 5, 1),
         )
         view = frozenset(wallets)
         self.facts = Facts(
@@ -77,8 +77,7 @@ class Audits:
     def attest(self) -> "Audits":
         """Attest the posts that an audit confirms now."""
         found, attested = self.audit().found, self.facts.attested
-        confirmed = () if found.rollback else (post.number for post in found.confirmed)
-        self.update(attested=dict.fromkeys(confirmed, len(attested)) | dict(attested))
+        self.update(attested={post.number: len(attested) for post in found.attestable} | dict(attested))
         return self
 
     def post(self, posted: Posted, *, hide: str = "", author: str = "") -> None:
@@ -107,10 +106,10 @@ class Audits:
         self.asked = {}
         return Round(self.spec, self.facts, self.document, self).audit(self.fetch, self.auditor)
 
-    def settle(self, after: int = 1, *, slash: bool = True) -> Result:
-        """Open a round `after` seconds later and make its result final."""
+    def settle(self, after: int = 1, *, slash: bool = True, once: bool = False) -> Result:
+        """Settle a round that opens `after` seconds later, and also the next if it halts before a rollback."""
         self.update(time=self.facts.time + after)
-        result, block = self.audit().publish(self.auditor, self.add)
+        result, block = (settlement := self.audit()).publish(self.auditor, self.add)
         self.document = document = msgspec.convert(dag.decode(block), SettlementDocument)
         facts = self.facts
         assert result.compensation <= facts.slashed, "the escrow would refuse the result"
@@ -120,10 +119,11 @@ class Audits:
         self.update(number=facts.number + 1, banned=banned, slashed=STAKE * len(banned))
         if result.rollback:
             self.update(swarm=facts.swarm + b"+", ruling=Ruling(anchor=frozenset()), view=frozenset(), takeovers=())
+            self.update(rollbacks=facts.rollbacks + 1)
         keep = {document.checkpoint, document.carryover, document.model, *document.retained(self)}
         keep.update(cid for post, cids in self._named.items() if post.index >= self[post.peer].posts for cid in cids)
         self.files = {cid: data for cid, data in self.files.items() if cid in keep}
-        return result
+        return self.settle(0, slash=slash, once=True) if settlement.found.carry.halted and not once else result
 
     def __getitem__(self, peer: str) -> TrainerStatement:
         return self.document.statement(wallet_of(peer))

@@ -94,13 +94,14 @@ class Swarm:
     view: int = 0
     attempt: int = 0  # in which members vote
     start: TrainState | None = None
+    rollbacks: int = 0
     clip: float = 0.0
 
     def __post_init__(self) -> None:
         self.here = self.identities
         self.state = self.start or TrainState.start(self.job, FlatModel(load_task(self.job)))
         self.model = compute.FlatModel(load_task(self.job))
-        self.sampler = Sampler(self.job.seed, len(self.data))
+        self.sampler = Sampler.after_rollbacks(self.job.seed, len(self.data), self.rollbacks)
         self.entries = {peer: [] for peer in self.peers}
         self.change_view(())
 

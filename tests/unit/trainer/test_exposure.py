@@ -88,9 +88,20 @@ def test_steps_are_due_when_another_trainer_posts_them_or_a_takeover_is_pending(
     assert [limit.update(None), limit.update(7)] == [-1, 7]
 
 
-def test_a_long_segment_is_posted_in_parts() -> None:
+def test_a_long_segment_is_posted_in_parts_whatever_else_was_posted() -> None:
     chain = Chain()
     limit = exposure(chain, round_steps=1000)
-    assert [limit.update(0), limit.update(500)] == [-1, -1]
-    chain.now += EXPOSURE_SECONDS + 1
-    assert [limit.update(9), limit.update(10), limit.update(500)] == [-1, 10, -1]
+    assert [limit.update(3), limit.update(500)] == [-1, -1]
+    chain.now += EXPOSURE_SECONDS
+    assert [limit.update(7), limit.update(8), limit.update(500)] == [-1, 3, -1]
+    chain.post("me", 3)
+    chain.now += EXPOSURE_SECONDS
+    assert limit.update(500) == 8
+
+
+def test_claims_and_posts_of_an_earlier_log_need_no_attestation() -> None:
+    chain = Chain()
+    chain.post("me", 3)
+    chain.emit("ViewRecorded", number=0)
+    chain.post("me", 0)
+    assert not chain.unattested

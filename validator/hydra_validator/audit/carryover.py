@@ -36,6 +36,7 @@ class Step(Struct):
         result: The file with the aggregated gradient.
         sum_drawn: Whether the result is recomputed from the contributions.
         accountable: If so, the shard owners that provably produced their part of it.
+        rollbacks: The number of rollbacks before the step's log, which changes the order of the samples.
         since: Chain time of the round that replayed the step.
         state: Digest of the replayed state before the step.
         parameters: The CID and digest of that state's parameters, once the checkpoint has passed an open step.
@@ -49,6 +50,7 @@ class Step(Struct):
     result: Source = Source("", "")
     sum_drawn: bool = False
     accountable: tuple[str, ...] = ()
+    rollbacks: int = 0
     since: int = 0
     state: bytes = b""
     parameters: tuple[str, bytes] = ("", b"")
@@ -132,6 +134,7 @@ class Carryover(Struct):
         fund: Wei that remain to pay for work in that log, in decimal.
         compensated: Wei paid for voided work so far, in decimal.
         halvings: Bits by which collapses that were not rolled back have lowered the capacity floor.
+        halted: Whether a rollback is due. Nothing is attested until the next round has ordered or dismissed it.
         collapsed: Whether a loss of capacity has been rolled back. Every drop below the floor is then investigated.
     """
 
@@ -146,6 +149,7 @@ class Carryover(Struct):
     fund: str = "0"
     compensated: str = "0"
     halvings: int = 0
+    halted: bool = False
     collapsed: bool = False
 
 

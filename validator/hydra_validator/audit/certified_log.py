@@ -47,6 +47,7 @@ class Records:
         self._after: dict[bytes, dict[bytes, list[Entry]]] = {}  # by the digests of the parent and of the record
         self._by_digest: dict[bytes, list[Entry]] = {}
         self._seen: dict[tuple[bytes, bytes], Entry] = {}
+        self._voters: dict[tuple[bytes, int | None], set[str]] = {}
         self.timely: set[bytes] = set()
         self.attested: dict[bytes, int] = {}
 
@@ -58,6 +59,7 @@ class Records:
             self._seen[raw, proof] = entry = Entry(made, structs.replace(parsed, votes=votes))
             members = made.next.members if isinstance(made, ViewRecord) else (*made.members, *made.ranges)
             if made.step < self._steps and self._trainers.issuperset(members):
+                self._voters.clear()
                 rivals = self._after.setdefault(made.previous_digest, {})
                 rivals.setdefault(record.digest(made), []).append(entry)
                 self._by_digest[record.digest(made)] = rivals[record.digest(made)]
@@ -110,13 +112,16 @@ class Records:
             and made.height < log.height
             and log.view.epoch < made.next.epoch <= len(branch.founders)
             and branch.founders[made.next.epoch - 1] in self.voters(made)
-            for made in (entry.record for entry in self._seen.values())
+            for made in (entries[0].record for entries in self._by_digest.values())
         )
 
     def voters(self, made: Record, attempt: int | None = None) -> set[str]:
         """Return the peers that provably voted for a record, in any attempt or the given one."""
-        entries = self._after.get(made.previous_digest, {}).get(record.digest(made), ())
-        return {peer for each in entries if attempt in {None, each.certificate.attempt} for peer in _voters(each)}
+        if (key := (record.digest(made), attempt)) not in self._voters:
+            entries = self._after.get(made.previous_digest, {}).get(key[0], ())
+            matching = (each for each in entries if attempt in {None, each.certificate.attempt})
+            self._voters[key] = {peer for each in matching for peer in _voters(each)}
+        return self._voters[key]
 
     def accountable(self, made: StepRecord) -> tuple[str, ...]:
         """Return the owners that summed a shard alone and voted for it in that attempt, so nobody else supplied it."""

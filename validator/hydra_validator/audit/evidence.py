@@ -9,7 +9,7 @@ import logging
 import math
 import zlib
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from hydra_node.collective.errors import CollectiveError
@@ -26,6 +26,8 @@ from hydra_validator.committee.judge import MAX_REPORT_BYTES
 
 REPORT_BITS = 8 * (MAX_REPORT_BYTES - 64)  # zlib expands incompressible data by a few bytes
 DOCUMENT_BUDGET = journal.MAX_SEGMENT  # bytes per trainer and round; further posts wait for the next round
+ROUND_BUDGET = 8 * DOCUMENT_BUDGET  # bytes of all trainers' documents
+_WAVE = 32  # documents that are requested at once
 _ENTRY_BYTES = 64 * 1024  # one step's record and certificate
 _VIEWS_BYTES = 16 * 1024 * 1024  # every document lists all view changes of the log
 _log = logging.getLogger(__name__)
@@ -94,7 +96,7 @@ class Evidence:
         self._register(retained, -1, 0)
         processed = {peer: account.posts for peer, account in carry.accounts.items()}
         posts = [post for post in facts.posts if post.index >= processed.get(post.peer, 0)]
-        read = self._read(self._allocate(posts, facts.view.union(processed), len(retained)))
+        read = self._read(self._allocate(posts, facts, facts.view.union(processed), len(retained)))
         self.segments = [read[post] for post in posts if post in read]
         self.unread = [post for post in posts if post not in read]
         for segment in sorted(self.segments, key=lambda each: facts.attested.get(each.post.number, math.inf)):
@@ -118,13 +120,21 @@ class Evidence:
     def _file_count(self, post: Post) -> int:
         return math.ceil(min(len(post.steps), MAX_ROUND_STEPS) / self._per_file)
 
-    def _allocate(self, posts: Iterable[Post], members: Collection[str], start: int) -> dict[Post, int]:
-        """Return the first bit of each post that fits into a report. Members come first, in equal shares."""
+    def _allocate(self, posts: Sequence[Post], facts: Facts, members: Collection[str], start: int) -> dict[Post, int]:
+        """Return the first bit of each post that fits into a report, in order of priority.
+
+        Attested posts and their predecessors come first, so that later posts can never displace them. Then members
+        come first, in equal shares.
+        """
+        attested, earliest = dict[Post, float](), dict[str, float]()
+        for post in reversed(posts):
+            own = facts.attested.get(post.number, math.inf)
+            attested[post] = earliest[post.peer] = min(own, earliest.get(post.peer, math.inf))
         used, queue, bits = Counter[str](), [], {}
         for order, post in enumerate(posts):
             size = 1 + 2 * self._file_count(post) + journal.MAX_UNCONFIRMED
             used[post.peer] += size
-            queue.append((post.peer not in members, used[post.peer], order, size, post))
+            queue.append((attested[post], post.peer not in members, used[post.peer], order, size, post))
         for *_, size, post in sorted(queue):
             if start + size > REPORT_BITS:
                 break
@@ -132,18 +142,20 @@ class Evidence:
         return bits
 
     def _read(self, bits: Mapping[Post, int]) -> dict[Post, Segment]:
-        queues: dict[str, deque[Post]] = {}
-        for post in bits:
-            queues.setdefault(post.peer, deque()).append(post)
-        read, spent = {}, Counter[str]()
-        while posts := [queue.popleft() for peer, queue in queues.items() if queue and spent[peer] < DOCUMENT_BUDGET]:
-            self._request({_document(post): bits[post] for post in posts})
-            for post in posts:
-                if _document(post) not in self._available:
-                    del queues[post.peer]
+        queue, stopped = deque(bits), set[str]()
+        read, spent, total = {}, Counter[str](), 0
+        while queue and total < ROUND_BUDGET:
+            wave: dict[str, Post] = {}
+            while queue and queue[0].peer not in wave and len(wave) < _WAVE:
+                if (post := queue.popleft()).peer not in stopped and spent[post.peer] < DOCUMENT_BUDGET:
+                    wave[post.peer] = post
+            self._request({_document(post): bits[post] for post in wave.values()})
+            for post in wave.values():
+                if _document(post) not in self._available or total >= ROUND_BUDGET:
+                    stopped.add(post.peer)
                     continue
                 data = self.store.read(post.cid)
-                spent[post.peer] += len(data)
+                spent[post.peer], total = spent[post.peer] + len(data), total + len(data)
                 try:
                     read[post] = self._parse(post, bits[post], journal.read_segment(data, post.digest))
                 except (journal.InvalidJournalError, CollectiveError, UnicodeDecodeError, RecursionError) as error:

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 MAX_INCONCLUSIVE = 3  # inconclusive contributions that a trainer is paid for in one job
 MAX_SAMPLES = 2**32  # of a void step, whose plan is unchecked; the carryover holds 64-bit counts
+MAX_CLEARINGS = 64  # void branches that one round replays; each may be as long as the log
 MAX_STRIKES = 8  # beyond which a trainer is ejected; a power failure can cause a few
 
 
@@ -48,9 +49,9 @@ class Findings:
     Attributes:
         certified: The certified steps after the previous checkpoint.
         new: Those of them that this round replays.
-        steps: The number of verified steps afterward.
-        rollback: Why the swarm must resume from there, or an empty string.
-        confirmed: The posts that lie on the verified log, apart from steps that a takeover or rollback voided.
+        cause: Why the swarm must resume from there, or an empty string.
+        rollback: The same, once an earlier result has halted attestations, so that no attested step is voided.
+        attestable: The posts that lie on the verified log and were computed from its states. Set by `judge`.
         collapsed: Whether `judge` stopped at a step that made the model degenerate.
     """
 
@@ -62,11 +63,13 @@ class Findings:
         self.spec, self.facts, self.carry, self.evidence = spec, facts, carry, evidence
         self.recomputed: list[tuple[str, Recomputed]] = []
         self.culprits: list[str] = []
+        self.attestable: list[Post] = []
         anchor = tuple(sorted(facts.ruling.anchor or ()))
         head = structs.replace(carry.head, swarm=facts.swarm, founders=facts.ruling.founders, anchor=anchor)
         self._first = head.proof[-1].record.step + 1 if head.proof else head.first_step
         self._start, entries = head, evidence.records.extend(head)
         self._voided: list[_Voided] = []
+        self._clearings = 0
         self._views = [entry.record for entry in (*head.proof, *entries) if isinstance(entry.record, ViewRecord)]
         self.certified = steps_of(entries)
         for peer in (peer for step in self.certified for peer in step.record.members):
@@ -83,16 +86,27 @@ class Findings:
         if not forked and self._awaits_takeover():
             replayable = list(takewhile(lambda step: step.digest in evidence.records.timely, replayable))
         self.new = list(takewhile(self._is_mature, replayable))
-        self.steps = self._first + len(self.new)
+        maturing = any(step.digest in evidence.records.timely for step in replayable[len(self.new) :])
+        self.cause, ejected = ("", set()) if maturing else self._rollback_cause(invalid, fork, forked=forked)
+        self.was_halted, self.rollback = carry.halted, self.cause if carry.halted or facts.closing else ""
+        carry.halted = carry.halted if maturing else bool(self.cause) and not self.rollback
+        if carry.halted:  # the next round decides on the same evidence, with the attestations made meanwhile
+            self.new, ejected = [], set()
+        for peer in sorted(ejected):
+            self.account(peer).ejected = True
         carry.head = advanced(head, entries, len(self.new))
         for step in self.new:
             self._open(step)
-        maturing = any(step.digest in evidence.records.timely for step in replayable[len(self.new) :])
-        self.rollback = "" if maturing else self._rollback_reason(invalid, fork, forked=forked)
+        self._steps = {step.record.step: step for step in carry.open}
         self._process_posts()
         if facts.posts and (self.new or self.rollback):
             carry.moved_at = facts.posts[-1].block
         evidence.fetch(source for step in carry.open for source in _needed(step))
+
+    @property
+    def steps(self) -> int:
+        """The number of verified steps after this round."""
+        return self._first + len(self.new)
 
     def account(self, peer: str) -> Account:
         return self.carry.accounts.setdefault(peer, Account())
@@ -112,7 +126,7 @@ class Findings:
             progress(step.record.step)
             if (index := step.record.step - self._first) >= 0:
                 state = auditor.state_digest(index)
-                if state is None or self._recorded_state(step) not in {b"", state}:
+                if state is None or step.record.state_digest not in {b"", state}:
                     return index
                 step.state = state
             step.owed = [peer for peer in step.owed if not self._resolve(auditor, step, peer)]
@@ -125,6 +139,7 @@ class Findings:
                     return false
         self.carry.open = [step for step in self.carry.open if step.owed]
         self._eject()
+        self._confirm()
         return None
 
     def judge_voided(self, auditor: Auditor, checkpoint: str, progress: Callable[[int], None]) -> None:
@@ -140,7 +155,7 @@ class Findings:
         for index, step in enumerate(voided.branch):
             progress(step.record.step)
             state = auditor.state_digest(index)
-            if state is None or self._recorded_state(step) not in {b"", state}:
+            if state is None or step.record.state_digest not in {b"", state}:
                 return True  # the rest would not have been paid with any seed
             if claim := claims.pop(step.digest, None):
                 step.claims[peer] = claim
@@ -164,16 +179,18 @@ class Findings:
                 self._convict_voter(peer, made.members, f"introduced a false state in step {made.step}")
                 if self.account(peer).offence:
                     self.culprits.append(peer)
-        for peer in () if head.proof else sorted(self._confirming(step)):
+        for peer in () if head.proof else sorted(self.evidence.records.voters(made).intersection(made.members)):
             self.account(peer).ejected = True
         for view in views:
             self.account(view.next.members[0]).ejected |= view.takes_over
 
     def reject_collapse(self, step: Step) -> None:
         """Record a collapse. Its culprit may be an unknown minority, so trainers are ejected only if it recurs."""
-        for peer in sorted(self.evidence.records.voters(step.record).union(step.signed)):
-            self.account(peer).ejected |= self.carry.collapsed
-        self.rollback, self.carry.collapsed = f"a false update in step {self.steps} made the model degenerate", True
+        self.cause = f"a false update in step {step.record.step} made the model degenerate"
+        if self.rollback:
+            for peer in sorted(self.evidence.records.voters(step.record).union(step.signed)):
+                self.account(peer).ejected |= self.carry.collapsed
+            self.rollback, self.carry.collapsed = self.cause, True
 
     def _awaits_takeover(self) -> bool:
         """Return whether a takeover that nobody has posted yet may void the certified steps."""
@@ -184,7 +201,7 @@ class Findings:
     def _is_mature(self, step: Step) -> bool:
         """Return whether every trainer has had the time to post a rival of which this step may be a copy."""
         first, _ = next(iter(self._posted[step.digest].values()))
-        if self.facts.closing or self.facts.time >= first.time + self.facts.terms.post_seconds:
+        if self.facts.closing or self.facts.time >= first.time + self.facts.maturity:
             return True
         return all(self._reached.get(peer, -1) >= step.record.step for peer in self.waiting())
 
@@ -199,7 +216,7 @@ class Findings:
         for index, step in enumerate(steps):
             if not (found := [each for each in sources[index] if self.evidence.has(each, step.record.result_digest)]):
                 return steps[:index]
-            step.result = found[0]
+            step.result, step.rollbacks = found[0], self.facts.rollbacks
         return steps
 
     def _seeding(self, step: Step) -> list[Post]:
@@ -223,43 +240,39 @@ class Findings:
         self.carry.open.append(step)
         self.carry.progress_at = first.time
 
-    def _rollback_reason(self, invalid: int | None, fork: Fork | None, *, forked: bool) -> str:
+    def _rollback_cause(self, invalid: int | None, fork: Fork | None, *, forked: bool) -> tuple[str, set[str]]:
+        """Return why the swarm must be rolled back, if at all, and whom to eject."""
         if invalid is not None:
-            return f"step {self.steps} has a false state or an invalid plan"
+            return f"step {self.steps} has a false state or an invalid plan", set()
         if fork and fork.step == self.steps:
-            for peer in fork.equivocators:  # not slashed, because an honest one may have been sent either branch
-                self.account(peer).ejected = True
-            return f"the swarm certified step {self.steps} on two branches"
+            # They are not slashed, because an honest one may have been sent either branch.
+            return f"the swarm certified step {self.steps} on two branches", fork.equivocators
         taken_over = forked and self._views[-1].next.epoch < self.facts.ruling.epoch
         if (self.new and not taken_over) or self.steps == self.spec.steps:
-            return ""
+            return "", set()
         if forked:
-            return "the swarm abandoned posted steps"
-        return self._stall_reason() if self.facts.is_stalled(self.carry.progress_at) else ""
+            return "the swarm abandoned posted steps", set()
+        return self._stall_cause() if self.facts.is_stalled(self.carry.progress_at) else ("", set())
 
-    def _stall_reason(self) -> str:
+    def _stall_cause(self) -> tuple[str, set[str]]:
         # Others can be recorded in a view without their consent, and have no weight for a takeover.
         paid = {peer for peer, account in self.carry.accounts.items() if account.paid}
         responsible = self.facts.view & {*(self.facts.ruling.anchor or ()), *paid}
         if self.waiting() - responsible:
-            for peer in responsible.intersection(self.facts.wallets):
-                self.account(peer).ejected = True
-            return "the anchored view made no progress while other trainers waited"
+            return (
+                "the anchored view made no progress while other trainers waited",
+                self.facts.wallets.keys() & responsible,
+            )
         posted = (each.record for segment in self.evidence.segments for each in segment.entries.values())
         gap = any(made.swarm == self.facts.swarm and made.step >= self.steps for made in posted)
-        return f"step {self.steps} is unavailable, so later ones cannot be verified" if gap else ""
+        return f"step {self.steps} is unavailable, so later ones cannot be verified" if gap else "", set()
 
     def _process_posts(self) -> None:
         """Process each trainer's posts in order, so that withholding one cannot change the draws of the next."""
-        steps = {step.record.step: step for step in self.carry.open}
-        self.confirmed = [each.post for each in self.evidence.segments if self._is_on_log(each, steps)]
-        for post in (each.post for each in self.evidence.segments) if self.rollback else self.confirmed:
-            if account := self.carry.accounts.get(post.peer):
-                account.confirmed = max(account.confirmed, post.index + 1)
-        for segment in self.evidence.segments:
+        for segment in () if self.carry.halted else self.evidence.segments:
             account = self.carry.accounts.get(segment.post.peer)
             if account and account.posts == segment.post.index and self._is_decided(segment):
-                self._draw(segment, account, steps)
+                self._draw(segment, account)
                 account.posts += 1
         self.behind = {post.peer for post in self.facts.posts if post.index == self._processed(post.peer)}
 
@@ -271,14 +284,23 @@ class Findings:
         head = self.carry.head
         return made.swarm != head.swarm or (bool(head.proof) and epoch_of(made) < epoch_of(head.proof[-1].record))
 
-    def _is_on_log(self, segment: Segment, steps: dict[int, Step]) -> bool:
-        # Of the steps that earlier rounds verified, only those with unjudged contributions are still known.
-        return all(
-            self._is_void(made)
-            or (made.step < self._first and not contribution)
-            or (made.step in steps and steps[made.step].digest == digest)
-            for digest, (made, _, _, contribution, _) in segment.entries.items()
-        )
+    def _confirm(self) -> None:
+        """Find the posts whose authors may keep working. Void steps do not stop them, but must never be attested."""
+        misled = set()
+        for post, entries, *_ in self.evidence.segments:
+            if (account := self.carry.accounts.get(post.peer)) is None:
+                continue
+            live = {digest: each for digest, each in entries.items() if not self._is_void(each.record)}
+            steps = [(each, self._steps.get(each.record.step), digest) for digest, each in live.items()]
+            # Of the steps that earlier rounds verified, only those with unjudged contributions are still known.
+            steps = [each for each in steps if each[0].contribution or each[0].record.step >= self._first]
+            on_log = all(step and step.digest == digest for _, step, digest in steps)
+            if on_log and any(step and each.contribution and each.state != step.state for each, step, _ in steps):
+                misled.add(post.peer)  # for the whole round, or correct posts in between would keep it working
+            if self.rollback or (on_log and post.peer not in misled):
+                account.confirmed = max(account.confirmed, post.index + 1)
+                if entries and len(live) == len(entries) and not (self.cause or self.was_halted):
+                    self.attestable.append(post)
 
     def _is_decided(self, segment: Segment) -> bool:
         """Return whether every record of a post is verified or void."""
@@ -290,11 +312,11 @@ class Findings:
         waiting = any(made.step >= self.steps and made.step not in void for made in records)
         return not waiting and all(claim.step < end for claim in segment.unconfirmed)
 
-    def _draw(self, segment: Segment, account: Account, steps: dict[int, Step]) -> None:
+    def _draw(self, segment: Segment, account: Account) -> None:
         peer, seed, rate = segment.post.peer, self.facts.seed(segment.post.block), self.spec.audit_rate
         claims, void = [], []
         for digest, (made, state, _, source, _) in segment.entries.items():
-            step = steps.get(made.step)
+            step = self._steps.get(made.step)
             if source and step and step.digest == digest and peer in step.owed and peer not in step.claims:
                 claims.append((step, state, source))
             elif source and made.ranges.get(peer):
@@ -317,7 +339,7 @@ class Findings:
             if state and state == step.record.state_digest:
                 account.applied = max(account.applied, number + 1)
         for each in segment.unconfirmed:  # may be older than the work, so no draw is sound
-            if (step := steps.get(each.step)) and step.signed.get(peer) == each.digest:
+            if (step := self._steps.get(each.step)) and step.signed.get(peer) == each.digest:
                 claim = Claim(Source(peer, each.cid), account.period, seed, rate > 0, each.pre_digest)
                 step.claims.setdefault(peer, claim)
         period.steps += len(segment.post.steps)
@@ -332,7 +354,8 @@ class Findings:
         # The preceding posts may have been voided before this one or along with it.
         picked = {step for each in earlier for step in draw_post(seed, peer, each, samples, self.spec.audit_rate)}
         if chosen := [step for step in void if step.record.step in picked]:
-            path = self.evidence.records.path(self._start, chosen[-1].record)
+            replayable, self._clearings = self._clearings < MAX_CLEARINGS, self._clearings + 1
+            path = self.evidence.records.path(self._start, chosen[-1].record) if replayable else []
             if path is not None or segment.post.block <= self.carry.moved_at:  # otherwise void before it had a seed
                 sources = {step.digest: segment.entries[step.digest].contribution for step in chosen}
                 claims = {
@@ -342,18 +365,6 @@ class Findings:
                 branch = self._with_results(steps_of(path or ()))
                 self._voided.append(_Voided(peer, claims, branch, period, max(earlier) + sum(samples.values())))
         return sum(lost.values())
-
-    def _confirming(self, step: Step) -> set[str]:
-        """Return the members that provably computed from a step's recorded state."""
-        made, posted = step.record, self._posted[step.digest]
-        claimed = {peer for peer, (_, entry) in posted.items() if entry.state == made.state_digest}
-        return claimed.intersection(made.members) if len(made.members) > 1 else set(made.members)
-
-    def _recorded_state(self, step: Step) -> bytes:
-        # Members do not know their digest in a log's first step, so a minority could have any digest certified.
-        made = step.record
-        unchecked = made.step == self.carry.head.first_step and 2 * len(self._confirming(step)) <= len(made.members)
-        return b"" if unchecked else made.state_digest
 
     def _resolve(self, auditor: Auditor, step: Step, peer: str) -> bool:
         """Record the verdict on a contribution, or return False if it must wait for its post or its evidence."""

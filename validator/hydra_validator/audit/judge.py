@@ -59,7 +59,6 @@ class TrainingJudge(Judge):
         self._preview: Settlement | None = None
         self._requested: tuple[object, int] = None, 0  # the latest preview that was worth a round, and that round
         self._attested: Findings | None = None  # the preview whose posts were last attested
-        self._rolling_back = 0  # the latest round whose inputs call for a rollback
         self._votes = 0  # calls in progress that take precedence over the preview
         self._reported: dict[str, str] = {}
 
@@ -117,7 +116,7 @@ class TrainingJudge(Judge):
         if preview.awaited and preview.found.steps == facts.terms.steps:
             text = f"waiting for posts or evidence until {format_timestamp(preview.deadline)} at the latest"
             self._report("awaiting_evidence", text, deadline=preview.deadline, peers=sorted(preview.awaited))
-        summary = preview.previous, preview.statements, preview.last, preview.found.rollback
+        summary = preview.previous, preview.statements, preview.last, preview.found.cause
         in_vain = summary == self._requested[0] and self._requested[1] <= len(opened)
         if not preview.changes_anything or (in_vain and now <= since + facts.job.window):
             return False
@@ -130,12 +129,9 @@ class TrainingJudge(Judge):
         found = self._preview and self._preview.found
         if not found or found is self._attested or self._preview_is_stale():
             return []
-        # A rollback that is being voted on voids later steps, although they may look fine in the preview.
-        if found.rollback or self._rolling_back > len(self._find("RoundSettled")) + len(self._find("RoundFailed")):
-            return []
         self._attested, client = found, self._watch.client
         known = Attestations([event for event in client.history.all() if event.args.get("jobId") == self.job_id])
-        posts = (post for post in found.confirmed if post.number < len(known.posts))
+        posts = (post for post in found.attestable if post.number < len(known.posts))
         same = [post.number for post in posts if known.posts[post.number].args["cid"] == post.cid]  # despite reorgs
         return list(known.missing(client.address, same))
 
@@ -160,7 +156,7 @@ class TrainingJudge(Judge):
             found = await self._in_thread(self._drawing, round_.prepare, fetch)
             facts, spec, since = round_.facts, round_.spec, found.carry.progress_at
             overdue = found.steps == spec.steps and facts.time > facts.final_deadline(spec, since)
-            if facts.closing or overdue or found.rollback:
+            if facts.closing or overdue or found.was_halted:
                 # What is missing now is forfeited, so ask again. An invalid step would also change the draws.
                 downloads.retry_offline()
                 await self._audit(round_, fetch)
@@ -185,8 +181,6 @@ class TrainingJudge(Judge):
                 fee = round_.facts.job.validator_fee
                 settlement.rewards = reimburse(settlement.rewards, before, contested.challenger, fee)
             result = await self._publish(settlement)
-        if result.rollback:
-            self._rolling_back = round_.facts.number
         self._report_audit(settlement)
         assert self._auditor is not None
         witness = self._auditor.witness((each for _, each in settlement.found.recomputed), inputs.vote_id)
@@ -389,7 +383,8 @@ class TrainingJudge(Judge):
         found, missing = settlement.found, len(settlement.found.evidence.missing)
         verdicts = dict(sorted(sum((Counter(each.verdicts) for each in settlement.statements), Counter()).items()))
         parts = [f"{pluralize(found.steps, 'step')} replayed", *(f"{n} {verdict}" for verdict, n in verdicts.items())]
-        notes = [missing and f"files missing: {missing}", found.rollback and f"rollback: {found.rollback}"]
+        verb = "rollback" if found.rollback else "halted before a rollback"
+        notes = [missing and f"files missing: {missing}", found.cause and f"{verb}: {found.cause}"]
         text = "; ".join([f"round {found.facts.number}: {', '.join(parts)}", *map(str, filter(None, notes))])
         offences = {each.peer: each.offence for each in settlement.statements if each.offence}
         fields = {"round": found.facts.number, "steps": found.steps, "verdicts": verdicts, "missing": missing}

@@ -52,7 +52,6 @@ class Auditor:
         self._spec = task.spec
         self._samples = samples
         self._store = store
-        self._order = Sampler(task.spec.seed, len(samples))
         self._checkpoint = ""
         self._steps: Sequence[Step] = ()
         self._state: TrainState | None = None
@@ -114,7 +113,7 @@ class Auditor:
             else:
                 self.model.load(self.state(step.record.step - self._steps[0].record.step).parameters)
             try:
-                batch, seed = self._samples.draw(self._order, step.record.ranges[peer]), claim.seed + step.digest
+                batch, seed = self._batch(step, [peer]), claim.seed + step.digest
             except (InvalidSamplesError, *INVALID_DATA):  # the sponsor's fault, which must not block the others' pay
                 return Recomputed("inconclusive", False, ())
             replayed, loss = self.model.gradient(batch)
@@ -198,7 +197,8 @@ class Auditor:
         return [float(values[start::FEATURES].sum()) for start in range(FEATURES)]
 
     def _batch(self, step: Step, peers: Iterable[str]) -> Samples:
-        return self._samples.draw(self._order, [part for peer in peers for part in step.record.ranges.get(peer, ())])
+        order = Sampler.after_rollbacks(self._spec.seed, len(self._samples), step.rollbacks)
+        return self._samples.draw(order, [part for peer in peers for part in step.record.ranges.get(peer, ())])
 
     def _after(self, state: TrainState, step: Step) -> SamplerState:
         return state.sampler_state.after(step.record.ranges, step.record.contributors, self._spec.global_batch)

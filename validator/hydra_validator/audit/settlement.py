@@ -61,7 +61,7 @@ class Round:
                 invalid = found.judge(auditor, progress)
                 if invalid is None and collapsed:
                     found.reject_collapse(step)
-                elif invalid is None and plan_holds and found.steps == step.record.step:
+                elif invalid is None and found.rollback and plan_holds and found.steps == step.record.step:
                     found.blame(step)
             found.judge_voided(auditor, self.previous.checkpoint, progress)
         finally:
@@ -86,7 +86,7 @@ class Settlement:
         self.awaited = ({peer for step in carry.open for peer in step.owed} | (unpaid & found.behind)) - cheats
         trained = found.steps == found.spec.steps
         self.deadline = facts.final_deadline(found.spec, carry.progress_at) if trained else facts.job.work_end
-        deserted = bool(facts.job.cancelled_at) and not (found.waiting() or found.behind or found.rollback)
+        deserted = bool(facts.job.cancelled_at) and not (found.waiting() or found.behind or found.cause)
         done = (trained or deserted) and (not self.awaited or facts.time > self.deadline)
         self.last = facts.closing or (done and unpunished == self.penalties)
         self.rewards = self._rewards()
@@ -96,6 +96,7 @@ class Settlement:
     @property
     def changes_anything(self) -> bool:
         changed = (self.found.steps, self.statements) != (self.previous.steps, self.previous.trainers)
+        changed |= self._carry.halted != self.found.was_halted
         return bool(changed or self.last or self.found.rollback or self.penalties)
 
     def publish(self, auditor: Auditor, add: Callable[[Iterable[memoryview]], str]) -> tuple[Result, bytes]:

@@ -166,7 +166,11 @@ class Collective:
             self._feed(ev.LeaveRequested())
 
     async def run(
-        self, until_step: int, eject: Callable[[str], bool] = lambda peer: False, checkpoint: Buffer | None = None
+        self,
+        until_step: int,
+        eject: Callable[[str], bool] = lambda peer: False,
+        checkpoint: Buffer | None = None,
+        state_digest: bytes = b"",
     ) -> None:
         """Discover peers through the DHT, form or join the swarm, and train until finished or `leave` is called.
 
@@ -176,6 +180,7 @@ class Collective:
             until_step: Total number of steps to apply.
             eject: Returns whether a peer ID is banned from the job. Called frequently; must not block.
             checkpoint: Output of `checkpoint()` in a previous process, to resume from if all members have failed.
+            state_digest: Of the workload's initial state. Without it, the first step's state is not checked.
 
         Raises:
             EjectedError: If `eject` returns True for this peer.
@@ -195,6 +200,7 @@ class Collective:
             get_ruling=self._get_ruling,
             constraints=self._workload.constraints,
         )
+        self._member.context.state_digest = state_digest
         undo = [self._node.handle(self._protocol, self._receive), self._node.on_disconnect(self._disconnected)]
         self._loop = asyncio.get_running_loop()
         payloads = BulkTransport.start(

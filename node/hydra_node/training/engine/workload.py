@@ -125,6 +125,7 @@ class TrainingWorkload:
         options: WorkerOptions | None = None,
         journal: Journal | None = None,
         observer: Observer | None = None,
+        rollbacks: int = 0,
     ) -> None:
         self.spec = spec = task.spec
         self.lineage: Callable[[], Sequence[Entry]] = tuple
@@ -134,7 +135,7 @@ class TrainingWorkload:
         self._journal = journal
         self._journal_failed = False
         self._observer = observer
-        self._sampler = Sampler(spec.seed, len(samples))
+        self._sampler = Sampler.after_rollbacks(spec.seed, len(samples), rollbacks)
         self._planner = Planner(spec.shares, spec.global_batch)
         self._model = build_model_within_memory(task, samples, self._options.device, self._options.memory_limit)
         self.training = TrainState.start(spec, self._model)

@@ -118,7 +118,7 @@ def test_momentum_from_the_last_step_is_judged_with_its_own_segment(optimizer: s
     trainer = spiked(optimizer, 2 * SEGMENT - 1)
     audits = trainer.post(Audits.of(trainer.swarm), [0])
     assert not audits.settle().rollback
-    assert trainer.post(audits, [SEGMENT]).audit().found.rollback == reason(2 * SEGMENT - 1)
+    assert trainer.post(audits, [SEGMENT]).audit().found.cause == reason(2 * SEGMENT - 1)
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
@@ -128,7 +128,7 @@ def test_each_kind_of_degenerate_model_is_rolled_back(edit: Edit) -> None:
     trainer.train_until(12)
     trainer.change(edit)
     trainer.train_until(2 * SEGMENT)
-    assert trainer.post(Audits.of(trainer.swarm)).audit().found.rollback == reason(12)
+    assert trainer.post(Audits.of(trainer.swarm)).audit().found.cause == reason(12)
 
 
 def test_restoring_the_model_before_the_end_of_each_segment_is_detected() -> None:
@@ -138,7 +138,7 @@ def test_restoring_the_model_before_the_end_of_each_segment_is_detected() -> Non
         trainer.change(narrow(0))
         trainer.train_until(stop - 2)
         trainer.steer(healthy)
-    assert "degenerate" in trainer.post(Audits.of(trainer.swarm)).audit().found.rollback
+    assert "degenerate" in trainer.post(Audits.of(trainer.swarm)).audit().found.cause
 
 
 @cache
@@ -155,9 +155,9 @@ def narrowed_slowly() -> Saboteur:
 @pytest.mark.parametrize("seed", range(2))
 def test_a_slow_attack_is_stopped_soon_after_the_floor(seed: int) -> None:
     trainer = narrowed_slowly()
-    found = trainer.post(Audits.of(trainer.swarm, seed)).audit().found
-    assert found.rollback == reason(found.steps)
-    assert WIDTHS[found.steps // 4] >= WIDTHS[0] / 4
+    (audits := trainer.post(Audits.of(trainer.swarm, seed))).settle()
+    assert audits.document.rollback == reason(audits.document.steps)
+    assert WIDTHS[audits.document.steps // 4] >= WIDTHS[0] / 4
 
 
 @pytest.mark.xfail(strict=True, reason="a collapse in a later segment is not attributed (decision 0091)")
@@ -171,7 +171,7 @@ def test_a_state_that_correct_steps_destroy_is_rolled_back() -> None:
     trainer.train_until(SEGMENT - 2)
     trainer.change(unstable)
     trainer.train_until(STEPS)
-    assert trainer.post(Audits.of(trainer.swarm)).audit().found.rollback
+    assert trainer.post(Audits.of(trainer.swarm)).audit().found.cause
 
 
 def test_a_second_collapse_ejects_the_trainers() -> None:
@@ -179,7 +179,7 @@ def test_a_second_collapse_ejects_the_trainers() -> None:
     audits = trainer.post(Audits.of(trainer.swarm))
     audits.settle()
     start = TrainState.from_bytes(audits.spec, bytearray(audits.files[audits.document.checkpoint]))
-    again = Saboteur(audits.spec, DATA, swarm=audits.facts.swarm, start=start)
+    again = Saboteur(audits.spec, DATA, swarm=audits.facts.swarm, start=start, rollbacks=1)
     audits.update(ruling=Ruling(anchor=frozenset([again.peer])), view=frozenset([again.peer]))
     again.train_until(16)
     again.spike(hidden_layers)
@@ -233,7 +233,7 @@ def test_a_clipped_minority_causes_no_rollback(kind: str, optimizer: dict[str, A
     swarm = Swarm(job(optimizer), DATA, members, cheats={str(members[1].peer_id): Adversary(kind)}, clip=4)
     swarm.train(2 * SEGMENT)
     audits = Audits.of(swarm).post_all(swarm, 0, SEGMENT - 1).post_all(swarm, SEGMENT, 2 * SEGMENT - 1)
-    assert not audits.audit().found.rollback
+    assert not audits.audit().found.cause
 
 
 def test_clipping_does_not_make_a_result_false() -> None:
@@ -258,7 +258,7 @@ def test_healthy_training_costs_two_probes_per_segment(monkeypatch: pytest.Monke
     trainer.train_until(STEPS)
     audits = trainer.post(Audits.of(trainer.swarm))
     probes, checks = counting(monkeypatch, capacity, "measure"), counting(monkeypatch, audits.auditor, "is_false")
-    assert not audits.audit().found.rollback
+    assert not audits.audit().found.cause
     assert (len(probes), len(checks)) == (2 * STEPS // SEGMENT, 0)
 
 

@@ -1,11 +1,13 @@
 """Whoever controls a view earns nothing by signing others' gradients on another branch, and voids no attested step."""
 
-from dataclasses import replace
+import time
 
 import pytest
 from msgspec.structs import replace as forge
 
-from hydra_node.collective.protocol import record
+from hydra_node.collective.protocol import certificate, record
+from hydra_node.collective.protocol.ruling import Ruling
+from hydra_validator.audit import evidence
 from tests.support.validator.audit_rounds import DAY, RATE, Audits
 from tests.support.validator.training_round import Swarm, identities, spec, wallet_of
 from tests.unit.validator.audit.test_replay import ANN, BEN, DATA, EVE, trained
@@ -55,7 +57,7 @@ def test_unattested_steps_on_two_branches_are_paid_on_neither(kind: str) -> None
 
 def test_a_copy_is_not_paid_before_its_victim_had_the_time_to_post() -> None:
     audits = Audits.of(trained(0)).post_all(copy("view change"))
-    audits.update(terms=replace(audits.facts.terms, post_seconds=60))
+    audits.update(maturity=60)
     assert not audits.attest().facts.attested and audits.settle(59).total == 0
     assert audits.settle(1).total
 
@@ -111,7 +113,7 @@ def test_only_posts_on_the_verified_log_are_confirmed() -> None:
     audits = Audits.of(honest).post_all(copy("view change"), 0, 5).attest()
     audits.post(honest.segment(ANN, 0, 1))
     audits.post(honest.segment(ANN, 2, 5))
-    assert [post.steps for post in audits.audit().found.confirmed if post.peer == ANN] == [range(2)]
+    assert [post.steps for post in audits.audit().found.attestable if post.peer == ANN] == [range(2)]
     audits.settle()
     assert (audits[ANN].posts, audits[ANN].confirmed) == (2, 1)
 
@@ -122,3 +124,60 @@ def test_a_withheld_step_is_never_attested_and_ends_in_a_rollback() -> None:
     audits.post(swarm.segment(ANN, 1, 5))
     assert not audits.attest().facts.attested and not audits.settle().rollback
     assert audits.settle(11 * DAY).rollback and audits[ANN].posts == audits[ANN].confirmed
+
+
+def test_a_rival_that_is_shown_only_during_a_vote_voids_no_step_that_was_attested_meanwhile() -> None:
+    honest = trained(6)
+    audits = Audits.of(honest).post_all(copy("view change", 4), 0, 3).post_all(honest, 0, 3)
+    assert not audits.settle(once=True).rollback and audits.document.steps == 0
+    audits.post_all(honest, 4, 5)
+    assert not audits.attest().facts.attested, "a rollback may follow"
+    audits.update(attested={post.number: 0 for post in audits.facts.posts[3:]})  # before the rival was known
+    assert not audits.settle(once=True).rollback and audits.document.steps == 6
+    assert not audits.audit().found.was_halted
+
+
+def test_the_gradients_of_voided_steps_are_false_after_the_rollback() -> None:
+    audits = Audits.of(trained(0)).post_all(trained()).post_all(copy("second genesis"))
+    assert audits.settle().rollback
+    again = trained(swarm=audits.facts.swarm)
+    audits.update(ruling=Ruling(anchor=frozenset(again.peers)))
+    assert audits.post_all(again).settle().total == 0 and len(audits.facts.banned) == 3
+
+
+def test_posts_with_void_steps_are_never_attested() -> None:
+    audits = Audits.of(trained(0)).post_all(trained(1), 0, 0)
+    audits.post(trained(1, swarm=b"the next log").segment(EVE, 0, 0))
+    assert set(audits.attest().facts.attested) == {0, 1, 2}
+    audits.take_over(BEN)
+    audits.post_all(trained(), 0, 1).post(trained(3).segment(ANN, 2, 2))
+    audits.post_all(copy("takeover"), 2)
+    assert 7 not in audits.attest().facts.attested and audits.audit().found.steps == 8
+
+
+def test_a_trainer_that_was_given_a_false_state_gets_no_more_attestations() -> None:
+    swarm = trained(6)
+    swarm.entries[ANN][2] = forge(swarm.entries[ANN][2], pre_digest=bytes(32))
+    audits = Audits.of(swarm).post_all(swarm, 0, 1).post_all(swarm, 2, 3).post_all(swarm, 4, 5)
+    assert [post.steps for post in audits.audit().found.attestable if post.peer == ANN] == [range(2)]
+
+
+@pytest.mark.parametrize("budget", ["REPORT_BITS", "ROUND_BUDGET"])
+def test_later_posts_cannot_displace_attested_ones(budget: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    audits = Audits.of(trained(0))
+    audits.update(view=frozenset([BEN, EVE]))  # ANN is not recorded on chain
+    audits.post(trained().segment(ANN))
+    size = len(audits.files[audits.facts.posts[0].cid])
+    monkeypatch.setattr(evidence, budget, 7 if budget == "REPORT_BITS" else size)
+    audits.attest().post_all(copy("view change"), but=ANN)
+    assert audits.settle(40 * DAY).total == audits.pay(ANN) == 8 * STEP
+
+
+def test_thousands_of_certificates_for_one_record_take_linear_time() -> None:
+    audits, view = Audits.of(trained(0)).post_all(trained()), (taken := copy("takeover", 2)).views[1]
+    audits.take_over(BEN)
+    proofs = (certificate.encode(certificate.Certificate(b"", 0, 0, attempt, {})) for attempt in range(20_000))
+    taken.views = [forge(view, number=number, certificate=proof) for number, proof in enumerate(proofs)]
+    audits.post(taken.posted(EVE, [], 0, 0))
+    started = time.process_time()
+    assert audits.audit().found.steps == 8 and time.process_time() < started + 60  # quadratic: 20 minutes

@@ -104,7 +104,7 @@ def test_a_founder_pays_for_its_false_state_and_training_resumes(voided: int, co
     assert audits.settle().rollback and (audits.document.steps, audits.facts.banned) == (4, {EVE})
     audits.post_all(swarm, 6, but=EVE)  # the followers kept working until the rollback was final
     state = TrainState.from_bytes(swarm.job, audits.files[audits.document.checkpoint])
-    resumed = Swarm(swarm.job, DATA, identities(2), swarm=audits.facts.swarm, start=state)
+    resumed = Swarm(swarm.job, DATA, identities(2), swarm=audits.facts.swarm, start=state, rollbacks=1)
     resumed.train(8)
     audits.update(ruling=Ruling(anchor=frozenset(resumed.peers)))
     result = audits.post_all(resumed, 4).settle()
