@@ -249,7 +249,12 @@ def test_clipping_does_not_make_a_result_false() -> None:
 def counting(monkeypatch: pytest.MonkeyPatch, owner: object, name: str) -> list[object]:
     calls: list[object] = []
     function: Callable[..., object] = getattr(owner, name)
-    monkeypatch.setattr(owner, name, lambda *args: calls.append(args) or function(*args))
+
+    def counted(*args: object) -> object:
+        calls.append(args)
+        return function(*args)
+
+    monkeypatch.setattr(owner, name, counted)
     return calls
 
 
