@@ -64,7 +64,7 @@ REASONS = {
     "capped": ("too many audits of this machine were inconclusive", "no stake is lost; next time try --device cpu"),
     "banned": ("a ban voids unsettled work", "to check or appeal, see: hydra-validator verify --help"),
     "uncleared": ("validators could not confirm posted steps that the swarm abandoned", _STAY_ONLINE),
-    "voided": ("a rollback voided them", "no stake is lost; a convicted trainer's stake compensates for them"),
+    "voided": ("a rollback voided them", "no stake is lost; a convicted trainer's stake, if any, compensates for them"),
 }
 
 

@@ -1,4 +1,4 @@
-"""Estimate how much computation the gradients of a model need (decision 0091). Imports torch."""
+"""Estimate how much computation the gradients of a model need (decision 0081). Imports torch."""
 
 import hashlib
 import math
@@ -7,14 +7,10 @@ from dataclasses import replace
 import numpy as np
 import torch
 
-from hydra_node.collective.tensor.vectors import Vector
 from hydra_node.datasets.errors import INVALID_DATA
-from hydra_node.training.config.spec import SgdSpec, TrainingSpec
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import IGNORE_INDEX, InvalidSamplesError, SampleSource
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.state import TrainState
-from hydra_node.training.optim.optimizers import scheduled_lr
 
 PROBE_SAMPLES = 64
 BLOCK_ROWS, SKETCH_COLUMNS = 32, 48
@@ -51,20 +47,3 @@ def _rank(matrix: torch.Tensor, noise: float, seed: bytes) -> float:
     blocks = torch.nn.functional.pad(sketch, (0, 0, 0, -len(sketch) % BLOCK_ROWS)).view(-1, BLOCK_ROWS, SKETCH_COLUMNS)
     power = torch.linalg.svdvals(blocks).square()
     return float((power / (1 + power)).sum())
-
-
-@np.errstate(all="ignore")
-def settled_parameters(spec: TrainingSpec, state: TrainState) -> Vector:
-    """Estimate the parameters once the optimizer's momentum has decayed."""
-    settings, slots, lr = spec.optimizer, state.optimizer.slots, scheduled_lr(spec.optimizer, state.step, spec.steps)
-    if isinstance(settings, SgdSpec):
-        change = slots["velocity"] * np.float32(-lr * settings.momentum / (1 - settings.momentum))
-    else:
-        horizon = 1 / (1 - settings.beta1)
-        first, second = (1 - beta ** (state.step + horizon) for beta in (settings.beta1, settings.beta2))
-        change = np.sqrt(slots["square"])
-        change += np.float32(settings.eps * math.sqrt(second))
-        np.divide(slots["mean"], change, out=change)
-        change *= np.float32(-lr * (horizon - 1) * math.sqrt(second) / first)
-    change += state.parameters
-    return change

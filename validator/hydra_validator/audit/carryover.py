@@ -133,9 +133,8 @@ class Carryover(Struct):
         voided: The end of the log that the latest rollback abandoned.
         fund: Wei that remain to pay for work in that log, in decimal.
         compensated: Wei paid for voided work so far, in decimal.
-        halvings: Bits by which collapses that were not rolled back have lowered the capacity floor.
         halted: Whether a rollback is due. Nothing is attested until the next round has ordered or dismissed it.
-        collapsed: Whether a loss of capacity has been rolled back. Every drop below the floor is then investigated.
+        collapses: How often the job was rolled back because its model became degenerate.
     """
 
     head: Branch = Branch()
@@ -148,9 +147,13 @@ class Carryover(Struct):
     voided: Branch = Branch()
     fund: str = "0"
     compensated: str = "0"
-    halvings: int = 0
     halted: bool = False
-    collapsed: bool = False
+    collapses: int = 0
+
+    @property
+    def abandoned(self) -> bool:
+        """Whether the job gets no more work, because repeating the steps has not saved its model."""
+        return self.collapses > 1
 
 
 def count(counts: dict[str, int], key: str, amount: int = 1) -> None:

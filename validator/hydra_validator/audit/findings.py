@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -15,7 +14,7 @@ from hydra_node.training.config.deterrence import period_steps
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.carryover import Account, Carryover, Claim, Period, Source, Step, count
 from hydra_validator.audit.certified_log import advanced, epoch_of, step_of, steps_of
-from hydra_validator.audit.collapse import draw_probes, find_collapse
+from hydra_validator.audit.collapse import BORDERLINE_BITS, draw_probes
 from hydra_validator.audit.evidence import Evidence, PostedStep, Segment
 from hydra_validator.audit.forks import Fork, find_fork
 from hydra_validator.audit.rounds import Facts, Post
@@ -52,10 +51,11 @@ class Findings:
         cause: Why the swarm must resume from there, or an empty string.
         rollback: The same, once an earlier result has halted attestations, so that no attested step is voided.
         attestable: The posts that lie on the verified log and were computed from its states. Set by `judge`.
-        collapsed: Whether `judge` stopped at a step that made the model degenerate.
+        collapsed: Whether `judge` stopped at a segment in which the model became degenerate.
+        borderline: Whether another machine might disagree about that.
     """
 
-    collapsed = False
+    collapsed = borderline = False
 
     def __init__(
         self, spec: TrainingSpec, facts: Facts, carry: Carryover, evidence: Evidence, invalid: int | None = None
@@ -120,8 +120,9 @@ class Findings:
         """Judge the open steps in order. If a new one is invalid, return its index and leave `carry` unusable."""
         for peer, height, members in self.evidence.records.double_votes(self._start):
             self._convict_voter(peer, members, f"voted for two records at height {height}")
-        seeding = [self._seeding(step) for step in self.new] if self.spec.audit_rate else []
-        probes = list(draw_probes(self.facts, self._first, seeding))
+        seeding = [self._seeding(step) for step in self.new] if self.spec.audit_rate and self.spec.min_capacity else []
+        attested = sum(step.digest in self.evidence.records.attested for step in self.new)
+        probes = list(draw_probes(self.facts, self._first, seeding, attested))
         for step in self.carry.open:
             progress(step.record.step)
             if (index := step.record.step - self._first) >= 0:
@@ -132,11 +133,11 @@ class Findings:
             step.owed = [peer for peer in step.owed if not self._resolve(auditor, step, peer)]
             self._check_sum(auditor, step)
             for probe in (probe for probe in probes if probe.last == index):
-                if (
-                    false := find_collapse(auditor, self.carry, probe, partial(progress, step.record.step))
-                ) is not None:
+                margin = auditor.capacity_margin(index, probe.seed)
+                self.borderline |= abs(margin) < BORDERLINE_BITS
+                if margin < 0:
                     self.collapsed = True
-                    return false
+                    return probe.first
         self.carry.open = [step for step in self.carry.open if step.owed]
         self._eject()
         self._confirm()
@@ -185,12 +186,11 @@ class Findings:
             self.account(view.next.members[0]).ejected |= view.takes_over
 
     def reject_collapse(self, step: Step) -> None:
-        """Record a collapse. Its culprit may be an unknown minority, so trainers are ejected only if it recurs."""
-        self.cause = f"a false update in step {step.record.step} made the model degenerate"
+        """Record a collapse, whose cause is unknown. The second one ends the job."""
+        self.cause = f"the model became degenerate in the segment from step {step.record.step}"
         if self.rollback:
-            for peer in sorted(self.evidence.records.voters(step.record).union(step.signed)):
-                self.account(peer).ejected |= self.carry.collapsed
-            self.rollback, self.carry.collapsed = self.cause, True
+            self.rollback = self.cause
+            self.carry.collapses += 1
 
     def _awaits_takeover(self) -> bool:
         """Return whether a takeover that nobody has posted yet may void the certified steps."""
@@ -299,7 +299,11 @@ class Findings:
                 misled.add(post.peer)  # for the whole round, or correct posts in between would keep it working
             if self.rollback or (on_log and post.peer not in misled):
                 account.confirmed = max(account.confirmed, post.index + 1)
-                if entries and len(live) == len(entries) and not (self.cause or self.was_halted):
+                if (
+                    entries
+                    and len(live) == len(entries)
+                    and not (self.cause or self.was_halted or self.carry.abandoned)
+                ):
                     self.attestable.append(post)
 
     def _is_decided(self, segment: Segment) -> bool:

@@ -215,6 +215,8 @@ class TrainingJudge(Judge):
         facts = own.found.facts
         doubtful = {facts.wallets[peer] for peer, each in own.found.recomputed if each.borderline}
         accused = {f"0x{number:040x}" for number in set(expected.penalties) ^ set(result.penalties)}
+        if own.found.borderline and not accused:
+            return Check.UNKNOWN
         if not doubtful or accused - doubtful:
             return Check.FALSE
         try:

@@ -4,7 +4,7 @@ import hashlib
 import math
 import tempfile
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import IO, NamedTuple
 
 import numpy as np
@@ -63,9 +63,8 @@ class Auditor:
         self._digests: dict[bytes, bytes | None] = {}
         self._gradients: dict[tuple[bytes, str, bytes], Recomputed] = {}
         self._sums: dict[bytes, list[str]] = {}
-        self._false: dict[tuple[bytes, bytes], bool] = {}
-        self._capacities: dict[tuple[bytes, bool, int, bytes, bool], float] = {}
-        self.initial_capacity = capacity.measure(self.model, samples, b"") if task.spec.audit_rate else math.nan
+        self._capacities: dict[tuple[bytes, bytes], float] = {}
+        self._initial_capacity = capacity.measure(self.model, samples, b"") if task.spec.min_capacity else math.nan
 
     def select(self, checkpoint: str = "", steps: Sequence[Step] = ()) -> None:
         """Move the current state to disk, and choose the steps to replay from the state with CID `checkpoint`."""
@@ -112,8 +111,9 @@ class Auditor:
                 self.model.load(self._store.vector(*step.parameters))
             else:
                 self.model.load(self.state(step.record.step - self._steps[0].record.step).parameters)
+            order = Sampler.after_rollbacks(self._spec.seed, len(self._samples), step.rollbacks)
             try:
-                batch, seed = self._batch(step, [peer]), claim.seed + step.digest
+                batch, seed = self._samples.draw(order, step.record.ranges[peer]), claim.seed + step.digest
             except (InvalidSamplesError, *INVALID_DATA):  # the sponsor's fault, which must not block the others' pay
                 return Recomputed("inconclusive", False, ())
             replayed, loss = self.model.gradient(batch)
@@ -139,37 +139,12 @@ class Auditor:
             self._sums[step.digest] = [owner for owner, shard in shards.items() if wrong[slice(*shard)].any()]
         return self._sums[step.digest]
 
-    def is_false(self, index: int, seed: bytes, progress: Callable[[], None]) -> bool:
-        """Return whether a selected step's result contradicts the gradient of its samples. Needs no contributions."""
-        step, made = self._steps[index], self._steps[index].record
-        if (key := (step.digest, seed)) not in self._false:
-            progress()
-            self.model.load(self.state(index).parameters)
-            batch, result = (
-                self._batch(step, made.contributors),
-                self._store.vector(step.result.cid, made.result_digest),
-            )
-            for peer, factor in zip(made.contributors, made.clip_factors, strict=True):
-                if factor < 1 and (part := self._batch(step, [peer])):  # undo the clipping
-                    result = result + self.model.backward(part).vector * ((1 - factor) * len(part) / len(batch))
-            self._false[key] = verification.verify(self.model, batch, result, b"".join(key)).verdict == "contradicted"
-        return self._false[key]
-
-    def capacity(self, start: int, stop: int, seed: bytes, progress: Callable[[], None], *, settled: bool) -> float:
-        """Return the capacity before the selected step `stop` if the auditor itself trains from step `start` on."""
-        key = self._steps[max(0, stop - 1)].digest, stop > 0, stop - start, seed, settled
-        if key not in self._capacities:
-            rewinds, state = self._state is not None and start < self._index, self.state(start)
-            if rewinds or start < stop:
-                self.select(self._checkpoint, self._steps)  # the replay continues from a copy on disk
-            for step in self._steps[start:stop]:
-                progress()
-                self.model.load(state.parameters)
-                gradient = self.model.backward(self._batch(step, step.record.contributors)).vector
-                state.apply(gradient, state.sampler_state)
-            self.model.load(capacity.settled_parameters(self._spec, state) if settled else state.parameters)
+    def capacity_margin(self, index: int, seed: bytes) -> float:
+        """Return the bits by which the capacity after a selected step exceeds the job's floor; NaN if unknown."""
+        if (key := (self._steps[index].digest, seed)) not in self._capacities:
+            self.model.load(self.state(index + 1).parameters)
             self._capacities[key] = capacity.measure(self.model, self._samples, seed)
-        return self._capacities[key]
+        return self._capacities[key] - self._initial_capacity - math.log2(self._spec.min_capacity)
 
     def witness(self, recomputed: Iterable[Recomputed], vote_id: int) -> int:
         """Project the losses and activations of recomputed contributions onto a direction that `vote_id` seeds."""
@@ -195,10 +170,6 @@ class Auditor:
         values = seen[0].cpu().double().flatten().nan_to_num(0, 0, 0).numpy()
         values = values * _signs(seed, len(values)) * math.sqrt(FEATURES) / (1 + np.linalg.norm(values))
         return [float(values[start::FEATURES].sum()) for start in range(FEATURES)]
-
-    def _batch(self, step: Step, peers: Iterable[str]) -> Samples:
-        order = Sampler.after_rollbacks(self._spec.seed, len(self._samples), step.rollbacks)
-        return self._samples.draw(order, [part for peer in peers for part in step.record.ranges.get(peer, ())])
 
     def _after(self, state: TrainState, step: Step) -> SamplerState:
         return state.sampler_state.after(step.record.ranges, step.record.contributors, self._spec.global_batch)

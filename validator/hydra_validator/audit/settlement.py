@@ -56,7 +56,8 @@ class Round:
             invalid = found.judge(auditor, progress)
             while invalid is not None:  # a false state cuts a segment short, whose remainder may then fail its probes
                 step, plan_holds = found.new[invalid], auditor.state_digest(invalid) is not None
-                collapsed, found = found.collapsed, self.prepare(fetch, invalid)
+                collapsed, borderline, found = found.collapsed, found.borderline, self.prepare(fetch, invalid)
+                found.borderline = borderline
                 auditor.select(self.previous.checkpoint, found.new)
                 invalid = found.judge(auditor, progress)
                 if invalid is None and collapsed:
@@ -85,13 +86,15 @@ class Settlement:
         unpaid = {peer for peer, account in carry.accounts.items() if any(p.accepted for p in account.periods.values())}
         self.awaited = ({peer for step in carry.open for peer in step.owed} | (unpaid & found.behind)) - cheats
         trained = found.steps == found.spec.steps
-        self.deadline = facts.final_deadline(found.spec, carry.progress_at) if trained else facts.job.work_end
+        finished = trained or carry.abandoned
+        self.deadline = facts.final_deadline(found.spec, carry.progress_at) if finished else facts.job.work_end
         deserted = bool(facts.job.cancelled_at) and not (found.waiting() or found.behind or found.cause)
-        done = (trained or deserted) and (not self.awaited or facts.time > self.deadline)
+        done = (finished or deserted) and (not self.awaited or facts.time > self.deadline)
         self.last = facts.closing or (done and unpunished == self.penalties)
         self.rewards = self._rewards()
         self.statements = tuple(self._statement(*each) for each in sorted(carry.accounts.items()))
-        self.ejected = tuple(sorted(facts.wallets[peer] for peer, each in carry.accounts.items() if each.ejected))
+        ejected = facts.wallets if carry.abandoned else (peer for peer, each in carry.accounts.items() if each.ejected)
+        self.ejected = tuple(sorted(facts.wallets[peer] for peer in ejected))
 
     @property
     def changes_anything(self) -> bool:

@@ -132,6 +132,8 @@ class TrainingSpec(FrozenConfig):
         codec: Quantization of vectors on the wire; "bf16" and "int8" send a half and a quarter of the bytes.
         max_grad_norm: Limit on the L2 norm of each step's aggregated gradient (with DiLoCo, the pseudo-gradient); 0
             disables it. Auditors apply it too, so it bounds what one false step can do even if all trainers collude.
+        min_capacity: Fraction of its initial effective parameters that the model must keep. Auditors roll back a
+            segment that falls below it, and end the job the second time; 0 disables the check.
         clip: Maximum contribution norm as a multiple of the median, adjusted for local batch size; 0 disables clipping.
     """
 
@@ -159,6 +161,7 @@ class TrainingSpec(FrozenConfig):
     validation_split: Fraction = 0.0
     codec: Literal["fp32", "bf16", "int8"] = "fp32"
     max_grad_norm: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 0.0
+    min_capacity: float = Field(default=0.35, ge=0.0, le=0.5, allow_inf_nan=False)
     clip: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 4.0
 
     @model_validator(mode="after")

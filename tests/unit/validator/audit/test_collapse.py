@@ -1,4 +1,4 @@
-"""False updates that make a model degenerate are rolled back and unpaid; correct ones never are."""
+"""Nobody is paid for the cheap gradients of a degenerate model, however it became so."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any
 
-import msgspec
 import numpy as np
 import pytest
 from sklearn.datasets import load_digits
@@ -18,7 +17,6 @@ from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import InvalidSamplesError, Samples
 from hydra_node.training.engine.state import TrainState
 from hydra_validator.audit import capacity
-from hydra_validator.audit.carryover import Carryover
 from tests.support.validator.audit_rounds import RATE, Audits
 from tests.support.validator.degenerate import Edit, Saboteur
 from tests.support.validator.training_round import Swarm, Vector, identities, spec, wallet_of
@@ -37,11 +35,7 @@ def job(optimizer: dict[str, Any] = SGD, **changes: object) -> TrainingSpec:
 
 
 def reason(step: int) -> str:
-    return f"a false update in step {step} made the model degenerate"
-
-
-def carryover(audits: Audits) -> Carryover:
-    return msgspec.msgpack.decode(audits.files[audits.document.carryover], type=Carryover)
+    return f"the model became degenerate in the segment from step {step}"
 
 
 def narrow(live: int) -> Edit:
@@ -88,37 +82,24 @@ def hidden_layers(tensors: list[Vector]) -> None:
 
 
 @cache
-def spiked(name: str, step: int = 14) -> Saboteur:
+def spiked(name: str) -> Saboteur:
     """Return a trainer that has killed its hidden layers with one update."""
     trainer = Saboteur(job(SGD if name == "sgd" else ADAMW | {"lr": 0.015}), DATA)
-    trainer.train_until(step)
+    trainer.train_until(14)
     trainer.spike(hidden_layers)
     trainer.train_until(STEPS)
     return trainer
 
 
 @pytest.mark.parametrize("optimizer", ["sgd", "adamw"])
-@pytest.mark.parametrize("step", [14, 2 * SEGMENT - 1])
-def test_one_false_update_does_not_earn_the_remaining_reward(optimizer: str, step: int) -> None:
-    trainer = spiked(optimizer, step)
+def test_one_false_update_does_not_earn_the_remaining_reward(optimizer: str) -> None:
+    trainer = spiked(optimizer)
     last = vectors.from_bytes(trainer.swarm.entries[trainer.peer][-1].result)
     assert np.count_nonzero(last) < len(last) / 3
     audits = trainer.post(Audits.of(trainer.swarm))
     result = audits.settle()
-    assert (audits.document.steps, audits.document.rollback) == (step, reason(step))
-    assert result.rollback
-    assert not result.penalties
-    assert not audits.document.ejected
-    assert audits.pay(trainer.peer) <= step * BATCH * RATE
-    assert carryover(audits).collapsed
-
-
-@pytest.mark.parametrize("optimizer", ["sgd", "adamw"])
-def test_momentum_from_the_last_step_is_judged_with_its_own_segment(optimizer: str) -> None:
-    trainer = spiked(optimizer, 2 * SEGMENT - 1)
-    audits = trainer.post(Audits.of(trainer.swarm), [0])
-    assert not audits.settle().rollback
-    assert trainer.post(audits, [SEGMENT]).audit().found.cause == reason(2 * SEGMENT - 1)
+    assert (audits.document.steps, audits.document.rollback) == (SEGMENT, reason(SEGMENT))
+    assert result.rollback and not (result.last or result.penalties or audits.document.ejected)
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
@@ -128,7 +109,7 @@ def test_each_kind_of_degenerate_model_is_rolled_back(edit: Edit) -> None:
     trainer.train_until(12)
     trainer.change(edit)
     trainer.train_until(2 * SEGMENT)
-    assert trainer.post(Audits.of(trainer.swarm)).audit().found.cause == reason(12)
+    assert trainer.post(Audits.of(trainer.swarm)).audit().found.cause == reason(SEGMENT)
 
 
 def test_restoring_the_model_before_the_end_of_each_segment_is_detected() -> None:
@@ -160,7 +141,6 @@ def test_a_slow_attack_is_stopped_soon_after_the_floor(seed: int) -> None:
     assert WIDTHS[audits.document.steps // 4] >= WIDTHS[0] / 4
 
 
-@pytest.mark.xfail(strict=True, reason="a collapse in a later segment is not attributed (decision 0091)")
 def test_a_state_that_correct_steps_destroy_is_rolled_back() -> None:
     def unstable(tensors: list[Vector]) -> None:
         tensors[2] *= 30
@@ -174,18 +154,18 @@ def test_a_state_that_correct_steps_destroy_is_rolled_back() -> None:
     assert trainer.post(Audits.of(trainer.swarm)).audit().found.cause
 
 
-def test_a_second_collapse_ejects_the_trainers() -> None:
+def test_a_second_collapse_ends_the_job() -> None:
     trainer = spiked("sgd")
     audits = trainer.post(Audits.of(trainer.swarm))
     audits.settle()
     start = TrainState.from_bytes(audits.spec, bytearray(audits.files[audits.document.checkpoint]))
     again = Saboteur(audits.spec, DATA, swarm=audits.facts.swarm, start=start, rollbacks=1)
     audits.update(ruling=Ruling(anchor=frozenset([again.peer])), view=frozenset([again.peer]))
-    again.train_until(16)
     again.spike(hidden_layers)
     again.train_until(2 * SEGMENT)
-    assert not again.post(audits, [14]).settle().penalties
-    assert (audits.document.rollback, audits.document.ejected) == (reason(16), (wallet_of(again.peer),))
+    result = again.post(audits, [SEGMENT]).settle()
+    assert result.last and not result.penalties and result.total == SEGMENT * BATCH * RATE
+    assert audits.document.model and audits.document.ejected == (wallet_of(again.peer),)
 
 
 def test_a_long_post_is_probed_like_several(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -194,7 +174,7 @@ def test_a_long_post_is_probed_like_several(monkeypatch: pytest.MonkeyPatch) -> 
     audits = Audits.of(swarm).post_all(swarm)
     probes = counting(monkeypatch, capacity, "measure")
     audits.audit()
-    assert len(probes) == 2 * STEPS // SEGMENT
+    assert STEPS // SEGMENT < len(probes) <= 2 * STEPS // SEGMENT
 
 
 def test_a_false_state_does_not_exempt_the_steps_before_it() -> None:
@@ -205,25 +185,30 @@ def test_a_false_state_does_not_exempt_the_steps_before_it() -> None:
     trainer.train_until(2 * SEGMENT)
     audits = trainer.post(Audits.of(trainer.swarm))
     assert not audits.settle().penalties
-    assert audits.document.rollback == reason(12)
+    assert audits.document.rollback == reason(SEGMENT)
 
 
-def test_an_audit_rate_of_zero_disables_the_check() -> None:
+@pytest.mark.parametrize("field", ["audit_rate", "min_capacity"])
+def test_a_sponsor_can_disable_the_check(field: str) -> None:
     trainer = spiked("sgd")
-    audits = trainer.post(Audits.of(trainer.swarm, audit_rate=0.0))
+    audits = trainer.post(Audits.of(trainer.swarm, **{field: 0.0}))
     assert not audits.settle().rollback
     assert audits.pay(trainer.peer) == (STEPS - 1) * BATCH * RATE
 
 
-@pytest.mark.parametrize("optimizer", [SGD | {"lr": 0.6}, ADAMW | {"lr": 0.08}])
-def test_an_honest_collapse_is_paid_and_lowers_the_floor(optimizer: dict[str, Any]) -> None:
+def test_attested_steps_are_neither_probed_again_nor_voided() -> None:
+    trainer = spiked("sgd")
+    audits = Audits.of(trainer.swarm)
+    audits.post(trainer.swarm.segment(trainer.peer, 0, 12))
+    trainer.post(audits.attest(), [13]).settle()
+    assert audits.document.rollback == reason(13)
+
+
+@pytest.mark.parametrize("optimizer", [SGD | {"lr": 0.1}, ADAMW | {"lr": 0.01}])
+def test_training_at_a_high_learning_rate_is_paid(optimizer: dict[str, Any]) -> None:
     swarm = Swarm(job(optimizer), DATA, identities(2))
     swarm.train(STEPS)
-    audits = Audits.of(swarm).post_all(swarm, 0, SEGMENT - 1)
-    assert not audits.settle().rollback
-    assert carryover(audits).halvings > 0
-    assert not audits.post_all(swarm, SEGMENT).settle().rollback
-    assert sum(map(audits.pay, swarm.peers)) == STEPS * BATCH * RATE
+    assert Audits.of(swarm).post_all(swarm).settle().total == STEPS * BATCH * RATE
 
 
 @pytest.mark.parametrize("kind", ["sign-flip", "scale", "random", "inflate"])
@@ -234,16 +219,6 @@ def test_a_clipped_minority_causes_no_rollback(kind: str, optimizer: dict[str, A
     swarm.train(2 * SEGMENT)
     audits = Audits.of(swarm).post_all(swarm, 0, SEGMENT - 1).post_all(swarm, SEGMENT, 2 * SEGMENT - 1)
     assert not audits.audit().found.cause
-
-
-def test_clipping_does_not_make_a_result_false() -> None:
-    swarm = Swarm(job(), DATA, identities(4), clip=0.4)
-    swarm.train(2)
-    audits = Audits.of(swarm).post_all(swarm, 0, 1)
-    steps = audits.audit().found.new
-    audits.auditor.select("", steps)
-    assert max(steps[0].record.clip_factors) < 1
-    assert not audits.auditor.is_false(0, b"", lambda: None)
 
 
 def counting(monkeypatch: pytest.MonkeyPatch, owner: object, name: str) -> list[object]:
@@ -258,15 +233,6 @@ def counting(monkeypatch: pytest.MonkeyPatch, owner: object, name: str) -> list[
     return calls
 
 
-def test_healthy_training_costs_two_probes_per_segment(monkeypatch: pytest.MonkeyPatch) -> None:
-    trainer = Saboteur(job(ADAMW), DATA)
-    trainer.train_until(STEPS)
-    audits = trainer.post(Audits.of(trainer.swarm))
-    probes, checks = counting(monkeypatch, capacity, "measure"), counting(monkeypatch, audits.auditor, "is_false")
-    assert not audits.audit().found.cause
-    assert (len(probes), len(checks)) == (2 * STEPS // SEGMENT, 0)
-
-
 def test_a_repeated_audit_computes_nothing_and_a_cold_one_agrees(monkeypatch: pytest.MonkeyPatch) -> None:
     trainer = spiked("adamw")
     audits = trainer.post(Audits.of(trainer.swarm))
@@ -279,15 +245,11 @@ def test_a_repeated_audit_computes_nothing_and_a_cold_one_agrees(monkeypatch: py
     assert audits.audit().publish(audits.auditor, audits.add) == first
 
 
-@pytest.mark.parametrize("size", [BATCH, 0], ids=["retraining", "probing"])
-def test_invalid_samples_do_not_block_the_round(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
-    trainer, draw = spiked("sgd"), Samples.draw
+def test_invalid_samples_do_not_block_the_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    def failing(*_: object) -> Samples:
+        raise InvalidSamplesError("a label is out of range")
+
+    trainer = spiked("sgd")
     audits = trainer.post(Audits.of(trainer.swarm))
-
-    def failing(self: Samples, order: Any, ranges: Any) -> Samples:
-        if ranges[0][0] >= size:
-            raise InvalidSamplesError("a label is out of range")
-        return draw(self, order, ranges)
-
     monkeypatch.setattr(Samples, "draw", failing)
     assert audits.audit().found.steps == STEPS
