@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.events.logs import Event
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.host import Host
 from hydra_node.storage.ipld import unixfs
@@ -23,6 +24,7 @@ from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, Worl
 
 CHALLENGER = "0x" + "c" * 40
 NEVER = 2**40
+LONG_DIGEST_CID = "bafkreii" + "a" * 53
 
 
 @pytest.fixture
@@ -41,6 +43,34 @@ async def validator(world: World) -> AsyncIterator[Services]:
 async def assess(services: Services, job: int) -> float:
     services.watch.client.history.refresh()
     return await CampaignJudge(services, job).assess()
+
+
+async def open_round(world: World, services: Services, *cids: str) -> tuple[CampaignJudge, Event, Cid]:
+    """Reveal one valid payload and then `cids`. Return a judge, the `RoundOpened` event and the payload."""
+    client, campaign = services.watch.client, await open_campaign(world, services.host)
+    form_committee(client, campaign.id)
+    data = campaign.data()
+    valid = await asyncio.to_thread(services.host.ipfs.add, data.payload)
+    committed = await campaign.commit(client, [data.reveal_args(cid) for cid in (str(valid), *cids)])
+    skip_time(client, WINDOW)
+    await campaign.reveal(client, committed)
+    skip_time(client, WINDOW)
+    lifecycle.advance(client, campaign.id)
+    client.history.refresh()
+    return CampaignJudge(services, campaign.id), client.history.find("RoundOpened")[0], valid
+
+
+async def test_an_invalid_cid_is_the_fault_of_its_author(world: World) -> None:
+    async with validator(world) as services:
+        judge, opened, _ = await open_round(world, services, LONG_DIGEST_CID)
+        assert (held := await judge.holdings(opened, NEVER))[0] == 0b11
+        inputs = Inputs(opened, 1, 1, ((1, held),))
+        result = (await judge.ballot(inputs, None)).result
+        assert result.total == BUDGET
+        for cid in (LONG_DIGEST_CID, "", "\0é"):
+            proposal = Proposal(inputs, replace(result, evidence_cid=cid), CHALLENGER)
+            assert await judge.check(proposal, NEVER) is Check.FALSE
+            assert (await judge.ballot(inputs, proposal)).fault
 
 
 async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> None:

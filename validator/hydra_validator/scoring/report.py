@@ -88,7 +88,7 @@ class Entry(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    id: int = Field(ge=0)
+    id: int = Field(ge=0, lt=2**64)
     contributor: str = Field(pattern="^0x[0-9a-f]{40}$")
     items_root: bytes = Field(min_length=32, max_length=32)
     matrix: bytes = Field(min_length=32, max_length=32)
@@ -119,7 +119,7 @@ class Report(BaseModel):
     version: int = Field(ge=1, le=1)
     kind: str = Field(pattern="^quality$")
     chain: int
-    job: int = Field(ge=0)
+    job: int = Field(ge=0, lt=2**64)
     round: int
     budget: str = Field(pattern="^(0|[1-9][0-9]{0,38})$")
     price: str = Field(pattern="^([1-9][0-9]{0,38})?$")

@@ -32,7 +32,8 @@ class Codec(IntEnum):
 _HASH_FUNCTION = multihash.get("sha2-256")
 _HASH_FUNCTION.digest(b"")  # force lazy initialization, which is not thread-safe either
 
-_V1_PREFIXES = {bytes((1, codec, _SHA2_256, DIGEST_BYTES)): codec for codec in Codec}
+_PREFIXES = {bytes((1, codec, _SHA2_256, DIGEST_BYTES)): (codec, 1) for codec in Codec}
+_PREFIXES[bytes((_SHA2_256, DIGEST_BYTES))] = (Codec.DAG_PB, 0)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -76,7 +77,13 @@ class Cid:
             cid = cls.from_bytes(b32decode(text[1:].upper() + "======"))
             if str(cid) == text:
                 return cid
-        return cls._decode(text)
+        try:
+            data = bytes(multiformats.CID.decode(text))
+        except MemoryError:
+            raise
+        except Exception as error:  # the library's errors for malformed input have no common base class
+            raise InvalidCidError(f"{text!r} is not a valid CID", expected="a full CID (bafkrei...)") from error
+        return cls.from_bytes(data)
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Self:
@@ -85,30 +92,13 @@ class Cid:
         Raises:
             InvalidCidError: The CID is malformed or unsupported.
         """
-        if len(data) > MAX_TEXT:
-            raise InvalidCidError(f"invalid CID: {len(data)} bytes", expected=f"at most {MAX_TEXT}")
-        # Fast path: nearly every link has one of three prefixes, and multiformats takes 300 us per CID.
-        codec = _V1_PREFIXES.get(data[:4])
-        if codec is not None and len(data) == 4 + DIGEST_BYTES:
-            return cls(codec, data[4:])
-        return cls._decode(data)
-
-    @classmethod
-    def _decode(cls, source: str | bytes) -> Self:
-        try:
-            decoded = multiformats.CID.decode(source)
-        except (ValueError, LookupError) as error:
-            shown = source if isinstance(source, str) else source.hex()
-            raise InvalidCidError(f"{shown!r} is not a valid CID", expected="a full CID (bafkrei...)") from error
-        if decoded.hashfun.code != _SHA2_256:
-            raise InvalidCidError(f"unsupported hash function {decoded.hashfun.name}", expected="sha2-256")
-        try:
-            codec = Codec(decoded.codec.code)
-        except ValueError as error:
+        # Varints have one valid encoding, so the prefix decides. multiformats would take 300 us per CID.
+        if (found := _PREFIXES.get(data[:-DIGEST_BYTES])) is None:
             raise InvalidCidError(
-                f"unsupported codec {decoded.codec.name}", expected="raw, dag-pb or dag-cbor"
-            ) from error
-        return cls(codec, bytes(decoded.raw_digest), int(decoded.version))
+                f"invalid or unsupported CID {data[:MAX_TEXT].hex()}", expected="raw, dag-pb or dag-cbor with sha2-256"
+            )
+        codec, version = found
+        return cls(codec, data[-DIGEST_BYTES:], version)
 
     def __bytes__(self) -> bytes:
         """Return the binary CID. The codec and hash codes each fit in one varint byte."""

@@ -6,7 +6,6 @@ from typing import Any, TypeAlias, Union, cast
 
 import dag_cbor
 import multiformats
-from dag_cbor.decoding import CBORDecodingError
 from dag_cbor.encoding import CBOREncodingError
 
 from hydra_node.storage.errors import InvalidCidError, MalformedNodeError
@@ -58,9 +57,11 @@ def decode(data: bytes, max_values: int = DEFAULT_MAX_VALUES) -> Node:
         raise MalformedNodeError("dag-cbor holds too many values", expected=f"at most {max_values}") from error
     except InvalidCidError as error:
         raise MalformedNodeError(f"invalid link in dag-cbor: {error.what}", expected=error.expected) from error
+    except MemoryError:  # says nothing about the data
+        raise
     # dag_cbor leaks low-level exceptions on malicious input, such as lengths that overflow a machine word,
     # empty CIDs and unbounded nesting.
-    except (CBORDecodingError, ValueError, LookupError, OverflowError, RecursionError, MemoryError) as error:
+    except Exception as error:
         reason = str(error).splitlines()[0] if str(error) else type(error).__name__
         raise MalformedNodeError(f"not canonical dag-cbor ({reason})") from error
 

@@ -56,7 +56,7 @@ _PBNode = message_class(
     {
         "PBLink": {
             "Hash": (1, _Field.TYPE_BYTES, _OPTIONAL, ""),
-            "Name": (2, _Field.TYPE_STRING, _OPTIONAL, ""),
+            "Name": (2, _Field.TYPE_BYTES, _OPTIONAL, ""),
             "Tsize": (3, _Field.TYPE_UINT64, _OPTIONAL, ""),
         },
         "PBNode": {
@@ -71,7 +71,7 @@ _PBNode = message_class(
 def encode(links: Sequence[Link], data: bytes | None) -> bytes:
     head = _PBNode()
     for link in links:
-        head.Links.add(Hash=bytes(link.cid), Name=link.name, Tsize=link.total_size)
+        head.Links.add(Hash=bytes(link.cid), Name=link.name.encode(), Tsize=link.total_size)
     encoded: bytes = head.SerializeToString()
     if data is not None:
         encoded += _PBNode(Data=data).SerializeToString()
@@ -86,7 +86,9 @@ def decode(block: bytes) -> PbNode:
     except DecodeError as error:
         raise MalformedNodeError(f"not a dag-pb node ({error})") from error
     try:
-        links = tuple(Link(Cid.from_bytes(link.Hash), link.Name, link.Tsize) for link in node.Links)
+        links = tuple(Link(Cid.from_bytes(link.Hash), link.Name.decode(), link.Tsize) for link in node.Links)
     except InvalidCidError as error:
         raise MalformedNodeError(f"invalid link in dag-pb: {error.what}", expected=error.expected) from error
+    except UnicodeDecodeError as error:
+        raise MalformedNodeError("a link's name in dag-pb is not UTF-8") from error
     return PbNode(links, node.Data if node.HasField("Data") else None)

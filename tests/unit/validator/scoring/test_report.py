@@ -73,6 +73,8 @@ def test_every_leaf_has_a_proof_that_the_chain_accepts() -> None:
         (("leaves", 0, "cumulative"), "5"),
         (("leaves", 0, "account"), "nobody"),
         (("total",), "5"),
+        (("job",), "9" * 80),
+        (("submissions", 0, "id"), "9" * 80),
         (("job",), 4),
         (("budget",), str(10**22)),
         (("version",), 2),
