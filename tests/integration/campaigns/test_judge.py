@@ -73,6 +73,18 @@ async def test_an_invalid_cid_is_the_fault_of_its_author(world: World) -> None:
             assert (await judge.ballot(inputs, proposal)).fault
 
 
+async def test_a_submission_is_held_only_while_its_blocks_are_stored(world: World) -> None:
+    async with validator(world) as services:
+        judge, opened, payload = await open_round(world, services)
+        store = services.host.store
+        blocks = {cid: store.get(cid) for cid in store.walk(payload)}
+        assert (await judge.holdings(opened, NEVER))[0] == 1
+        store.discard(payload)
+        assert (await judge.holdings(opened, NEVER))[0] == 0
+        store.put_all(blocks)
+        assert (await judge.holdings(opened, NEVER))[0] == 1 and payload in store.pins()
+
+
 async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> None:
     async with validator(world) as services:
         campaign = await open_campaign(world, services.host)

@@ -113,6 +113,7 @@ class CampaignJudge(Judge):
     async def holdings(self, opened: Event, deadline: int) -> bytes:
         await self._require_keys()
         payloads, reveals = (await self._load()).payloads, self._reveals()
+        await payloads.recheck()
         await self._fetch_until(reveals, deadline)
         if not payloads.attempted.issuperset(reveals):
             raise UnsuitableJobError("there was no time to request every submission")

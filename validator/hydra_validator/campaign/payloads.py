@@ -116,6 +116,7 @@ class Payloads:
         self._policy = policy
         self._stall_seconds = stall_seconds
         self._announced: list[Cid] = []
+        self._blocks: dict[Reveal, list[Cid]] = {}
 
     async def fetch(self, reveals: Sequence[Reveal]) -> None:
         """Make one attempt at each submission that is not held yet. Local errors propagate."""
@@ -127,6 +128,13 @@ class Payloads:
                         await asyncio.wait([group.create_task(self._attempt(reveal))], timeout=1 / FETCHES_PER_SECOND)
         except ExceptionGroup as failed:
             raise first_error(failed) from failed
+
+    async def recheck(self) -> None:
+        """Forget the submissions that have lost a block, so that `fetch` requests them again."""
+        blocks, has = {reveal: self._blocks[reveal] for reveal in self.held}, self._host.store.has
+        lost = await asyncio.to_thread(lambda: {reveal for reveal in blocks if not all(map(has, blocks[reveal]))})
+        self.held -= lost
+        self.attempted -= lost
 
     async def load(self, reveal: Reveal, blocks: list[Cid] | None = None) -> Submission:
         """Return a submission's items or its fault. Raises ContentNotFoundError or KeyMissingError."""
@@ -162,6 +170,7 @@ class Payloads:
             await asyncio.to_thread(self._host.store.pin, blocks[0])
         elif blocks:
             await self._keep_invalid(blocks)
+        self._blocks[reveal] = blocks
         self.held.add(reveal)
 
     async def _keep_invalid(self, blocks: Sequence[Cid]) -> None:

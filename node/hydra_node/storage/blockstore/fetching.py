@@ -99,7 +99,7 @@ class FetchingReader:
     async def _fetch_blocks(self, root: Cid, *, skip: Codec | None = None) -> list[Cid]:
         """Fetch a DAG block by block, skipping descendants with the codec `skip`, and return the skipped CIDs."""
         skipped: list[Cid] = []
-        seen = {root.digest}
+        seen = {(root.codec, root.digest)}
         frontier = [root]
         while frontier:
             part, frontier = frontier[-READ_AHEAD:], frontier[:-READ_AHEAD]
@@ -108,8 +108,8 @@ class FetchingReader:
                 if cid.codec is Codec.RAW and await asyncio.to_thread(self._store.has, cid):
                     continue
                 for link in decode_links(cid, await self.get(cid)):
-                    if link.digest not in seen:
-                        seen.add(link.digest)
+                    if (link.codec, link.digest) not in seen:
+                        seen.add((link.codec, link.digest))
                         (skipped if link.codec is skip else frontier).append(link)
         return skipped
 

@@ -14,14 +14,17 @@ def decode_links(cid: Cid, data: bytes) -> list[Cid]:
 
 
 def walk_dag(root: Cid, links: Callable[[Cid], Sequence[Cid]]) -> Iterator[Cid]:
-    """Yield `root` and each descendant once, in depth-first preorder. `links` is not called for raw blocks."""
-    seen: set[bytes] = set()
+    """Yield `root` and each descendant once, in depth-first preorder. `links` is not called for raw blocks.
+
+    A block is yielded once per codec that it is linked with, since the codec determines its children.
+    """
+    seen: set[tuple[Codec, bytes]] = set()
     pending = [root]
     while pending:
         cid = pending.pop()
-        if cid.digest in seen:
+        if (cid.codec, cid.digest) in seen:
             continue
-        seen.add(cid.digest)
+        seen.add((cid.codec, cid.digest))
         yield cid
         if cid.codec is not Codec.RAW:
             pending.extend(reversed(links(cid)))

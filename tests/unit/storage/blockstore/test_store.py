@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.storage.blockstore.fetching import FetchingReader
 from hydra_node.storage.blockstore.pins import PinMode
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.errors import (
@@ -356,3 +357,30 @@ def test_a_store_can_be_opened_while_another_thread_writes(store):
         done.set()
         writer.join()
     assert store.fsck().quarantined == ()
+
+
+def _aliased_dag() -> tuple[Cid, Cid, dict[Cid, bytes]]:
+    """Return the root, leaf and blocks of a DAG that links the leaf's parent first as raw and then as a node."""
+    leaf = _raw(b"leaf")
+    inner = dag.encode([leaf])
+    outer = dag.encode([_raw(inner), Cid.of(Codec.DAG_CBOR, inner)])
+    root = Cid.of(Codec.DAG_CBOR, outer)
+    return root, leaf, {root: outer, _raw(inner): inner, Cid.of(Codec.DAG_CBOR, inner): inner, leaf: b"leaf"}
+
+
+def test_pin_protects_the_children_of_a_block_that_is_also_linked_as_raw(store):
+    root, leaf, blocks = _aliased_dag()
+    store.put_all(blocks)
+    store.pin(root)
+    assert store.discard(leaf) == 0 and store.gc() == []
+    assert store.discard(root) == sum(map(len, set(blocks.values())))
+
+
+async def test_fetch_follows_a_block_that_is_also_linked_as_raw(store):
+    root, leaf, blocks = _aliased_dag()
+
+    async def fetch(*cids: Cid) -> None:
+        store.put_all({cid: blocks[cid] for cid in cids})
+
+    await FetchingReader(store, fetch).fetch_dag(root)
+    assert store.has(leaf)
