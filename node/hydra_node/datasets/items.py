@@ -155,7 +155,7 @@ def unpack(
     if len(data) > max_bytes:
         raise MalformedSubmissionError(f"payload has {len(data)} bytes", expected=f"at most {max_bytes}")
     try:
-        node = dag.decode(data, max_items * _VALUES_PER_ITEM + _OTHER_VALUES)
+        node = dag.decode(data, max_items * _VALUES_PER_ITEM + _OTHER_VALUES, allow_links=False)
     except MalformedNodeError as error:
         raise MalformedSubmissionError(f"payload: {error.what}", expected=error.expected) from error
     if not isinstance(node, dict) or set(node) != {"schema", "items"}:

@@ -93,7 +93,7 @@ def is_sealed(payload: bytes) -> bool:
 def unpack(data: bytes, *, schema: SchemaLike | None = None, max_items: int = items.MAX_ITEMS) -> SealedPayload:
     """Decode a sealed payload, which must match `schema` if given. Raises MalformedSubmissionError."""
     try:
-        node = dag.decode(data, max_items + 64)
+        node = dag.decode(data, max_items + 64, allow_links=False)
     except MalformedNodeError as error:
         raise MalformedSubmissionError(f"sealed payload: {error.what}", expected=error.expected) from error
     if not isinstance(node, dict) or set(node) != {"schema", "boxes"}:

@@ -23,9 +23,9 @@ class _TooManyValuesError(Exception):
 class _Budget(io.BytesIO):
     """A stream with a limit on decoded values, since a megabyte of CBOR can expand to many megabytes of objects."""
 
-    def __init__(self, data: bytes, values: int) -> None:
+    def __init__(self, data: bytes, values: int, allow_links: bool) -> None:
         super().__init__(data)
-        self.left, self.reads = values, 5 * values + 1
+        self.left, self.reads, self.allow_links = values, 5 * values + 1, allow_links
 
     def read(self, size: int | None = -1, /) -> bytes:
         # The decoder does not report values nested in a link's tag. A valid value takes at most five reads.
@@ -35,6 +35,8 @@ class _Budget(io.BytesIO):
         return super().read(size)
 
     def __call__(self, value: object, num_bytes_read: int) -> None:
+        if not self.allow_links and isinstance(value, multiformats.CID):
+            raise InvalidCidError("the node contains a link", expected="none")
         self.left -= 1
         if self.left < 0:
             raise _TooManyValuesError
@@ -48,10 +50,13 @@ def encode(node: Node) -> bytes:
         raise MalformedNodeError(f"value cannot be written as dag-cbor ({error})") from error
 
 
-def decode(data: bytes, max_values: int = DEFAULT_MAX_VALUES) -> Node:
-    """Decode canonical dag-cbor with at most `max_values` values. Raises MalformedNodeError."""
+def decode(data: bytes, max_values: int = DEFAULT_MAX_VALUES, *, allow_links: bool = True) -> Node:
+    """Decode canonical dag-cbor with at most `max_values` values. Raises MalformedNodeError.
+
+    Pass `allow_links=False` for formats without links, which are far slower to decode than other values.
+    """
     try:
-        stream = _Budget(data, max_values)
+        stream = _Budget(data, max_values, allow_links)
         return _from_library(dag_cbor.decode(stream, callback=stream))
     except _TooManyValuesError as error:
         raise MalformedNodeError("dag-cbor holds too many values", expected=f"at most {max_values}") from error

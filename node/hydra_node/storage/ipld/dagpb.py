@@ -14,6 +14,9 @@ from google.protobuf.message import DecodeError
 from hydra_node.storage.errors import InvalidCidError, MalformedNodeError
 from hydra_node.storage.ipld.cid import Cid
 
+MAX_LINKS = 8192
+"""More than fit in the largest unsharded directory. Bounds the time that one block takes to decode."""
+
 _Field = descriptor_pb2.FieldDescriptorProto
 
 
@@ -85,6 +88,8 @@ def decode(block: bytes) -> PbNode:
         node.ParseFromString(block)
     except DecodeError as error:
         raise MalformedNodeError(f"not a dag-pb node ({error})") from error
+    if len(node.Links) > MAX_LINKS:
+        raise MalformedNodeError(f"dag-pb node has {len(node.Links)} links", expected=f"at most {MAX_LINKS}")
     try:
         links = tuple(Link(Cid.from_bytes(link.Hash), link.Name.decode(), link.Tsize) for link in node.Links)
     except InvalidCidError as error:

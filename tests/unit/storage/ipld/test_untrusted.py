@@ -103,3 +103,23 @@ def test_running_out_of_memory_does_not_make_a_node_malformed(monkeypatch):
     monkeypatch.setattr("dag_cbor.decode", exhausted)
     with pytest.raises(MemoryError):
         dag.decode(b"\0")
+
+
+def test_binary_cids_avoid_the_slow_library(monkeypatch):
+    monkeypatch.delattr("multiformats.CID")
+    old = Cid(Codec.DAG_PB, LEAF.digest, 0)
+    assert dagpb.decode(pb_node(bytes(old))).links[0].cid == old
+    with pytest.raises(InvalidCidError):
+        Cid.from_bytes(LONG_DIGEST)
+
+
+def test_links_are_counted_before_they_are_decoded():
+    assert len(dagpb.decode(pb_node(bytes(LEAF)) * 8192).links) > unixfs.MAX_DIRECTORY_BYTES // 34
+    with pytest.raises(MalformedNodeError, match="8193 links"):
+        dagpb.decode(pb_node(b"") * 8193)
+
+
+@pytest.mark.parametrize("unpack", [items.unpack, sealing.unpack])
+def test_a_payload_is_rejected_at_its_first_link(unpack):
+    with pytest.raises(MalformedSubmissionError, match="contains a link"):
+        unpack(b"\x82" + cbor_link(bytes(LEAF)) + b"truncated")
