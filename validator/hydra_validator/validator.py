@@ -16,6 +16,7 @@ from hydra_node.errors import HydraError
 from hydra_node.jobs import rendezvous
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.campaign.judge import CampaignJudge
+from hydra_validator.committee import resources
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Check, Judge, Services
 from hydra_validator.committee.policy import Policy
@@ -55,6 +56,7 @@ class Validator:
 
         Raises:
             CannotValidateError: The wallet has no stake, or cannot afford the requested one.
+            MachineTooSmallError: The machine is below the protocol's minimum, so nothing was staked.
             HydraError: An unrecoverable chain error, such as a deployment mismatch.
         """
         await asyncio.to_thread(self._top_up)
@@ -100,6 +102,12 @@ class Validator:
     def _top_up(self) -> None:
         client = self.services.watch.client
         present = client.stakes.stake_of(Role.VALIDATOR, client.address)
+        try:
+            resources.check_machine(client.deployment.chain_id, self.services.host.store)
+        except resources.MachineTooSmallError as error:
+            if not present or self.stake > present:
+                raise
+            self.services.report("machine_too_small", str(error), {})  # stopping would abandon accepted jobs
         if (missing := self.stake - present) > 0:
             if (tokens := client.token.balance_of(client.address)) < missing:
                 raise CannotValidateError(

@@ -63,7 +63,8 @@ async def open_round(world: World, services: Services, *cids: str) -> tuple[Camp
 async def test_an_invalid_cid_is_the_fault_of_its_author(world: World) -> None:
     async with validator(world) as services:
         judge, opened, _ = await open_round(world, services, LONG_DIGEST_CID)
-        assert (held := await judge.holdings(opened, NEVER))[0] == 0b11
+        held = await judge.holdings(opened, NEVER)
+        assert held[0] == 0b11
         inputs = Inputs(opened, 1, 1, ((1, held),))
         result = (await judge.ballot(inputs, None)).result
         assert result.total == BUDGET

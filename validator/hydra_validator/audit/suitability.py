@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
@@ -16,10 +17,13 @@ from hydra_node.jobs.planning import estimate
 from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.evidence import Store
+from hydra_validator.committee import resources
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 
 if TYPE_CHECKING:
     from hydra_validator.audit.replay import Auditor
+
+_SMALLER = "choose a smaller model, --lora, shorter samples or fewer steps"
 
 
 @contextlib.contextmanager
@@ -29,6 +33,8 @@ def _declining() -> Iterator[None]:
         yield
     except estimate.InsufficientDiskError as error:  # its message names a local path, and reasons are published
         raise UnsuitableJobError("not enough disk space") from error
+    except UnsuitableJobError:
+        raise
     except HydraError as error:
         invalid = isinstance(error, (InvalidCidError, MalformedNodeError, TooLargeError, *INVALID_DATA))
         if isinstance(error, StorageError | RpcError | RpcUnavailableError) and not invalid:
@@ -59,12 +65,18 @@ def build_auditor(services: Services, job_id: int, store: Store) -> tuple[Audito
 @_declining()
 def assess(services: Services, job_id: int, store: Store) -> tuple[Auditor, float]:
     """Return a job's auditor and the seconds that it needs for the whole job."""
-    from hydra_node.training.engine.profiler import measure
+    from hydra_node.training.engine.profiler import activation_bytes, measure, state_bytes
 
-    state = job_state(services.watch.client.history, job_id)
+    state, chain_id = job_state(services.watch.client.history, job_id), services.watch.client.deployment.chain_id
+    if not state.started_at:
+        spec = checked_spec(services, job_id)
+        disk = estimate.estimate(spec, math.inf, 2 * input_bytes(services.host.ipfs, spec), 0).disk_bytes
+        resources.check_job(chain_id, _SMALLER, memory=state_bytes(spec), disk=disk)
     auditor, job = build_auditor(services, job_id, store)
     speed = measure(auditor.model, job.spec, job.samples).samples_per_s
     if not state.started_at:  # a juror tries even a job that it would have declined
+        activations = 2 * activation_bytes(auditor.model, job.task.largest(job.samples.draw_first(job.spec, 1)))
+        resources.check_job(chain_id, _SMALLER, memory=state_bytes(job.spec) + activations)
         if job.spec.steps * job.spec.global_batch * job.terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")
         if (needed := estimate.audit_window(job.spec, speed)) > state.window:

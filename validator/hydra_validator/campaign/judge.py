@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-import shutil
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -29,6 +28,7 @@ from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, Mal
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_file
+from hydra_validator.committee import resources
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services, UnsuitableJobError, reimburse
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.scoring import report
@@ -43,10 +43,10 @@ from hydra_validator.scoring.score import (
 )
 
 MIN_STALL_SECONDS, MAX_STALL_SECONDS = 15.0, 300.0
-MEMORY_SHARE = 0.6
 DOUBT_PERCENT = 1
 """Share of the rewards that may move without fault, since library releases may differ on borderline items."""
 _TRIAL_ITEMS = 32
+_SMALLER = "lower --max-items or --max-submissions"
 _UNUSABLE = (
     InvalidCidError,
     InvalidPolicyError,
@@ -89,6 +89,9 @@ class CampaignJudge(Judge):
             schema, max_items = campaign.policy.item_schema, min(campaign.policy.max_items, terms.max_items)
             capacity = Capacity(schema, len(campaign.reference), terms.max_submissions, max_items)
             capacity.check(self._job.window)
+            if not self._job.started_at:  # a juror tries even a job that it would have declined
+                chain_id = self._client.deployment.chain_id
+                resources.check_job(chain_id, _SMALLER, memory=capacity.memory_bytes, disk=capacity.disk_bytes)
             await asyncio.to_thread(self._check_machine, capacity)
             if not self._job.started_at:
                 await self._require_keys()
@@ -199,16 +202,12 @@ class CampaignJudge(Judge):
             return self._loaded
 
     def _check_machine(self, capacity: Capacity) -> None:
-        store = self._host.store
-        disk = shutil.disk_usage(store.directory).free
-        if (quota := store.quota) is not None:
-            disk = min(disk, quota - store.usage().size)
-        memory = MEMORY_SHARE * psutil.virtual_memory().total
+        memory, disk = resources.MEMORY_SHARE * psutil.virtual_memory().total, resources.free_disk(self._host.store)
         for name, needed, usable in (("memory", capacity.memory_bytes, memory), ("disk", capacity.disk_bytes, disk)):
             if needed > usable:
                 raise UnsuitableJobError(
                     f"a full campaign needs {needed / 1e6:,.0f} MB of {name}, more than this validator can spare",
-                    remedy="lower --max-items or --max-submissions",
+                    remedy=_SMALLER,
                 )
 
     async def _may_decrypt(self) -> bool:

@@ -1,0 +1,58 @@
+"""On a public chain, the ceilings decide which jobs are accepted and which machines may stake."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import pytest
+
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.enums import Role
+from hydra_node.host import Host
+from hydra_node.training.engine.profiler import state_bytes
+from hydra_validator.audit.judge import TrainingJudge
+from hydra_validator.campaign.judge import CampaignJudge
+from hydra_validator.committee import resources
+from hydra_validator.committee.judge import Services, UnsuitableJobError
+from hydra_validator.validator import Validator
+from tests.support.validator.audited_job import audited_job
+from tests.support.validator.campaigns import open_campaign
+from tests.support.validator.validators import HYDRA, World, quiet, running_world
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
+    monkeypatch.setattr(resources, "LOCAL_CHAINS", frozenset())
+    yield from running_world(tmp_path, block_time=0)
+
+
+async def test_jobs_above_a_ceiling_are_declined_by_a_machine_that_fits_them(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with audited_job(world, {}) as job:
+        campaign = await open_campaign(world, job.host)
+        services = Services.create(job.host, job.sponsor, quiet)
+        job.sponsor.history.refresh()
+        for judge in (CampaignJudge(services, campaign.id), TrainingJudge(services, job.job.job_id)):
+            # The last ceiling leaves no room for activations.
+            for name, limit in (("DISK", 1), ("MEMORY", 1), ("MEMORY", state_bytes(job.job.spec))):
+                with monkeypatch.context() as patch:
+                    patch.setattr(resources, f"MAX_JOB_{name}_BYTES", limit)
+                    with pytest.raises(UnsuitableJobError, match=f"{name.lower()}.*ceiling"):
+                        await judge.assess()
+        assert await TrainingJudge(services, job.job.job_id).assess() > 0
+
+
+async def test_a_small_machine_does_not_stake_but_keeps_serving_existing_stake(world: World) -> None:
+    world.fund("val")
+    client, logged = world.client("val"), list[str]()
+    async with Host.start(world.folder / "host") as host:
+        host.store.set_quota(10**9)
+        services = Services.create(host, client, lambda kind, _text, _fields: logged.append(kind))
+        validator = Validator(services, MagicMock(), 300 * HYDRA)
+        with pytest.raises(resources.MachineTooSmallError):
+            validator._top_up()
+        assert client.stakes.stake_of(Role.VALIDATOR, client.address) == 0
+        actions.stake(client, Role.VALIDATOR, 300 * HYDRA)
+        validator._top_up()
+        assert "machine_too_small" in logged

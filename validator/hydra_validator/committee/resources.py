@@ -1,0 +1,55 @@
+"""Protocol-wide ceilings on a job's size, and the machine that they require. Development chains have neither.
+
+If each validator went by its own machine, a sponsor could size a job so that its own stake completes the quorum, obtain
+the work, abstain, and be refunded.
+"""
+
+import shutil
+
+import psutil
+
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.errors import HydraError
+from hydra_node.storage.blockstore.store import BlockStore
+from hydra_validator.committee.judge import UnsuitableJobError
+
+MAX_JOB_MEMORY_BYTES = 18 * 10**9
+MAX_JOB_DISK_BYTES = 10**12
+MEMORY_SHARE = 0.6  # of a machine's memory that one job may use
+
+
+class MachineTooSmallError(HydraError):
+    """This machine could not judge the largest job that the protocol admits."""
+
+
+def check_job(chain_id: int, remedy: str, *, memory: int = 0, disk: int = 0) -> None:
+    """Raise UnsuitableJobError if a job's estimated bytes of memory or disk exceed the ceilings."""
+    for name, needed, limit in (("memory", memory, MAX_JOB_MEMORY_BYTES), ("disk", disk, MAX_JOB_DISK_BYTES)):
+        if needed > limit and chain_id not in LOCAL_CHAINS:
+            raise UnsuitableJobError(
+                f"the job needs {needed / 1e9:,.1f} GB of {name}",
+                expected=f"at most the protocol's ceiling of {limit / 1e9:,.0f} GB",
+                remedy=remedy,
+            )
+
+
+def check_machine(chain_id: int, store: BlockStore) -> None:
+    """Raise MachineTooSmallError unless a job at the ceilings fits. Space that `store` occupies counts as usable."""
+    if chain_id in LOCAL_CHAINS:
+        return
+    for name, present, needed in (
+        ("memory", psutil.virtual_memory().total, MAX_JOB_MEMORY_BYTES / MEMORY_SHARE),
+        ("disk space", free_disk(store) + store.usage().size, MAX_JOB_DISK_BYTES),
+    ):
+        if present < needed:
+            raise MachineTooSmallError(
+                f"this validator has {present / 1e9:,.1f} GB of {name}",
+                expected=f"at least {needed / 1e9:,.0f} GB",
+                remedy="use a larger machine or --data-dir, or raise the quota with: hydra-node data limit",
+            )
+
+
+def free_disk(store: BlockStore) -> int:
+    """Return the bytes that the disk and the quota leave for new blocks."""
+    free = shutil.disk_usage(store.directory).free
+    return free if (quota := store.quota) is None else min(free, quota - store.usage().size)
