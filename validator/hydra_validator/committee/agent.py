@@ -164,6 +164,8 @@ class JobAgent:
         if required > account.active:
             raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
         self._policy.check_fee(fee, required, self._job.duration)
+        if self._client.deployment.chain_id not in LOCAL_CHAINS:
+            self._policy.check_appeal_fee(await self._read(self._client.settlements.appeal_fee), account.active)
         if required > account.active - account.allocated:
             raise StakeAllocatedError(f"{needs}, of which other jobs hold {format_hydra(account.allocated)}")
         self._policy.check_fee(fee, required, self._job.duration, await self._assess())

@@ -36,6 +36,15 @@ class Policy:
                 remedy="raise --validator-fee",
             )
 
+    def check_appeal_fee(self, fee: int, stake: int) -> None:
+        """Raise UnsuitableJobError if even an unspent budget would not pay for one appeal of `fee` wei."""
+        if fee > (budget := self._total_budget(stake)):
+            raise UnsuitableJobError(
+                f"an appeal would cost {format_hydra(fee)}",
+                expected=f"at most this validator's appeal budget of {format_hydra(budget)}",
+                remedy="lower --validator-fee, or split the job",
+            )
+
     def remaining_budget(self, history: EventStore, address: str, stake: int, now: int) -> int:
         """Return the wei left for appeals. It derives from the chain, so a restart does not reset it."""
         spent: int = sum(
@@ -46,4 +55,7 @@ class Policy:
                 "AppealDecided", jobId=event.args["jobId"], round=event.args["round"], review=Review.FAULTED
             )
         )
-        return max(0, (stake // 2 if self.appeal_budget is None else self.appeal_budget) - spent)
+        return max(0, self._total_budget(stake) - spent)
+
+    def _total_budget(self, stake: int) -> int:
+        return stake // 2 if self.appeal_budget is None else self.appeal_budget
