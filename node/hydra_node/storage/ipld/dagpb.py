@@ -14,6 +14,9 @@ from google.protobuf.message import DecodeError
 from hydra_node.storage.errors import InvalidCidError, MalformedNodeError
 from hydra_node.storage.ipld.cid import Cid
 
+MAX_LINKS = 8192
+"""More than fit in the largest unsharded directory. Bounds the time that one block takes to decode."""
+
 _Field = descriptor_pb2.FieldDescriptorProto
 
 
@@ -56,7 +59,7 @@ _PBNode = message_class(
     {
         "PBLink": {
             "Hash": (1, _Field.TYPE_BYTES, _OPTIONAL, ""),
-            "Name": (2, _Field.TYPE_STRING, _OPTIONAL, ""),
+            "Name": (2, _Field.TYPE_BYTES, _OPTIONAL, ""),
             "Tsize": (3, _Field.TYPE_UINT64, _OPTIONAL, ""),
         },
         "PBNode": {
@@ -71,7 +74,7 @@ _PBNode = message_class(
 def encode(links: Sequence[Link], data: bytes | None) -> bytes:
     head = _PBNode()
     for link in links:
-        head.Links.add(Hash=bytes(link.cid), Name=link.name, Tsize=link.total_size)
+        head.Links.add(Hash=bytes(link.cid), Name=link.name.encode(), Tsize=link.total_size)
     encoded: bytes = head.SerializeToString()
     if data is not None:
         encoded += _PBNode(Data=data).SerializeToString()
@@ -85,8 +88,12 @@ def decode(block: bytes) -> PbNode:
         node.ParseFromString(block)
     except DecodeError as error:
         raise MalformedNodeError(f"not a dag-pb node ({error})") from error
+    if len(node.Links) > MAX_LINKS:
+        raise MalformedNodeError(f"dag-pb node has {len(node.Links)} links", expected=f"at most {MAX_LINKS}")
     try:
-        links = tuple(Link(Cid.from_bytes(link.Hash), link.Name, link.Tsize) for link in node.Links)
+        links = tuple(Link(Cid.from_bytes(link.Hash), link.Name.decode(), link.Tsize) for link in node.Links)
     except InvalidCidError as error:
         raise MalformedNodeError(f"invalid link in dag-pb: {error.what}", expected=error.expected) from error
+    except UnicodeDecodeError as error:
+        raise MalformedNodeError("a link's name in dag-pb is not UTF-8") from error
     return PbNode(links, node.Data if node.HasField("Data") else None)
