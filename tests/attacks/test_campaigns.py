@@ -160,7 +160,7 @@ async def test_dead_cid_does_not_protect_a_false_result(world: World, outcome: O
         await start(world, host, ["liar"], "--adversary", "false-result")
         campaign, dead = await open_campaign(world, host), world.client("dead")
         await campaign.sponsor.wait_for_committee(campaign.id)
-        (juror,) = await start(world, host, ["juror"], "--stake", "700 HYDRA", "--appeal-budget", "500 HYDRA")
+        (juror,) = await start(world, host, ["juror"], "--stake", "700 HYDRA")
         honest, ahead = campaign.submitter(host, "honest"), await campaign.commit(dead, campaign.dead(1))
         submission, _ = await asyncio.gather(honest.submit(campaign.data()), campaign.reveal(dead, ahead))
         await juror.wait_for("appealed")

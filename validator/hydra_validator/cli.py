@@ -50,7 +50,10 @@ def run(
     *,
     stake: Annotated[str, typer.Option("--stake", help="Top up the validator stake to this amount first.")] = "",
     appeal_budget: Annotated[
-        str, typer.Option(help="Most to lose on appeals in 30 days, from the wallet. Default: half of the stake.")
+        str,
+        typer.Option(
+            help="Most to lose on appeals in 30 days, from the wallet. Default: half the stake and one appeal."
+        ),
     ] = "",
     hourly_fee: Annotated[str, typer.Option(help="Decline jobs that pay less per hour of computation.")] = "0.1 HYDRA",
     annual_return: Annotated[

@@ -171,19 +171,3 @@ async def test_an_underpaid_job_is_declined_and_refunded(scenario: Scenario, pol
         assert (await scenario.event("JobEnded"))["refund"] == JOB.reward
     assert not scenario.sponsor.history.find("Allocated")
     assert "raise --validator-fee" in lifecycle.end_reason(scenario.sponsor.history, scenario.job)
-
-
-@pytest.mark.parametrize(
-    ("public", "budget", "answer"),
-    [(True, 2 * FEE - 1, "Declined"), (True, 2 * FEE, "Accepted"), (False, 0, "Accepted")],
-)
-async def test_a_job_too_expensive_to_appeal_is_declined_on_public_chains(
-    scenario: Scenario, monkeypatch: pytest.MonkeyPatch, public: bool, budget: int, answer: str
-) -> None:
-    if public:
-        monkeypatch.setattr("hydra_validator.committee.agent.LOCAL_CHAINS", frozenset())
-    async with scenario.agent(scenario.stake("a")[0], appeal_budget=budget):
-        await scenario.event("CommitteeDrawn")
-        await eventually(lambda: {"accepted", "declined"} & set(scenario.logged), "an answer")
-        assert answer.lower() in scenario.logged
-        assert answer == "Accepted" or "an appeal would cost" in (await scenario.event(answer))["reason"]

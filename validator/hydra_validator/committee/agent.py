@@ -164,8 +164,6 @@ class JobAgent:
         if required > account.active:
             raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
         self._policy.check_fee(fee, required, self._job.duration)
-        if self._client.deployment.chain_id not in LOCAL_CHAINS:
-            self._policy.check_appeal_fee(await self._read(self._client.settlements.appeal_fee), account.active)
         if required > account.active - account.allocated:
             raise StakeAllocatedError(f"{needs}, of which other jobs hold {format_hydra(account.allocated)}")
         self._policy.check_fee(fee, required, self._job.duration, await self._assess())
@@ -284,7 +282,9 @@ class JobAgent:
         await asyncio.to_thread(self._history.refresh)
         fee = await self._read(self._client.settlements.appeal_fee)
         stake = await asyncio.to_thread(self._client.stakes.stake_of, Role.VALIDATOR, self._me)
-        if fee > self._policy.remaining_budget(self._history, self._me, stake, self._watch.now):
+        # Otherwise a captured committee would be safe in a large job, or after provoking other appeals.
+        reserve = fee if self._checks[proposed.args["voteId"]] is Check.FALSE else 0
+        if fee > self._policy.remaining_budget(self._history, self._me, stake, self._watch.now, reserve):
             remedy = f"raise --appeal-budget, or run: hydra-validator verify {self._job_id} --appeal"
             self._announce("appeal_skipped", f"an appeal costs {format_hydra(fee)}; {remedy}", proposed)
         elif self._stage() == proposed:

@@ -18,7 +18,8 @@ class Policy:
     Attributes:
         hourly_fee: Wei per hour of computation.
         annual_return: Percent of the allocated stake per year.
-        appeal_budget: Wei per 30 days for appeals that prove no fault; None for half of the stake.
+        appeal_budget: Wei per 30 days for appeals that prove no fault; None for half of the stake, plus one appeal
+            against a result that this validator has found to be false.
     """
 
     hourly_fee: int = 10**17
@@ -36,17 +37,11 @@ class Policy:
                 remedy="raise --validator-fee",
             )
 
-    def check_appeal_fee(self, fee: int, stake: int) -> None:
-        """Raise UnsuitableJobError if even an unspent budget would not pay for one appeal of `fee` wei."""
-        if fee > (budget := self._total_budget(stake)):
-            raise UnsuitableJobError(
-                f"an appeal would cost {format_hydra(fee)}",
-                expected=f"at most this validator's appeal budget of {format_hydra(budget)}",
-                remedy="lower --validator-fee, or split the job",
-            )
+    def remaining_budget(self, history: EventStore, address: str, stake: int, now: int, reserve: int = 0) -> int:
+        """Return the wei left for appeals. It derives from the chain, so a restart does not reset it.
 
-    def remaining_budget(self, history: EventStore, address: str, stake: int, now: int) -> int:
-        """Return the wei left for appeals. It derives from the chain, so a restart does not reset it."""
+        `reserve` wei are added to the default budget, but never to one that the operator has set.
+        """
         spent: int = sum(
             event.args["fee"]
             for event in history.find("Appealed", challenger=address)
@@ -55,7 +50,4 @@ class Policy:
                 "AppealDecided", jobId=event.args["jobId"], round=event.args["round"], review=Review.FAULTED
             )
         )
-        return max(0, self._total_budget(stake) - spent)
-
-    def _total_budget(self, stake: int) -> int:
-        return stake // 2 if self.appeal_budget is None else self.appeal_budget
+        return max(0, (stake // 2 + reserve if self.appeal_budget is None else self.appeal_budget) - spent)

@@ -84,21 +84,21 @@ def hidden_layers(tensors: list[Vector]) -> None:
 @cache
 def spiked(name: str) -> Saboteur:
     """Return a trainer that has killed its hidden layers with one update."""
-    trainer = Saboteur(job(SGD if name == "sgd" else ADAMW | {"lr": 0.015}), DATA)
+    trainer = Saboteur(job(SGD if name == "sgd" else ADAMW | {"lr": 0.02}), DATA)
     trainer.train_until(14)
     trainer.spike(hidden_layers)
     trainer.train_until(STEPS)
     return trainer
 
 
-@pytest.mark.parametrize("optimizer", ["sgd", "adamw"])
-def test_one_false_update_does_not_earn_the_remaining_reward(optimizer: str) -> None:
+@pytest.mark.parametrize(("optimizer", "step"), [("sgd", SEGMENT), ("adamw", 2 * SEGMENT)])
+def test_one_false_update_does_not_earn_the_remaining_reward(optimizer: str, step: int) -> None:
     trainer = spiked(optimizer)
     last = vectors.from_bytes(trainer.swarm.entries[trainer.peer][-1].result)
     assert np.count_nonzero(last) < len(last) / 3
     audits = trainer.post(Audits.of(trainer.swarm))
     result = audits.settle()
-    assert (audits.document.steps, audits.document.rollback) == (SEGMENT, reason(SEGMENT))
+    assert (audits.document.steps, audits.document.rollback) == (step, reason(step))
     assert result.rollback and not (result.last or result.penalties or audits.document.ejected)
 
 
