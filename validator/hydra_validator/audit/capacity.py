@@ -8,11 +8,11 @@ import numpy as np
 import torch
 
 from hydra_node.datasets.errors import INVALID_DATA
+from hydra_node.jobs.planning.estimate import PROBE_SAMPLES
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import IGNORE_INDEX, InvalidSamplesError, SampleSource
 from hydra_node.training.engine.compute import FlatModel
 
-PROBE_SAMPLES = 64
 BLOCK_ROWS, SKETCH_COLUMNS = 32, 48
 MAX_NOISE = 0.04  # at the reject threshold of bf16, the capacity of honest models would fluctuate too much
 OVERHEAD = 4096  # the fixed cost of a gradient, in parameters, which exempts tiny models

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple
@@ -13,8 +14,7 @@ from hydra_node.collective.protocol.record import StepRecord, ViewRecord
 from hydra_node.training.config.deterrence import period_steps
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.carryover import Account, Carryover, Claim, Period, Source, Step, count
-from hydra_validator.audit.certified_log import advanced, epoch_of, step_of, steps_of
-from hydra_validator.audit.collapse import BORDERLINE_BITS, draw_probes
+from hydra_validator.audit.certified_log import advanced, epoch_of, has_majority, step_of, steps_of
 from hydra_validator.audit.evidence import Evidence, PostedStep, Segment
 from hydra_validator.audit.forks import Fork, find_fork
 from hydra_validator.audit.rounds import Facts, Post
@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 
 MAX_INCONCLUSIVE = 3  # inconclusive contributions that a trainer is paid for in one job
 MAX_SAMPLES = 2**32  # of a void step, whose plan is unchecked; the carryover holds 64-bit counts
-MAX_CLEARINGS = 64  # void branches that one round replays; each may be as long as the log
+MAX_CLEARINGS = 256  # void branches that one round replays, in equal shares; each may be as long as the log
+MIN_CLEARINGS = 4  # the smallest share of a trainer
+BORDERLINE_BITS = 0.02  # from the capacity floor, within which another machine might decide otherwise
 MAX_STRIKES = 8  # beyond which a trainer is ejected; a power failure can cause a few
 
 
@@ -69,7 +71,7 @@ class Findings:
         self._first = head.proof[-1].record.step + 1 if head.proof else head.first_step
         self._start, entries = head, evidence.records.extend(head)
         self._voided: list[_Voided] = []
-        self._clearings = 0
+        self._clearings = Counter[str]()
         self._views = [entry.record for entry in (*head.proof, *entries) if isinstance(entry.record, ViewRecord)]
         self.certified = steps_of(entries)
         for peer in (peer for step in self.certified for peer in step.record.members):
@@ -86,10 +88,11 @@ class Findings:
         if not forked and self._awaits_takeover():
             replayable = list(takewhile(lambda step: step.digest in evidence.records.timely, replayable))
         self.new = list(takewhile(self._is_mature, replayable))
-        maturing = any(step.digest in evidence.records.timely for step in replayable[len(self.new) :])
+        immature = () if carry.halted else replayable[len(self.new) :]  # or fresh posts could prolong a halt
+        maturing = any(step.digest in evidence.records.timely for step in immature)
         self.cause, ejected = ("", set()) if maturing else self._rollback_cause(invalid, fork, forked=forked)
         self.was_halted, self.rollback = carry.halted, self.cause if carry.halted or facts.closing else ""
-        carry.halted = carry.halted if maturing else bool(self.cause) and not self.rollback
+        carry.halted = bool(self.cause) and not self.rollback
         if carry.halted:  # the next round decides on the same evidence, with the attestations made meanwhile
             self.new, ejected = [], set()
         for peer in sorted(ejected):
@@ -120,9 +123,8 @@ class Findings:
         """Judge the open steps in order. If a new one is invalid, return its index and leave `carry` unusable."""
         for peer, height, members in self.evidence.records.double_votes(self._start):
             self._convict_voter(peer, members, f"voted for two records at height {height}")
-        seeding = [self._seeding(step) for step in self.new] if self.spec.audit_rate and self.spec.min_capacity else []
-        attested = sum(step.digest in self.evidence.records.attested for step in self.new)
-        probes = list(draw_probes(self.facts, self._first, seeding, attested))
+        # Attested steps have passed their probes, and must not be voided.
+        healthy = sum(step.digest in self.evidence.records.attested for step in self.new)
         for step in self.carry.open:
             progress(step.record.step)
             if (index := step.record.step - self._first) >= 0:
@@ -130,18 +132,27 @@ class Findings:
                 if state is None or step.record.state_digest not in {b"", state}:
                     return index
                 step.state = state
+            judged = len(self.recomputed)
             step.owed = [peer for peer in step.owed if not self._resolve(auditor, step, peer)]
             self._check_sum(auditor, step)
-            for probe in (probe for probe in probes if probe.last == index):
-                margin = auditor.capacity_margin(index, probe.seed)
-                self.borderline |= abs(margin) < BORDERLINE_BITS
-                if margin < 0:
+            if index >= healthy and self.spec.audit_rate:
+                margins, ends = [each.margin for _, each in self.recomputed[judged:]], self._ends_segment(step)
+                if any(map(self._is_degenerate, (*margins, auditor.capacity_margin(index)) if ends else margins)):
                     self.collapsed = True
-                    return probe.first
+                    return healthy
+                healthy = index + 1 if ends else healthy
         self.carry.open = [step for step in self.carry.open if step.owed]
         self._eject()
         self._confirm()
         return None
+
+    def _ends_segment(self, step: Step) -> bool:
+        first, _ = next(iter(self._posted[step.digest].values()))
+        return step.record.step == first.steps[-1] or (step.record.step + 1) % self.spec.round_steps == 0
+
+    def _is_degenerate(self, margin: float) -> bool:
+        self.borderline |= abs(margin) < BORDERLINE_BITS
+        return margin < 0
 
     def judge_voided(self, auditor: Auditor, checkpoint: str, progress: Callable[[int], None]) -> None:
         """Charge for voided draws as for withheld ones, unless they are correct on their branch from `checkpoint`."""
@@ -161,6 +172,8 @@ class Findings:
             if claim := claims.pop(step.digest, None):
                 step.claims[peer] = claim
                 shown = self.evidence.has(claim.source, step.signed[peer])
+                if shown and self.collapsed and self._is_degenerate(auditor.recompute(step, peer).margin):
+                    return True  # as for a false state
                 if not shown or self._recompute(auditor, step, peer) not in {"verified", "inconclusive"}:
                     return False
         return not claims
@@ -187,6 +200,7 @@ class Findings:
 
     def reject_collapse(self, step: Step) -> None:
         """Record a collapse, whose cause is unknown. The second one ends the job."""
+        self.collapsed = True
         self.cause = f"the model became degenerate in the segment from step {step.record.step}"
         if self.rollback:
             self.rollback = self.cause
@@ -219,17 +233,12 @@ class Findings:
             step.result, step.rollbacks = found[0], self.facts.rollbacks
         return steps
 
-    def _seeding(self, step: Step) -> list[Post]:
-        """Return the first available post of a step, followed by the hidden ones that precede it."""
+    def _open(self, step: Step) -> None:
         made, (first, _) = step.record, next(iter(self._posted[step.digest].values()))
         # A member must not get a second draw by hiding the first post.
         hidden = (post for post in reversed(self.evidence.unread) if post.block < first.block)
         posts = {post.peer: post for post in hidden if made.step in post.steps and post.peer in made.members}
-        return [first, *posts.values()]
-
-    def _open(self, step: Step) -> None:
-        made, posts = step.record, self._seeding(step)
-        first, seeds = posts[0], [self.facts.seed(post.block) for post in posts]
+        seeds = [self.facts.seed(post.block) for post in (first, *posts.values())]
         step.since, step.sum_drawn = self.facts.time, drawn(seeds, made.step, "", self.spec.audit_rate, of="sum")
         step.accountable = self.evidence.records.accountable(made) if step.sum_drawn else ()
         for peer in made.members:
@@ -305,6 +314,21 @@ class Findings:
                     and not (self.cause or self.was_halted or self.carry.abandoned)
                 ):
                     self.attestable.append(post)
+        self._keep_self_contained()
+
+    def _keep_self_contained(self) -> None:
+        """Attest nothing that depends on an unattested post, which later posts could displace from the round."""
+        while self.attestable:
+            posts, covered = set(self.attestable), set()
+            for post, entries, *_ in self.evidence.segments:
+                for digest, each in entries.items() if post in posts else ():
+                    if digest not in covered and self.evidence.has(each.result, each.record.result_digest):
+                        covered |= {digest} if has_majority(each.record, each.certificate) else set()
+            gap = next((step.record.step for step in self.new if step.digest not in covered), self.steps)
+            beyond = {s.post for s in self.evidence.segments if any(e.record.step >= gap for e in s.entries.values())}
+            if not posts & beyond:
+                return
+            self.attestable = [post for post in self.attestable if post not in beyond]
 
     def _is_decided(self, segment: Segment) -> bool:
         """Return whether every record of a post is verified or void."""
@@ -358,7 +382,8 @@ class Findings:
         # The preceding posts may have been voided before this one or along with it.
         picked = {step for each in earlier for step in draw_post(seed, peer, each, samples, self.spec.audit_rate)}
         if chosen := [step for step in void if step.record.step in picked]:
-            replayable, self._clearings = self._clearings < MAX_CLEARINGS, self._clearings + 1
+            self._clearings[peer] += 1
+            replayable = self._clearings[peer] <= max(MIN_CLEARINGS, MAX_CLEARINGS // len(self.carry.accounts))
             path = self.evidence.records.path(self._start, chosen[-1].record) if replayable else []
             if path is not None or segment.post.block <= self.carry.moved_at:  # otherwise void before it had a seed
                 sources = {step.digest: segment.entries[step.digest].contribution for step in chosen}
@@ -411,7 +436,8 @@ class Findings:
             return ""
         self.recomputed.append((peer, found := auditor.recompute(step, peer)))
         misled = found.verdict == "contradicted" and step.claims[peer].state not in {b"", step.state}
-        return "diverged" if misled else found.verdict
+        cheap = found.verdict != "contradicted" and self._is_degenerate(found.margin)
+        return "diverged" if misled or cheap else found.verdict
 
     def _check_sum(self, auditor: Auditor, step: Step) -> None:
         made, has = step.record, self.evidence.has

@@ -36,6 +36,7 @@ class Recomputed(NamedTuple):
     verdict: str
     borderline: bool
     features: tuple[float, ...]
+    margin: float = math.nan  # of the state's capacity over the floor, in bits
 
 
 class Auditor:
@@ -63,8 +64,9 @@ class Auditor:
         self._digests: dict[bytes, bytes | None] = {}
         self._gradients: dict[tuple[bytes, str, bytes], Recomputed] = {}
         self._sums: dict[bytes, list[str]] = {}
-        self._capacities: dict[tuple[bytes, bytes], float] = {}
-        self._initial_capacity = capacity.measure(self.model, samples, b"") if task.spec.min_capacity else math.nan
+        self._margins: dict[bytes, float] = {}
+        fraction = task.spec.min_capacity
+        self._floor = capacity.measure(self.model, samples, b"") + math.log2(fraction) if fraction else math.nan
 
     def select(self, checkpoint: str = "", steps: Sequence[Step] = ()) -> None:
         """Move the current state to disk, and choose the steps to replay from the state with CID `checkpoint`."""
@@ -121,7 +123,8 @@ class Auditor:
             verdict, error = verification.verify(self.model, batch, submitted, seed, replayed)
             gross = verdict == "contradicted" and error > verification.GROSS_ERROR
             features = (math.log1p(abs(loss)), *self._activations(batch, seed))
-            self._gradients[key] = Recomputed(verdict, error > self._spec.tolerance.accept / 2 and not gross, features)
+            borderline = error > self._spec.tolerance.accept / 2 and not gross
+            self._gradients[key] = Recomputed(verdict, borderline, features, self._margin(step.record.previous_digest))
         return self._gradients[key]
 
     def false_shards(self, step: Step) -> list[str]:
@@ -139,18 +142,26 @@ class Auditor:
             self._sums[step.digest] = [owner for owner, shard in shards.items() if wrong[slice(*shard)].any()]
         return self._sums[step.digest]
 
-    def capacity_margin(self, index: int, seed: bytes) -> float:
+    def capacity_margin(self, index: int) -> float:
         """Return the bits by which the capacity after a selected step exceeds the job's floor; NaN if unknown."""
-        if (key := (self._steps[index].digest, seed)) not in self._capacities:
+        digest = self._steps[index].digest
+        if digest not in self._margins:
             self.model.load(self.state(index + 1).parameters)
-            self._capacities[key] = capacity.measure(self.model, self._samples, seed)
-        return self._capacities[key] - self._initial_capacity - math.log2(self._spec.min_capacity)
+        return self._margin(digest)
 
     def witness(self, recomputed: Iterable[Recomputed], vote_id: int) -> int:
         """Project the losses and activations of recomputed contributions onto a direction that `vote_id` seeds."""
         values = np.nan_to_num([value for each in recomputed for value in each.features], posinf=0, neginf=0)
         projection = values @ _signs(b"witness %d" % vote_id, len(values)) / math.sqrt(max(1, len(values)))
         return round(float(projection) * WITNESS_TOLERANCE / WITNESS_DRIFT[self._spec.precision])
+
+    def _margin(self, after: bytes) -> float:
+        """Probe the loaded state. The preceding record's digest depends on that state, so it serves as the seed."""
+        if not self._spec.min_capacity:
+            return math.nan
+        if after not in self._margins:
+            self._margins[after] = capacity.measure(self.model, self._samples, after) - self._floor
+        return self._margins[after]
 
     def _activations(self, batch: Samples, seed: bytes) -> list[float]:
         """Sketch the last linear layer's input for one sample, which does not depend on the micro-batch size."""

@@ -16,7 +16,7 @@ class NotDrawnYetError(HydraError):
 
 def drawn(seeds: Iterable[bytes], step: int, peer: str, rate: float, *, of: str = "gradient") -> bool:
     """Return whether any seed selects this step and peer, each with probability `rate`. `of` is a domain separator."""
-    return any(uniform(seed, of, step, peer) < rate for seed in seeds)
+    return any(_uniform(seed, of, step, peer) < rate for seed in seeds)
 
 
 def draw_post(seed: bytes, peer: str, earlier: int, samples: Mapping[int, int], rate: float) -> set[int]:
@@ -33,7 +33,7 @@ def draw_post(seed: bytes, peer: str, earlier: int, samples: Mapping[int, int], 
     for step, count in samples.items():
         total += count
         for draw in range(PERIOD_DRAWS):
-            if uniform(seed, f"period/{draw}", step, peer) * total < count:
+            if _uniform(seed, f"period/{draw}", step, peer) * total < count:
                 picked[draw] = step
     rates = {step: _remaining_rate(rate, count / max(1, total)) for step, count in samples.items()}
     return {*picked.values(), *(step for step in samples if drawn([seed], step, peer, rates[step]))}
@@ -53,7 +53,7 @@ def block_after(rpc: Rpc, number: int) -> bytes:
     return bytes.fromhex(str(block["hash"]).removeprefix("0x"))
 
 
-def uniform(seed: bytes, of: str, step: int, peer: str) -> float:
+def _uniform(seed: bytes, of: str, step: int, peer: str) -> float:
     """Return a number in [0, 1) that is independent for all arguments."""
     digest = hashlib.sha256(b"hydra-audit/2" + seed + f"{of}:{step}:{peer}".encode()).digest()
     return int.from_bytes(digest[:8], "big") / 2**64

@@ -54,7 +54,7 @@ class Round:
         auditor.select(self.previous.checkpoint, found.new)
         try:
             invalid = found.judge(auditor, progress)
-            while invalid is not None:  # a false state cuts a segment short, whose remainder may then fail its probes
+            while invalid is not None:  # the draws change with the cut, and may then find an earlier collapse
                 step, plan_holds = found.new[invalid], auditor.state_digest(invalid) is not None
                 collapsed, borderline, found = found.collapsed, found.borderline, self.prepare(fetch, invalid)
                 found.borderline = borderline

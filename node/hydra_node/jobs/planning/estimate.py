@@ -11,6 +11,7 @@ from hydra_node.training.config.spec import TrainingSpec, parameter_count
 
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
+PROBE_SAMPLES = 64  # in the batch that measures a model's capacity
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
 _WIRE_BYTES = {"fp32": 4, "bf16": 2, "int8": 1}
 _BACKLOG_STEPS = 20  # by which posting and deletion typically lag behind training
@@ -64,7 +65,11 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
 
 def audit_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     """Return the computation time of all of a job's audits."""
-    return _drawn(spec) * spec.global_batch / samples_per_s + spec.steps * parameter_count(spec) / PARAMETERS_PER_SECOND
+    probes = (
+        min(spec.steps, _drawn(spec) + spec.steps / spec.round_steps) if spec.audit_rate and spec.min_capacity else 0
+    )
+    samples = _drawn(spec) * spec.global_batch + probes * min(spec.global_batch, PROBE_SAMPLES)
+    return samples / samples_per_s + spec.steps * parameter_count(spec) / PARAMETERS_PER_SECOND
 
 
 def with_margin(seconds: int, limit: int) -> int:

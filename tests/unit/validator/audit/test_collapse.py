@@ -17,7 +17,7 @@ from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import InvalidSamplesError, Samples
 from hydra_node.training.engine.state import TrainState
 from hydra_validator.audit import capacity
-from tests.support.validator.audit_rounds import RATE, Audits
+from tests.support.validator.audit_rounds import DAY, RATE, Audits
 from tests.support.validator.degenerate import Edit, Saboteur
 from tests.support.validator.training_round import Swarm, Vector, identities, spec, wallet_of
 
@@ -112,14 +112,18 @@ def test_each_kind_of_degenerate_model_is_rolled_back(edit: Edit) -> None:
     assert trainer.post(Audits.of(trainer.swarm)).audit().found.cause == reason(SEGMENT)
 
 
-def test_restoring_the_model_before_the_end_of_each_segment_is_detected() -> None:
+@pytest.mark.parametrize("late", [False, True], ids=["claimed at once", "claimed after the attestation"])
+def test_restoring_the_model_before_the_end_of_each_segment_earns_nothing(late: bool) -> None:
     trainer = Saboteur(job(), DATA)
     for stop in range(SEGMENT, STEPS + 1, SEGMENT):
         healthy = trainer.swarm.state.parameters.copy()
         trainer.change(narrow(0))
         trainer.train_until(stop - 2)
         trainer.steer(healthy)
-    assert "degenerate" in trainer.post(Audits.of(trainer.swarm)).audit().found.cause
+    audits = trainer.post(Audits.of(trainer.swarm))
+    if late:
+        audits.update(attested=dict.fromkeys(range(3), 0))
+    assert audits.settle().rollback != late and not audits.settle(40 * DAY).total
 
 
 @cache
@@ -173,16 +177,17 @@ def test_a_long_post_is_probed_like_several(monkeypatch: pytest.MonkeyPatch) -> 
     swarm.train(STEPS)
     audits = Audits.of(swarm).post_all(swarm)
     probes = counting(monkeypatch, capacity, "measure")
-    audits.audit()
-    assert STEPS // SEGMENT < len(probes) <= 2 * STEPS // SEGMENT
+    draws = len(audits.audit().found.recomputed)
+    assert STEPS // SEGMENT <= len(probes) <= STEPS // SEGMENT + draws
 
 
 def test_a_false_state_does_not_exempt_the_steps_before_it() -> None:
     trainer = Saboteur(job(), DATA)
     trainer.train_until(12)
     trainer.change(narrow(0))
-    trainer.swarm.state.parameters[0] += 1
     trainer.train_until(2 * SEGMENT)
+    trainer.swarm.state.parameters[0] += 1
+    trainer.train_until(STEPS)
     audits = trainer.post(Audits.of(trainer.swarm))
     assert not audits.settle().penalties
     assert audits.document.rollback == reason(SEGMENT)

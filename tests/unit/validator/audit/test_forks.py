@@ -7,7 +7,7 @@ from msgspec.structs import replace as forge
 
 from hydra_node.collective.protocol import certificate, record
 from hydra_node.collective.protocol.ruling import Ruling
-from hydra_validator.audit import evidence
+from hydra_validator.audit import evidence, findings
 from tests.support.validator.audit_rounds import DAY, RATE, Audits
 from tests.support.validator.training_round import Swarm, identities, spec, wallet_of
 from tests.unit.validator.audit.test_replay import ANN, BEN, DATA, EVE, trained
@@ -181,3 +181,38 @@ def test_thousands_of_certificates_for_one_record_take_linear_time() -> None:
     audits.post(taken.posted(EVE, [], 0, 0))
     started = time.process_time()
     assert audits.audit().found.steps == 8 and time.process_time() < started + 60  # quadratic: 20 minutes
+
+
+@pytest.mark.parametrize("flaw", ["state", "certificate", "result"])
+def test_a_post_that_depends_on_an_unattested_one_is_not_attested(flaw: str) -> None:
+    swarm = trained(4)
+    audits, entry = Audits.of(swarm), swarm.entries[EVE][0]
+    audits.post(swarm.posted(EVE, [forge(entry, pre_digest=bytes(32))], 0, 0))
+    if flaw != "state":
+        change = {"certificate": swarm.entries[EVE][1].certificate} if flaw == "certificate" else {"result": b"x" * 8}
+        audits.post(swarm.posted(BEN, [forge(swarm.entries[BEN][0], **change)], 0, 0))
+    audits.post(swarm.segment(ANN, 1, 3))
+    assert audits.audit().found.steps == 4 and not audits.attest().facts.attested
+    audits.post(swarm.segment(ANN, 0, 0))
+    assert ANN in {post.peer for post in audits.audit().found.attestable}
+
+
+def test_fresh_posts_do_not_prolong_a_halt() -> None:
+    swarm = trained(2)
+    swarm.state.parameters[0] += 1
+    swarm.train(2)
+    audits = Audits.of(swarm).post_all(swarm, 0, 2)
+    audits.update(maturity=120)
+    audits.settle(once=True)
+    audits.post(swarm.segment(BEN, 3, 3))
+    assert audits.settle(once=True).rollback
+
+
+def test_junk_posts_do_not_keep_void_steps_of_others_from_being_cleared() -> None:
+    honest, junk = trained(6), trained(6, swarm=b"another log")
+    audits = Audits.of(honest).post_all(honest, 0, 1).attest()
+    for _ in range(findings.MAX_CLEARINGS):
+        audits.post(junk.segment(EVE, 4, 5))
+    audits.post(honest.segment(ANN, 2, 5))
+    audits.post(copy("view change", 4).segment(BEN, 2, 3))
+    assert audits.settle().rollback and audits.settle(40 * DAY).last and audits.pay(ANN) == 2 * STEP
