@@ -38,8 +38,11 @@ JOB = Job(
 class Audits:
     """A job's posts and results. After each round, every file that its result does not need is deleted.
 
-    The CIDs in `hidden` are unavailable, and `asked` holds the report bits of the latest round's files.
+    The CIDs in `hidden` are unavailable, and `asked` holds the report bits of the latest round's files. Rounds settle
+    unattested steps too, as after a halt, unless `attested_only` is set.
     """
+
+    attested_only = False
 
     def __init__(self, spec: TrainingSpec, data: SampleSource, peers: Iterable[str], seed: object = 0) -> None:
         self.spec, self.data, self.width = spec, data, 4 * parameter_count(spec)
@@ -74,10 +77,13 @@ class Audits:
         ruling, block = replace(self.facts.ruling, founders=(founder,)), len(self.facts.posts) - 1
         self.update(ruling=ruling, takeovers=(-1 if before_posts else block,))
 
+    def attestable(self) -> list[Post]:
+        return Round(self.spec, self.facts, self.document, self).attestable(self.fetch, self.audit().ahead)
+
     def attest(self) -> "Audits":
         """Attest the posts that an audit confirms now."""
-        found, attested = self.audit().found, self.facts.attested
-        self.update(attested={post.number: len(attested) for post in found.attestable} | dict(attested))
+        posts, attested = self.attestable(), self.facts.attested
+        self.update(attested={post.number: len(attested) for post in posts} | dict(attested))
         return self
 
     def post(self, posted: Posted, *, hide: str = "", author: str = "") -> None:
@@ -104,7 +110,8 @@ class Audits:
 
     def audit(self) -> Settlement:
         self.asked = {}
-        return Round(self.spec, self.facts, self.document, self).audit(self.fetch, self.auditor)
+        round_ = Round(self.spec, self.facts, self.document, self)
+        return (round_.settle if self.attested_only else round_.audit)(self.fetch, self.auditor)
 
     def settle(self, after: int = 1, *, slash: bool = True, once: bool = False) -> Result:
         """Settle a round that opens `after` seconds later, and also the next if it halts before a rollback."""

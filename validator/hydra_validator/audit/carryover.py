@@ -82,6 +82,7 @@ class Account(Struct):
     Attributes:
         posts: How many of its posts have been processed.
         confirmed: How many of them need no attestation: up to the latest one on the verified log, or a rollback.
+        tip: The digest of the latest step in them.
         period: Number of its current pay period.
         periods: Its unpaid periods, by decimal number.
         paid: Paid samples.
@@ -96,6 +97,7 @@ class Account(Struct):
 
     posts: int = 0
     confirmed: int = 0
+    tip: bytes = b""
     period: int = 0
     periods: dict[str, Period] = {}
     paid: int = 0

@@ -9,7 +9,6 @@ from msgspec import structs
 
 from hydra_node.collective.errors import CollectiveError
 from hydra_node.collective.protocol import certificate, record
-from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.keys import DOMAIN
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.record import EPOCH_VIEWS, NO_DIGEST, Record, StepRecord, View, ViewRecord
@@ -200,15 +199,6 @@ def is_certified(branch: Branch, views: Iterable[Entry], entry: Entry) -> bool:
         proof.append(view)
     try:
         _open(branch, proof[::-1])
-    except CollectiveError:
-        return False
-    return True
-
-
-def has_majority(made: StepRecord, proof: Certificate) -> bool:
-    """Return whether a certificate is valid for the view that a step names."""
-    try:
-        certificate.check(proof, made, _view_after(made), _KEYS)
     except CollectiveError:
         return False
     return True

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from hydra_node.collective.errors import CollectiveError
+from hydra_node.collective.protocol import record
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import StepRecord
@@ -72,6 +73,18 @@ class Segment(NamedTuple):
     unconfirmed: tuple[journal.UnconfirmedClaim, ...] = ()
     views: tuple[Entry, ...] = ()
 
+    def continues(self, tip: bytes) -> bool:
+        """Return whether the segment holds every step from the record with digest `tip` to its own last one."""
+        parents = {record.digest(view.record): view.record.previous_digest for view in self.views}
+        for digest, entry in self.entries.items():
+            parent = entry.record.previous_digest
+            while parent in parents:
+                parent = parents[parent]
+            if parent != tip:
+                return False
+            tip = digest
+        return True
+
 
 class Evidence:
     """Reads the unprocessed posts of a round. Each trainer's are read in order, up to the first unavailable one.
@@ -79,6 +92,7 @@ class Evidence:
     Attributes:
         segments: The documents that were read, in chain order.
         unread: The other unprocessed posts.
+        displaced: Trainers whose next post was not read only because the round's budgets were spent.
         missing: The needed files that are unavailable.
     """
 
@@ -92,6 +106,7 @@ class Evidence:
         self._per_file = journal.vectors_per_file(self._width)
         self._files: dict[Source, tuple[File, int]] = {}
         self._available: set[File] = set()
+        self._over_budget: set[str] = set()
         retained = carry.retained[: REPORT_BITS // 2]
         self._register(retained, -1, 0)
         processed = {peer: account.posts for peer, account in carry.accounts.items()}
@@ -99,6 +114,8 @@ class Evidence:
         read = self._read(self._allocate(posts, facts, facts.view.union(processed), len(retained)))
         self.segments = [read[post] for post in posts if post in read]
         self.unread = [post for post in posts if post not in read]
+        following = {post.peer: post for post in reversed(self.unread)}.values()
+        self.displaced = {post.peer for post in following if _document(post) not in self.missing} - self._over_budget
         for segment in sorted(self.segments, key=lambda each: facts.attested.get(each.post.number, math.inf)):
             for entry in segment.entries.values():
                 if facts.is_timely(segment.post, epoch_of(entry.record)):
@@ -161,6 +178,7 @@ class Evidence:
                 except (journal.InvalidJournalError, CollectiveError, UnicodeDecodeError, RecursionError) as error:
                     _log.info("ignoring post %d of %s: %s", post.index, post.peer, error)
                     read[post] = Segment(post, {})
+        self._over_budget = {peer for peer, size in spent.items() if size >= DOCUMENT_BUDGET}
         return read
 
     def _parse(self, post: Post, bit: int, document: journal.SegmentDocument) -> Segment:

@@ -14,7 +14,7 @@ from hydra_node.collective.protocol.record import StepRecord, ViewRecord
 from hydra_node.training.config.deterrence import period_steps
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.carryover import Account, Carryover, Claim, Period, Source, Step, count
-from hydra_validator.audit.certified_log import advanced, epoch_of, has_majority, step_of, steps_of
+from hydra_validator.audit.certified_log import advanced, epoch_of, step_of, steps_of
 from hydra_validator.audit.evidence import Evidence, PostedStep, Segment
 from hydra_validator.audit.forks import Fork, find_fork
 from hydra_validator.audit.rounds import Facts, Post
@@ -46,6 +46,7 @@ class Findings:
 
     Args:
         invalid: The index of a new step that an earlier `judge` found invalid. The audit stops before it.
+        limit: The most steps to replay.
 
     Attributes:
         certified: The certified steps after the previous checkpoint.
@@ -60,7 +61,14 @@ class Findings:
     collapsed = borderline = False
 
     def __init__(
-        self, spec: TrainingSpec, facts: Facts, carry: Carryover, evidence: Evidence, invalid: int | None = None
+        self,
+        spec: TrainingSpec,
+        facts: Facts,
+        carry: Carryover,
+        evidence: Evidence,
+        invalid: int | None = None,
+        *,
+        limit: int | None = None,
     ) -> None:
         self.spec, self.facts, self.carry, self.evidence = spec, facts, carry, evidence
         self.recomputed: list[tuple[str, Recomputed]] = []
@@ -87,6 +95,7 @@ class Findings:
         replayable = self._with_results(uncontested)
         if not forked and self._awaits_takeover():
             replayable = list(takewhile(lambda step: step.digest in evidence.records.timely, replayable))
+        replayable = replayable[:limit]
         self.new = list(takewhile(self._is_mature, replayable))
         immature = () if carry.halted else replayable[len(self.new) :]  # or fresh posts could prolong a halt
         maturing = any(step.digest in evidence.records.timely for step in immature)
@@ -111,6 +120,11 @@ class Findings:
         """The number of verified steps after this round."""
         return self._first + len(self.new)
 
+    @property
+    def attested(self) -> int:
+        """How many of the new steps are attested."""
+        return sum(step.digest in self.evidence.records.attested for step in self.new)
+
     def account(self, peer: str) -> Account:
         return self.carry.accounts.setdefault(peer, Account())
 
@@ -123,8 +137,7 @@ class Findings:
         """Judge the open steps in order. If a new one is invalid, return its index and leave `carry` unusable."""
         for peer, height, members in self.evidence.records.double_votes(self._start):
             self._convict_voter(peer, members, f"voted for two records at height {height}")
-        # Attested steps have passed their probes, and must not be voided.
-        healthy = sum(step.digest in self.evidence.records.attested for step in self.new)
+        healthy = self.attested  # these have passed their probes, and must not be voided
         for step in self.carry.open:
             progress(step.record.step)
             if (index := step.record.step - self._first) >= 0:
@@ -314,21 +327,6 @@ class Findings:
                     and not (self.cause or self.was_halted or self.carry.abandoned)
                 ):
                     self.attestable.append(post)
-        self._keep_self_contained()
-
-    def _keep_self_contained(self) -> None:
-        """Attest nothing that depends on an unattested post, which later posts could displace from the round."""
-        while self.attestable:
-            posts, covered = set(self.attestable), set()
-            for post, entries, *_ in self.evidence.segments:
-                for digest, each in entries.items() if post in posts else ():
-                    if digest not in covered and self.evidence.has(each.result, each.record.result_digest):
-                        covered |= {digest} if has_majority(each.record, each.certificate) else set()
-            gap = next((step.record.step for step in self.new if step.digest not in covered), self.steps)
-            beyond = {s.post for s in self.evidence.segments if any(e.record.step >= gap for e in s.entries.values())}
-            if not posts & beyond:
-                return
-            self.attestable = [post for post in self.attestable if post not in beyond]
 
     def _is_decided(self, segment: Segment) -> bool:
         """Return whether every record of a post is verified or void."""
@@ -353,6 +351,9 @@ class Findings:
                 # Otherwise it could post rival records until one escapes the draw, and certify only that one.
                 verified = self.steps if made.swarm == self.facts.swarm else self.carry.head.first_step
                 account.redrawn |= made.step < verified
+        # Steps that it skipped may be withheld, which must not put its earlier work at stake.
+        account.period += not segment.continues(account.tip) and str(account.period) in account.periods
+        account.tip = next(reversed(segment.entries), account.tip)
         period = account.periods.setdefault(str(account.period), Period())
         samples = {step.record.step: step.samples(peer) for step, *_ in claims}
         picked = draw_post(seed, peer, period.claimed, samples, rate)

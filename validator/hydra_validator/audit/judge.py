@@ -26,8 +26,7 @@ from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_validator.audit import suitability
 from hydra_validator.audit.downloads import Downloads
 from hydra_validator.audit.evidence import Fetch, File, decode_report, encode_report
-from hydra_validator.audit.findings import Findings
-from hydra_validator.audit.rounds import facts_at
+from hydra_validator.audit.rounds import Post, facts_at
 from hydra_validator.audit.settlement import Round, Settlement
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services, reimburse
 from hydra_validator.watch import DeadlinePassedError
@@ -58,7 +57,7 @@ class TrainingJudge(Judge):
         self._drawing = ThreadPoolExecutor(2, "draws")
         self._preview: Settlement | None = None
         self._requested: tuple[object, int] = None, 0  # the latest preview that was worth a round, and that round
-        self._attested: Findings | None = None  # the preview whose posts were last attested
+        self._attestable: list[Post] = []  # by the latest preview, until they are handed to the agent
         self._votes = 0  # calls in progress that take precedence over the preview
         self._reported: dict[str, str] = {}
 
@@ -93,11 +92,15 @@ class TrainingJudge(Judge):
             await self._in_thread(self._drawing, (await self._round(self._watch.now)).prepare, downloads.fetch)
 
         async def preview() -> None:
-            self._preview = await self._audit(await self._round(self._watch.now), downloads.fetch)
+            round_ = await self._round(self._watch.now)
+            self._preview = await self._audit(round_, downloads.fetch)
+            choose = partial(round_.attestable, found=self._preview.ahead)
+            self._attestable = await self._in_thread(self._drawing, choose, downloads.fetch)
 
         def inputs() -> object:
             seeded = sum(post.timestamp < self._watch.now for post in self._find("RecordPosted"))
-            return seeded, len(downloads.finished), len(self._find("TrainerLeft")), len(self._find("RoundSettled"))
+            events = (len(self._find(name)) for name in ("Attested", "TrainerLeft", "RoundSettled"))
+            return seeded, len(downloads.finished), *events
 
         async with asyncio.TaskGroup() as group:
             group.create_task(self._repeat(fetch, inputs, lambda: False))
@@ -126,12 +129,11 @@ class TrainingJudge(Judge):
         return preview.last or bool(complete) or facts.time >= oldest + facts.terms.post_seconds
 
     def attestations(self) -> list[Attestation]:
-        found = self._preview and self._preview.found
-        if not found or found is self._attested or self._preview_is_stale():
+        posts, self._attestable, client = self._attestable, [], self._watch.client
+        if not posts or self._preview_is_stale():
             return []
-        self._attested, client = found, self._watch.client
         known = Attestations([event for event in client.history.all() if event.args.get("jobId") == self.job_id])
-        posts = (post for post in found.attestable if post.number < len(known.posts))
+        posts = [post for post in posts if post.number < len(known.posts)]
         same = [post.number for post in posts if known.posts[post.number].args["cid"] == post.cid]  # despite reorgs
         return list(known.missing(client.address, same))
 
@@ -275,7 +277,7 @@ class TrainingJudge(Judge):
 
         def work(fetch: Fetch) -> Settlement:
             self._auditor = self._auditor or suitability.build_auditor(self.services, self.job_id, round_.store)[0]
-            return round_.audit(fetch, self._auditor, partial(progress, fetch))
+            return round_.settle(fetch, self._auditor, partial(progress, fetch))
 
         return await self._in_thread(self._compute, work, fetch)
 

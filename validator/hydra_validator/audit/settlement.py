@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -20,7 +20,7 @@ from hydra_validator.audit.carryover import Account, Branch, Carryover, Source, 
 from hydra_validator.audit.certified_log import advanced, steps_of
 from hydra_validator.audit.evidence import Evidence, Fetch, Store
 from hydra_validator.audit.findings import Findings
-from hydra_validator.audit.rounds import Facts
+from hydra_validator.audit.rounds import Facts, Post
 from hydra_validator.rewards import split
 
 if TYPE_CHECKING:
@@ -41,16 +41,49 @@ class Round:
     previous: SettlementDocument
     store: Store
 
-    def prepare(self, fetch: Fetch, invalid: int | None = None) -> Findings:
+    def prepare(self, fetch: Fetch, invalid: int | None = None, *, limit: int | None = None) -> Findings:
         """Draw and fetch the evidence, without computing anything."""
         cid = self.previous.carryover
         carry = msgspec.msgpack.decode(self.store.read(cid), type=Carryover) if cid else Carryover()
         evidence = Evidence(self.spec, self.facts, carry, self.store, fetch)
-        return Findings(self.spec, self.facts, carry, evidence, invalid)
+        return Findings(self.spec, self.facts, carry, evidence, invalid, limit=limit)
 
-    def audit(self, fetch: Fetch, auditor: Auditor, progress: Callable[[int], None] = lambda step: None) -> Settlement:
-        """Fetch and judge the evidence. `progress` receives the number of each step."""
-        found = self.prepare(fetch)
+    def settle(self, fetch: Fetch, auditor: Auditor, progress: Callable[[int], None] = lambda step: None) -> Settlement:
+        """Return the round's result. It settles only attested steps, since a rival of others may yet be attested."""
+        found = (whole := self.audit(fetch, auditor, progress)).found
+        if found.cause or found.was_halted or self.facts.closing or found.attested == len(found.new):
+            return whole
+        settlement = self.audit(fetch, auditor, progress, limit=found.attested)
+        settlement.ahead = found
+        return settlement
+
+    def attestable(self, fetch: Fetch, found: Findings) -> list[Post]:
+        """Return the posts of `found` to attest: those that can be replayed from attested posts alone.
+
+        Other posts have no priority in a round, so junk could displace them.
+        """
+        facts, new = self.facts, {step.digest for step in found.new}
+        steps = {each.post: new & each.entries.keys() for each in found.evidence.segments}
+        posts = [post for post in found.attestable if post.number not in facts.attested]
+        while posts:
+            numbers = {*facts.attested, *(post.number for post in posts)}
+            latest = {post.peer: post.index for post in facts.posts if post.number in numbers}
+            protected = [post for post in facts.posts if post.index <= latest.get(post.peer, -1)]
+            replayed = replace(self, facts=replace(facts, posts=protected, maturity=0)).prepare(fetch).new
+            reached = {step.digest for step in replayed}
+            if posts == (posts := [post for post in posts if steps[post] <= reached]):
+                break
+        return posts
+
+    def audit(
+        self,
+        fetch: Fetch,
+        auditor: Auditor,
+        progress: Callable[[int], None] = lambda step: None,
+        limit: int | None = None,
+    ) -> Settlement:
+        """Fetch and judge the evidence of at most `limit` steps. `progress` receives the number of each step."""
+        found = self.prepare(fetch, limit=limit)
         auditor.select(self.previous.checkpoint, found.new)
         try:
             invalid = found.judge(auditor, progress)
@@ -73,11 +106,13 @@ class Round:
 class Settlement:
     """The payments that follow from judged findings. Cumulative `rewards`, in wei by wallet, never decrease.
 
-    `deadline` is the final deadline once all steps are verified, and otherwise the end of work.
+    `deadline` is the final deadline once all steps are verified, and otherwise the end of work. `ahead` holds the
+    findings of the whole audit, including the steps that are not attested yet.
     """
 
     def __init__(self, found: Findings, previous: SettlementDocument) -> None:
-        self.found, self.previous = found, previous
+        self.found = self.ahead = found
+        self.previous = previous
         self._facts, self._carry = facts, carry = found.facts, found.carry
         cheats = {peer for peer, account in carry.accounts.items() if account.offence}
         # Comparing with the chain names a cheater again if an undecided appeal dropped its penalty.
@@ -91,6 +126,7 @@ class Settlement:
         deserted = bool(facts.job.cancelled_at) and not (found.waiting() or found.behind or found.cause)
         done = (finished or deserted) and (not self.awaited or facts.time > self.deadline)
         self.last = facts.closing or (done and unpunished == self.penalties)
+        self._behind = found.behind - found.evidence.displaced if self.last else found.behind
         self.rewards = self._rewards()
         self.statements = tuple(self._statement(*each) for each in sorted(carry.accounts.items()))
         ejected = facts.wallets if carry.abandoned else (peer for peer, each in carry.accounts.items() if each.ejected)
@@ -98,7 +134,11 @@ class Settlement:
 
     @property
     def changes_anything(self) -> bool:
-        changed = (self.found.steps, self.statements) != (self.previous.steps, self.previous.trainers)
+        # A member whose steps are not attested yet has an empty statement.
+        now, before = (
+            [s for s in each if s.posts or s.samples or s.offence] for each in (self.statements, self.previous.trainers)
+        )
+        changed = (self.found.steps, now) != (self.previous.steps, before)
         changed |= self._carry.halted != self.found.was_halted
         return bool(changed or self.last or self.found.rollback or self.penalties)
 
@@ -179,14 +219,14 @@ class Settlement:
     def _blocked(self, peer: str, account: Account) -> set[int]:
         """Return the pay periods that lack a drawn contribution or, at the end, a document."""
         claims = (step.claims.get(peer) for step in self._carry.open if peer in step.owed)
-        hidden = {account.period} if self.last and peer in self.found.behind else set()
+        hidden = {account.period} if self.last and peer in self._behind else set()
         return hidden | {claim.period for claim in claims if claim and claim.drawn}
 
     def _close_periods(self, peer: str, account: Account) -> int:
         """Settle the pay periods that are complete, and return their paid samples."""
         before, blocked = account.paid, self._blocked(peer, account)
         finished = self.last or peer in self._facts.left or self.found.steps == self.found.spec.steps
-        closed = account.period + (finished and peer not in self.found.behind)
+        closed = account.period + (finished and peer not in self._behind)
         for number in [number for number in map(int, account.periods) if number < closed and number not in blocked]:
             period = account.periods.pop(str(number))
             if period.diverged or account.offence:

@@ -194,7 +194,7 @@ def test_a_post_that_depends_on_an_unattested_one_is_not_attested(flaw: str) -> 
     audits.post(swarm.segment(ANN, 1, 3))
     assert audits.audit().found.steps == 4 and not audits.attest().facts.attested
     audits.post(swarm.segment(ANN, 0, 0))
-    assert ANN in {post.peer for post in audits.audit().found.attestable}
+    assert ANN in {post.peer for post in audits.attestable()}
 
 
 def test_fresh_posts_do_not_prolong_a_halt() -> None:
@@ -216,3 +216,48 @@ def test_junk_posts_do_not_keep_void_steps_of_others_from_being_cleared() -> Non
     audits.post(honest.segment(ANN, 2, 5))
     audits.post(copy("view change", 4).segment(BEN, 2, 3))
     assert audits.settle().rollback and audits.settle(40 * DAY).last and audits.pay(ANN) == 2 * STEP
+
+
+def test_a_post_whose_views_are_only_in_an_unattested_one_is_not_attested() -> None:
+    swarm = trained(4)
+    audits, posted = Audits.of(swarm), swarm.segment(ANN, 0, 3)
+    audits.post(swarm.posted(EVE, [], 0, 0))
+    audits.post(posted._replace(document=forge(posted.document, views=())))
+    assert audits.audit().found.steps == 4 and not audits.attestable()
+
+
+def test_a_pending_round_cannot_settle_a_rival_of_steps_that_are_attested_meanwhile() -> None:
+    honest = trained()
+    entry, honest.attempt = honest.entries[EVE][2], 1
+    made = forge(record.decode(entry.record), rejected={ANN: "late"})
+    rival = forge(entry, record=record.encode(made), certificate=honest.certificate(made, honest.identities[1:]))
+    audits = Audits.of(honest).post_all(honest, 0, 1).attest()
+    audits.attested_only = True
+    audits.post(honest.posted(EVE, [forge(rival, pre_digest=bytes(32))], 2, 2))
+    assert audits.attest().audit().ahead.steps == 3
+    assert not audits.settle().last and audits.document.steps == 2
+    assert audits.post_all(honest, 2).attest().settle().total and audits.pay(ANN) == 8 * STEP
+
+
+def test_work_is_settled_after_a_halt_if_the_committee_does_not_attest() -> None:
+    audits = Audits.of(trained(0)).post_all(trained())
+    audits.attested_only = True
+    assert not audits.audit().changes_anything
+    assert audits.settle(11 * DAY).last and audits.pay(ANN) == 8 * STEP
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("displaced", [False, True])
+def test_a_withheld_step_costs_none_of_the_earlier_pay_period(
+    seed: int, displaced: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    swarm = trained(10, 20)
+    swarm.change_view((ANN,))
+    swarm.train(1)
+    swarm.change_view(())
+    swarm.train(2)
+    audits = Audits.of(swarm, seed, audit_rate=0.02).post_all(swarm, 0, 9).attest()
+    if displaced:
+        monkeypatch.setattr(evidence, "REPORT_BITS", 3 * 7)
+    audits.post(swarm.segment(ANN, 11, 12))
+    assert audits.settle(40 * DAY).last and audits.pay(ANN) >= (10 if displaced else 8) * STEP
