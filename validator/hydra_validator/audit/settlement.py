@@ -55,6 +55,7 @@ class Round:
             return whole
         settlement = self.audit(fetch, auditor, progress, limit=found.attested)
         settlement.ahead = found
+        settlement.found.borderline |= found.borderline  # another machine may have found a cause for a halt
         return settlement
 
     def attestable(self, fetch: Fetch, found: Findings) -> list[Post]:
