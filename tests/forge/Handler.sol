@@ -20,12 +20,14 @@ contract Handler is Coalition {
     }
 
     /// @param plan Random bits from which the job's circumstances and the coalition's tactics are derived.
+    /// @param provable Whether the coalition's inputs survive. Unlike `plan`, it cannot change between commit and reveal.
     /// @param net The measured change of the coalition's tokens and stake due to this job.
     /// @param allowance The most that `net` may be: the coalition's share of fees, less the price of its obstruction.
     struct Record {
         uint256 plan;
         uint256 expiry;
         bool worked;
+        bool provable;
         int256 net;
         int256 allowance;
     }
@@ -201,6 +203,8 @@ contract Handler is Coalition {
         if (!opened) return;
         _live.push(id);
         (_records[id].plan, _records[id].expiry) = (plan, jobOf(id).expiry);
+        // In some jobs, the coalition destroys its inputs, so that its fault cannot be proven.
+        _records[id].provable = _pick(plan, "inputs", 2) == 0;
         vm.assertLe(_records[id].expiry, block.timestamp + 179 days, "I6: beyond the deployment's bound");
         uint256 price = offer.reward + Math.max(10 ether, offer.reward / 200);
         if (who == EVE) _records[id].allowance -= int256(price);
@@ -327,9 +331,7 @@ contract Handler is Coalition {
 
     function _ballots(uint256 id, bytes32 contested) private view returns (Ballot[6] memory ballots) {
         Ballot memory correct = _correct(id);
-        // In some jobs, the coalition destroys its inputs, so that its fault cannot be proven.
-        bool provable = _pick(_records[id].plan, "inputs", 2) == 0;
-        correct.fault = contested != 0 && contested != keccak256(abi.encode(correct.result)) && provable;
+        correct.fault = contested != 0 && contested != keccak256(abi.encode(correct.result)) && _records[id].provable;
         ballots[uint8(Tactic.Correct)] = correct;
         ballots[uint8(Tactic.Steal)] = theft(id);
         ballots[uint8(Tactic.Overspend)] = paying(id, EVE, jobOf(id).reward);
