@@ -43,6 +43,6 @@ class Exposure:
     def _set_paused(self, paused: bool) -> None:
         if paused != self.paused:
             self.paused, job_id = paused, self._monitor.job_id
-            waiting = "paused until validators confirm that they can verify this trainer's posts; keep it running"
-            text = f"job {job_id}: {waiting if paused else 'validators confirmed the posts; resuming'}"
+            waiting = "paused until validators attest this trainer's posts; keep it running"
+            text = f"job {job_id}: {waiting if paused else 'validators attested the posts; resuming'}"
             self._monitor.report("awaiting_attestation" if paused else "attested", text, {"job": job_id})

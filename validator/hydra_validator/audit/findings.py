@@ -96,10 +96,10 @@ class Findings:
         if not forked and self._awaits_takeover():
             replayable = list(takewhile(lambda step: step.digest in evidence.records.timely, replayable))
         replayable = replayable[:limit]
-        self.new = list(takewhile(self._is_mature, replayable))
-        immature = () if carry.halted else replayable[len(self.new) :]  # or fresh posts could prolong a halt
-        maturing = any(step.digest in evidence.records.timely for step in immature)
-        self.cause, ejected = ("", set()) if maturing else self._rollback_cause(invalid, fork, forked=forked)
+        self.new = list(takewhile(self._is_past_challenge_period, replayable))
+        challengeable = () if carry.halted else replayable[len(self.new) :]  # or fresh posts could prolong a halt
+        awaits_challenges = any(step.digest in evidence.records.timely for step in challengeable)
+        self.cause, ejected = ("", set()) if awaits_challenges else self._rollback_cause(invalid, fork, forked=forked)
         self.was_halted, self.rollback = carry.halted, self.cause if carry.halted or facts.closing else ""
         carry.halted = bool(self.cause) and not self.rollback
         if carry.halted:  # the next round decides on the same evidence, with the attestations made meanwhile
@@ -225,10 +225,10 @@ class Findings:
         complete = self._first + len(self.certified) == self.spec.steps
         return bool(unseen) and not (complete or self.facts.closing or self.facts.is_stalled(self.carry.progress_at))
 
-    def _is_mature(self, step: Step) -> bool:
+    def _is_past_challenge_period(self, step: Step) -> bool:
         """Return whether every trainer has had the time to post a rival of which this step may be a copy."""
         first, _ = next(iter(self._posted[step.digest].values()))
-        if self.facts.closing or self.facts.time >= first.time + self.facts.maturity:
+        if self.facts.closing or self.facts.time >= first.time + self.facts.challenge_seconds:
             return True
         return all(self._reached.get(peer, -1) >= step.record.step for peer in self.waiting())
 

@@ -19,7 +19,7 @@ from hydra_validator.watch import position
 
 GRACE_WINDOWS = 10  # minimum wait for absent trainers after the last step, in multiples of `postSeconds`
 GRACE_FRACTION = 0.25  # additional wait, as a fraction of the training time
-MIN_MATURITY = 1 / 720  # of the deployment's notice: two minutes on a public chain, whatever the sponsor chooses
+MIN_CHALLENGE_FRACTION = 1 / 720  # of the deployment's notice: two minutes on a public chain
 STALL_FRACTION = 0.25  # of the job's duration: the longest that a view may show no progress
 
 
@@ -47,7 +47,7 @@ class Facts:
         view: The latest recorded view; empty while none is anchored.
         takeovers: The block in which each takeover since the latest rollback was completed.
         attested: The numbers of the attested posts, with keys that give the order in which they became so.
-        maturity: Seconds after its first post at which a step is replayed although a trainer has not posted it.
+        challenge_seconds: How long after a step's first post the other trainers may take to post a rival.
         released: Trainers that have left and whose stake can no longer be slashed.
         slashed: Wei that trainers have lost.
         previous: The latest `RoundSettled` event.
@@ -66,7 +66,7 @@ class Facts:
     view: frozenset[str]
     anchored_at: int = 0
     rollbacks: int = 0
-    maturity: int = 0
+    challenge_seconds: int = 0
     takeovers: tuple[int, ...] = ()
     attested: Mapping[int, int] = field(default_factory=dict)
     validators: int = 1
@@ -136,7 +136,7 @@ def facts_at(client: ChainClient, job_id: int, moment: Event | int) -> Facts:
         view=frozenset(peers.get(wallet, "") for wallet in arbiter.members),
         anchored_at=max((event.timestamp for event in find("ViewRecorded") if not event.args["number"]), default=0),
         rollbacks=arbiter.rollbacks,
-        maturity=max(terms.post_seconds, int(MIN_MATURITY * (job.notice_seconds - job.window))),
+        challenge_seconds=max(terms.post_seconds, int(MIN_CHALLENGE_FRACTION * (job.notice_seconds - job.window))),
         takeovers=tuple(event.block for event in completed[len(completed) - len(arbiter.founders) :]),
         attested=Attestations(events).attested,
         validators=len({event.args["validator"] for event in find("Accepted")}),

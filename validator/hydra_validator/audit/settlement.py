@@ -70,7 +70,7 @@ class Round:
             numbers = {*facts.attested, *(post.number for post in posts)}
             latest = {post.peer: post.index for post in facts.posts if post.number in numbers}
             protected = [post for post in facts.posts if post.index <= latest.get(post.peer, -1)]
-            replayed = replace(self, facts=replace(facts, posts=protected, maturity=0)).prepare(fetch).new
+            replayed = replace(self, facts=replace(facts, posts=protected, challenge_seconds=0)).prepare(fetch).new
             reached = {step.digest for step in replayed}
             if posts == (posts := [post for post in posts if steps[post] <= reached]):
                 break

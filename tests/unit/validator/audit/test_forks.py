@@ -57,7 +57,7 @@ def test_unattested_steps_on_two_branches_are_paid_on_neither(kind: str) -> None
 
 def test_a_copy_is_not_paid_before_its_victim_had_the_time_to_post() -> None:
     audits = Audits.of(trained(0)).post_all(copy("view change"))
-    audits.update(maturity=60)
+    audits.update(challenge_seconds=60)
     assert not audits.attest().facts.attested and audits.settle(59).total == 0
     assert audits.settle(1).total
 
@@ -202,7 +202,7 @@ def test_fresh_posts_do_not_prolong_a_halt() -> None:
     swarm.state.parameters[0] += 1
     swarm.train(2)
     audits = Audits.of(swarm).post_all(swarm, 0, 2)
-    audits.update(maturity=120)
+    audits.update(challenge_seconds=120)
     audits.settle(once=True)
     audits.post(swarm.segment(BEN, 3, 3))
     assert audits.settle(once=True).rollback
