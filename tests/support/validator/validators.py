@@ -184,6 +184,9 @@ def running_world(folder: Path, *, block_time: int = 1, **parameters: int) -> It
             for validator in world.validators:
                 if validator.process is not None and validator.process.poll() is None:
                     validator.kill()
+                # pytest shows this only if the test failed.
+                print(validator.name, *(each["message"] for each in validator.events()[-20:]), sep="\n  ")
+                print(validator.errors())
 
 
 def digits_files(folder: Path) -> dict[str, Path]:

@@ -16,6 +16,17 @@ from hydra_node.training.engine.compute import FlatModel
 BLOCK_ROWS, SKETCH_COLUMNS = 32, 48
 MAX_NOISE = 0.04  # at the reject threshold of bf16, the capacity of honest models would fluctuate too much
 OVERHEAD = 4096  # the fixed cost of a gradient, in parameters, which exempts tiny models
+MAX_PROBES = 6  # on small batches, probes of one state can differ by a factor of three
+
+
+def margin(model: FlatModel, samples: SampleSource, seed: bytes, floor: float) -> float:
+    """Return the bits by which the capacity exceeds `floor`. Negative only if MAX_PROBES probes are all below it."""
+    best = -math.inf
+    for probe in range(MAX_PROBES):
+        best = max(measure(model, samples, seed + bytes(probe)) - floor, best)  # in this order, NaN prevails
+        if not best < 0:
+            break
+    return best
 
 
 def measure(model: FlatModel, samples: SampleSource, seed: bytes) -> float:

@@ -160,7 +160,7 @@ class Auditor:
         if not self._spec.min_capacity:
             return math.nan
         if after not in self._margins:
-            self._margins[after] = capacity.measure(self.model, self._samples, after) - self._floor
+            self._margins[after] = capacity.margin(self.model, self._samples, after, self._floor)
         return self._margins[after]
 
     def _activations(self, batch: Samples, seed: bytes) -> list[float]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import cache
 from typing import Any
@@ -226,6 +227,19 @@ def test_training_at_a_high_learning_rate_is_paid(optimizer: dict[str, Any]) -> 
     swarm = Swarm(job(optimizer), DATA, identities(2))
     swarm.train(STEPS)
     assert Audits.of(swarm).post_all(swarm).settle().total == STEPS * BATCH * RATE
+
+
+def test_an_unlucky_probe_does_not_roll_back_a_healthy_model() -> None:
+    """One in ten probes of this model is below the floor, although their median is well above it."""
+    model, optimizer = {"family": "mlp", "hidden": (512, 512)}, ADAMW | {"lr": 0.03}
+    swarm = Swarm(job(optimizer, model=model, global_batch=12, min_capacity=0.45), DATA, identities(1))
+    swarm.train(1)
+    auditor = Audits.of(swarm).auditor
+    floor = capacity.measure(auditor.model, DATA, b"") + math.log2(swarm.job.min_capacity)
+    auditor.model.load(swarm.state.parameters)
+    seeds = [bytes([seed]) for seed in range(40)]
+    assert min(capacity.measure(auditor.model, DATA, seed) for seed in seeds) < floor
+    assert min(capacity.margin(auditor.model, DATA, seed, floor) for seed in seeds) > 0
 
 
 @pytest.mark.parametrize("kind", ["sign-flip", "scale", "random", "inflate"])
