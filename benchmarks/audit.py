@@ -107,13 +107,14 @@ class Job:
             batch = self.data.draw(self._order, [(low, high)])
             parts.append(compute.gradient(self._model, state.parameters, batch).vector)
         self.seconds += time.process_time() - began
-        digests = tuple(map(vectors.vector_digest, parts))
+        digests, before = tuple(map(vectors.vector_digest, parts)), state.digest()
         signatures = tuple(
-            self.keys[peer].sign(record.commitment_message(SWARM, state.step, peer, 1, ranges[peer], share, digest))
+            self.keys[peer].sign(
+                record.commitment_message(SWARM, state.step, peer, 1, ranges[peer], share, digest, before)
+            )
             for peer, digest in zip(self.peers, digests, strict=True)
         )
         result = vectors.weighted_mean(parts, (share,) * PEERS, (1.0,) * PEERS)
-        before = state.digest()
         made = StepRecord(
             swarm=SWARM, height=state.step + 1, view=1, attempt=0, step=state.step, members=self.peers,
             incarnations=(1,) * PEERS, ranges=ranges, size=len(result), contributors=self.peers,

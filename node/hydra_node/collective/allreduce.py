@@ -213,7 +213,7 @@ class Round:
         arrived, rejected = self._arrived(log.view)
         state = _most_common((r.state_digest for r in self.reports.values() if r.state_digest), context.state_digest)
         for peer in list(arrived):
-            if state and any(received.state not in {b"", state} for received in arrived[peer]):
+            if any(received.state not in {b"", state} for received in arrived[peer]):
                 rejected[peer] = "computed from a different state"
                 del arrived[peer]
         sizes = (held.size for report in self.reports.values() for held in report.received)
@@ -277,7 +277,8 @@ def sign_contribution(context: Context, done: Contributed, waited: float) -> Sig
     bare = Commitment(
         context.swarm, step, context.me, context.incarnation, ranges, work.samples, len(vector), vector.digests
     )
-    commitment = msgspec.structs.replace(bare, signature=context.keys.sign(bare.message()), state=context.state_digest)
+    bare = msgspec.structs.replace(bare, state=context.state_digest)
+    commitment = msgspec.structs.replace(bare, signature=context.keys.sign(bare.message()))
     return SignedContribution(step, ranges, commitment, vector, telemetry)
 
 

@@ -418,7 +418,7 @@ class Member:
             log.warning("rejected a peer's genesis entry: %s", error)
             return
         if isinstance(entry.record, ViewRecord) and self.bootstrap.has_abandoned(entry.record):
-            # This incarnation has since signed another genesis view, so it must join as a new one.
+            # It must not vote twice, or in two swarms, so it joins as a new incarnation.
             self.context.incarnation += 1
         self._open_slot(now)
 
@@ -659,9 +659,9 @@ class Member:
             log.warning("other peers restarted this job from scratch; delete the local checkpoint to join them")
         if self.log.height == 1 and status.height > 1 and self.role not in {Role.MEMBER, Role.LEASE_EXPIRED}:
             log.warning("a competing genesis view has made progress; joining it")
+            self.bootstrap.abandon(self.log.genesis)
             self.log = None
             self.voter.close()
-            self.bootstrap.entry = None
 
     # catch-up
 
@@ -707,11 +707,12 @@ class Member:
         # Keep the contribution signed for this step: a second one would look like equivocation.
         self.context.requested = None
         self._actions.append(ev.Restore(snapshot_log.step, state))
-        if snapshot_log is not self.log:
+        assert self.log is not None
+        # Rolling back discards votes, and audits hold an incarnation liable for the states that it has computed.
+        rejoins = snapshot_log.height < self.log.height or (self._has_chain and snapshot_log.step <= self.log.step)
+        if rejoins or snapshot_log is not self.log:
             self.context.contribution = self.context.constraints = None
-            if self.log is not None and snapshot_log.height < self.log.height:
-                # Rolling back discards votes, which requires a new incarnation.
-                self.context.incarnation += 1
+            self.context.incarnation += rejoins
             self.log = snapshot_log
             self._open_slot(now)
             if not self._is_member() and not self._leaving:

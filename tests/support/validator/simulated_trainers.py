@@ -70,6 +70,25 @@ def _lineage(member: Member) -> Sequence[Entry]:
     return () if member.log is None else tuple(member.log.lineage)
 
 
+async def run_action(workload: TrainingWorkload, action: Action) -> Event:
+    """Run a workload action like the production driver."""
+    match action:
+        case ev.RequestPlan(step, members, telemetry):
+            return ev.Planned(step, workload.plan(step, members, telemetry))
+        case ev.RequestContribution(step, ranges):
+            if workload.training.step != step:
+                return ev.Tick()
+            done = await workload.contribute(step, ranges)
+            return ev.Contributed(step, ranges, done, measure(done.vector, len(done.vector)))
+        case ev.Apply(committed):
+            return ev.Applied(committed.step, await workload.apply(committed), workload.constraints)
+        case ev.RequestSnapshot():
+            return ev.SnapshotTaken(*await workload.state())
+        case ev.Restore(step, state):
+            return ev.Restored(step, await workload.restore(step, state), workload.constraints)
+    raise AssertionError(f"{action} is not a workload action")
+
+
 class VirtualSwarm:
     """A simulated swarm, used as a context manager. `banned` stands in for the on-chain ban list."""
 
@@ -169,25 +188,7 @@ class VirtualSwarm:
             case _:
                 seconds = 0.0
         trainer.busy_until = max(trainer.busy_until, self._now) + seconds
-        self._at(trainer.busy_until, lambda: self._feed(peer, self._loop.run(self._work(trainer.workload, action))))
-
-    async def _work(self, workload: TrainingWorkload, action: Action) -> Event:
-        """Run a workload action like the production driver."""
-        match action:
-            case ev.RequestPlan(step, members, telemetry):
-                return ev.Planned(step, workload.plan(step, members, telemetry))
-            case ev.RequestContribution(step, ranges):
-                if workload.training.step != step:
-                    return ev.Tick()
-                done = await workload.contribute(step, ranges)
-                return ev.Contributed(step, ranges, done, measure(done.vector, len(done.vector)))
-            case ev.Apply(committed):
-                return ev.Applied(committed.step, await workload.apply(committed), workload.constraints)
-            case ev.RequestSnapshot():
-                return ev.SnapshotTaken(*await workload.state())
-            case ev.Restore(step, state):
-                return ev.Restored(step, await workload.restore(step, state), workload.constraints)
-        raise AssertionError(f"{action} is not a workload action")
+        self._at(trainer.busy_until, lambda: self._feed(peer, self._loop.run(run_action(trainer.workload, action))))
 
     def _at(self, when: float, action: Callable[[], None]) -> None:
         heapq.heappush(self._queue, (when, next(self._order), action))

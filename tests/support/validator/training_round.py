@@ -225,7 +225,7 @@ class Swarm:
 
     def _signature(self, who: Identity, step: int, ranges: record.Ranges, count: int, digest: bytes) -> bytes:
         peer = str(who.peer_id)
-        message = record.commitment_message(self.swarm, step, peer, 1, ranges, count, digest)
+        message = record.commitment_message(self.swarm, step, peer, 1, ranges, count, digest, self.state.digest())
         return bytes(64) if peer == self.unsigned else IdentityKeys(who).sign(message)
 
     def certificate(self, made: Record, voters: list[Identity]) -> bytes:

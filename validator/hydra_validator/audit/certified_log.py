@@ -134,7 +134,9 @@ class Records:
         forks = (rivals for parent, rivals in self._after.items() if parent != NO_DIGEST and len(rivals) > 1)
         for entry in (entry for rivals in forks for entries in rivals.values() for entry in entries):
             made = entry.record
-            for peer in _voters(entry) if made.swarm == branch.swarm else ():
+            # A founder that crashes may start another epoch from the same record.
+            takeover = isinstance(made, ViewRecord) and made.takes_over
+            for peer in _voters(entry) if made.swarm == branch.swarm and not takeover else ():
                 ballot = (peer, made.height, made.view, entry.certificate.attempt, made.previous_digest)
                 signed.setdefault(ballot, {})[record.digest(made)] = made
         known = self._by_digest | {record.digest(entry.record): [entry] for entry in branch.proof}
@@ -214,8 +216,9 @@ def steps_of(entries: Iterable[Entry]) -> list[Step]:
 
 
 def step_of(made: StepRecord) -> Step:
-    columns = zip(record.signed_by_contributors(made), made.contribution_digests, made.samples, strict=True)
-    signed = {each[0]: digest for each, digest, samples in columns if samples and _KEYS.verify(*each)}
+    columns = zip(made.contributors, made.contribution_digests, made.samples, strict=True)
+    signers = record.validly_signed(made, _KEYS.verify)
+    signed = {peer: digest for peer, digest, samples in columns if samples and peer in signers}
     return Step(made, record.digest(made), signed, list(signed))
 
 

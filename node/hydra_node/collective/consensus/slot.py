@@ -112,13 +112,14 @@ class Slot:
         """Return whether an audit would pay every contributor, and hold voters liable only for their own sums."""
         if not (record.attempt < attempt if record.result_digest else record.attempt == attempt):
             return False
-        for peer, message, signature in records.signed_by_contributors(record):
+
+        def verify(peer: str, message: bytes, signature: bytes) -> bool:
             ranges = record.ranges.get(peer, ())
             held = self.context.contributions.find(record.step, peer, self.view.incarnation(peer), ranges)
             verified = (held.commitment.message(), held.commitment.signature) if held and not held.fault else None
-            if verified != (message, signature) and not self.context.keys.verify(peer, message, signature):
-                return False
-        return True
+            return verified == (message, signature) or self.context.keys.verify(peer, message, signature)
+
+        return len(records.validly_signed(record, verify)) == len(record.contributors)
 
     def _on_part(self, sender: str, part: msg.Part) -> None:
         """Store and forward a reduced shard. Any member may relay one, since a quorum must vote for the same bytes."""

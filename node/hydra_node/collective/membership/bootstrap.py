@@ -46,6 +46,7 @@ class Bootstrap:
         self._quorum_since: float | None = None
         self._signed: tuple[str, float] | None = None
         self._signed_digest = b""
+        self._abandoned: set[bytes] = set()
         self.entry: Entry | None = None
 
     def make_hello(self) -> Hello:
@@ -114,12 +115,15 @@ class Bootstrap:
             self._votes[sender] = message.signature
         self._complete(record)
 
+    def abandon(self, genesis: bytes) -> None:
+        """Start over after discarding the log, and with it the votes, that began with this digest."""
+        self._abandoned.add(genesis)
+        self.entry = None
+
     def has_abandoned(self, record: ViewRecord) -> bool:
-        """Return whether this incarnation is in `record` but has since signed a different genesis view."""
-        return (
-            record.next.incarnation(self._me) == self._context.incarnation
-            and records.digest(record) != self._signed_digest
-        )
+        """Return whether this incarnation is in `record` but has since left it or signed a different genesis view."""
+        digest, named = records.digest(record), record.next.incarnation(self._me) == self._context.incarnation
+        return named and (digest != self._signed_digest or digest in self._abandoned)
 
     def on_heartbeat(self, discovered: Iterable[str], now: float) -> None:
         """Expire silent peers and retransmit `Hello` and any pending proposal."""

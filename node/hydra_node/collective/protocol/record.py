@@ -4,6 +4,7 @@ The canonical encoding is msgpack with sorted keys. A record's digest is the SHA
 """
 
 import hashlib
+from collections.abc import Callable
 
 import msgspec
 
@@ -161,6 +162,7 @@ def _check_view(view: View) -> None:
 
 
 def _check_step(record: StepRecord) -> None:
+    _check_view(View(record.view, record.members, record.incarnations))
     count = len(record.contributors)
     columns = (record.samples, record.clip_factors, record.contribution_digests, record.contribution_signatures)
     if any(len(column) != count for column in columns) or len(set(record.contributors) & set(record.members)) < count:
@@ -178,8 +180,8 @@ def _check_step(record: StepRecord) -> None:
 class Commitment(msgspec.Struct, frozen=True, array_like=True):
     """Signed commitment to a contribution, made before sending it. Two different ones for a step prove equivocation.
 
-    `chunks` holds the chunk digests. `state` is the digest of the state it was computed from (empty if unknown); it is
-    unsigned because the record's state digest is authoritative.
+    `chunks` holds the chunk digests. `state` is the digest of the state it was computed from (empty if unknown). It is
+    signed, so that a correct gradient of a planted or forked state cannot pass for a false gradient of the true one.
     """
 
     swarm: bytes
@@ -201,25 +203,28 @@ class Commitment(msgspec.Struct, frozen=True, array_like=True):
     def message(self) -> bytes:
         """Return the signed bytes, which can be reconstructed from the step record."""
         return commitment_message(
-            self.swarm, self.step, self.peer, self.incarnation, self.ranges, self.samples, self.digest
+            self.swarm, self.step, self.peer, self.incarnation, self.ranges, self.samples, self.digest, self.state
         )
 
 
 def commitment_message(  # noqa: PLR0917 - the order is the one in which the fields are signed
-    swarm: bytes, step: int, peer: str, incarnation: int, ranges: Ranges, samples: int, digest: bytes
+    swarm: bytes, step: int, peer: str, incarnation: int, ranges: Ranges, samples: int, digest: bytes, state: bytes
 ) -> bytes:
     """Return the bytes that `peer` signs to commit to a contribution."""
-    fields = ("hydra-contribution/1", swarm, step, peer, incarnation, ranges, samples, digest)
-    return _encoder.encode(fields)
+    return _encoder.encode(("hydra-contribution/2", swarm, step, peer, incarnation, ranges, samples, digest, state))
 
 
-def signed_by_contributors(record: StepRecord) -> list[tuple[str, bytes, bytes]]:
-    """Return (peer, message, signature) for each contribution. Auditors verify these before assigning blame."""
-    signed = []
+def validly_signed(record: StepRecord, verify: Callable[[str, bytes, bytes], bool]) -> set[str]:
+    """Return the contributors that signed their contribution for the record's state, or for an unknown state.
+
+    Args:
+        verify: Checks a peer's signature, given the peer, the message and the signature.
+    """
+    signers = set()
     columns = (record.contributors, record.samples, record.contribution_digests, record.contribution_signatures)
-    for peer, samples, contribution, signature in zip(*columns, strict=True):
+    for peer, samples, vector, signature in zip(*columns, strict=True):
         incarnation = record.incarnations[record.members.index(peer)]
-        ranges = record.ranges.get(peer, ())
-        message = commitment_message(record.swarm, record.step, peer, incarnation, ranges, samples, contribution)
-        signed.append((peer, message, signature))
-    return signed
+        fields = (record.swarm, record.step, peer, incarnation, record.ranges.get(peer, ()), samples, vector)
+        if any(verify(peer, commitment_message(*fields, state), signature) for state in (record.state_digest, b"")):
+            signers.add(peer)
+    return signers

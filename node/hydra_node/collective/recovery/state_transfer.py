@@ -40,7 +40,7 @@ class StateTransfer:
         self._last_chunk_at = 0.0
         self._multi_source = False
         self._donor: str | None = None
-        self._diverged = self._restore_failed = False
+        self._diverged = self._restore_failed = self._donors_conflict = False
 
     def begin_update(self) -> None:
         """Record that the workload was asked to apply a step or restore a snapshot."""
@@ -128,9 +128,8 @@ class StateTransfer:
                 self._requested = self._download is not None
             elif offered.head == download.log.head and not download.matches(offered.head, offer.size):
                 log.warning("%s and %s offer conflicting snapshots for step %d", sender, download.sources, offered.step)
-                self._diverged = True
                 self._release_sources()
-                self._deadline = float("-inf")
+                self._download, self._donors_conflict, self._deadline = None, True, float("-inf")
         if offered is None or self._download is None or not self._download.matches(offered.head, offer.size):
             self._context.send((sender,), msg.StateRelease(step=offer.step))
             return
@@ -164,7 +163,7 @@ class StateTransfer:
             return None
         self._donor = sender if download.suppliers == {sender} else None
         self._tried.clear()
-        self._diverged = False
+        self._diverged = self._donors_conflict = False
         self._deadline, self._timeout = float("-inf"), self._min_timeout
         return selected, download.state.data
 
@@ -212,7 +211,7 @@ class StateTransfer:
             download.retry()
         self._request_chunks(download, now)
         slow = now >= download.started + interval and download.seconds_left(now) >= interval
-        if self._diverged or self._multi_source or not slow:
+        if self._diverged or self._donors_conflict or self._multi_source or not slow:
             return
         self._multi_source = True
         others = set(self._eligible((*self._peers, *download.log.view.members))) - set(download.sources)

@@ -37,7 +37,9 @@ def chunk_length(size: int) -> int:
 @lru_cache(maxsize=4096)
 def combine(size: int, digests: tuple[bytes, ...]) -> bytes:
     """Combine chunk digests into the digest of a vector of `size` elements."""
-    return blake3(b"hydra-vector/2" + size.to_bytes(8, "big") + b"".join(digests)).digest()
+    # A peer chooses the list. Without lengths, it could move the boundaries and so authorize other chunks.
+    delimited = b"".join(len(digest).to_bytes(4, "big") + digest for digest in digests)
+    return blake3(b"hydra-vector/3" + size.to_bytes(8, "big") + delimited).digest()
 
 
 def vector_digest(vector: Vector) -> bytes:

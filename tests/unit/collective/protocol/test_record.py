@@ -177,9 +177,10 @@ def test_history_is_bounded_and_reports_compaction() -> None:
     assert [entry.record.height for entry in log.since(log.height - 2, 10**6) or ()] == [19, 20]
 
 
-def test_contributions_are_signed_by_their_senders() -> None:
+@pytest.mark.parametrize(("state", "valid"), [(b"same", True), (b"", True), (b"other", False)])
+def test_contributions_are_signed_by_their_senders_for_one_state(state: bytes, valid: bool) -> None:
     peer = NAMES[0]
-    message = records.commitment_message(SWARM, 0, peer, 1, ((0, 4),), 4, b"d" * 32)
+    message = records.commitment_message(SWARM, 0, peer, 1, ((0, 4),), 4, b"d" * 32, state)
     signature = IdentityKeys(IDENTITIES[peer]).sign(message)
     record, _ = step(
         new_log(),
@@ -189,5 +190,6 @@ def test_contributions_are_signed_by_their_senders() -> None:
         clip_factors=(1.0,),
         contribution_digests=(b"d" * 32,),
         contribution_signatures=(signature,),
+        state_digest=b"same",
     )
-    assert records.signed_by_contributors(record) == [(peer, message, signature)]
+    assert records.validly_signed(record, IdentityKeys(IDENTITIES[peer]).verify) == ({peer} if valid else set())

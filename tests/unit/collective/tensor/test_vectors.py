@@ -26,7 +26,9 @@ def test_digest_covers_length_and_chunk_hashes() -> None:
     vector = np.arange(3000, dtype="<f4")
     data = vector.tobytes()
     chunks = [blake3(data[at : at + 4096]).digest() for at in range(0, len(data), 4096)]
-    wanted = blake3(b"hydra-vector/2" + (3000).to_bytes(8, "big") + b"".join(chunks)).digest()
+    wanted = blake3(
+        b"hydra-vector/3" + (3000).to_bytes(8, "big") + b"".join(b"\0\0\0\x20" + c for c in chunks)
+    ).digest()
     assert vectors.vector_digest(vector) == wanted
 
 
