@@ -259,7 +259,9 @@ FORGE_HOME = $(PY) scripts/brownie_home.py
 # Unit tests of each function and revert, and invariant tests.
 test-forge: $(NODE)
 	$(FORGE_HOME)
-	$(PY) scripts/forge.py test --fuzz-seed $(SEED)
+	@mkdir -p build
+	$(PY) scripts/forge.py test --fuzz-seed $(SEED) >build/forge.log || { cat build/forge.log; exit 1; }
+	@tail -n 1 build/forge.log
 
 # A seeded sample of `make mutants`.
 planted-bugs: $(NODE)

@@ -1,7 +1,10 @@
 """Chain polling shared by a validator's agents: one task polls while the others wait on conditions."""
 
 import asyncio
+import contextvars
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, TypeVar
 
 from hydra_node.chain.contracts.client import ChainClient
@@ -12,6 +15,7 @@ from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.errors import HydraError
 
 POLL_SECONDS = 0.4
+CHAIN_THREADS = 256  # a transaction occupies one until it is mined
 Report = Callable[[str, str, dict[str, Any]], None]
 T = TypeVar("T")
 
@@ -29,14 +33,20 @@ class Watch:
         self._report = report
         self._history = client.history
         self._updated = asyncio.Condition()
+        self._threads = ThreadPoolExecutor(CHAIN_THREADS, "chain")
+
+    async def call(self, function: Callable[..., T], /, *args: Any) -> T:
+        """Run a blocking chain call in a pool that judges never use, so that no job can delay a vote."""
+        run = partial(contextvars.copy_context().run, function, *args)
+        return await asyncio.get_running_loop().run_in_executor(self._threads, run)
 
     async def run(self) -> None:
         """Poll the chain until canceled, retrying during RPC outages."""
         while True:
             try:
                 # Read the time first, so that the history holds every event up to `now`.
-                now = await asyncio.to_thread(chain_time, self.client.rpc)
-                await asyncio.to_thread(self._history.refresh)
+                now = await self.call(chain_time, self.client.rpc)
+                await self.call(self._history.refresh)
                 self.now = now
             except (RpcUnavailableError, RpcError) as error:
                 self._report("chain_unavailable", str(error), {})

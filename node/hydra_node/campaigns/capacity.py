@@ -43,17 +43,19 @@ class Capacity:
 
     @property
     def memory_bytes(self) -> int:
-        """The items, their float32 and int8 copies, and blocks of pairwise distances."""
-        return self.rows * (items.item_bytes(self.schema) + 9 * math.prod(self.schema.shape) + 20_000)
+        """The items, their float32 and int8 copies, blocks of pairwise distances, and models of the reference."""
+        size = math.prod(self.schema.shape)
+        return self.rows * (items.item_bytes(self.schema) + 9 * size + 20_000) + 40 * self.reference_items * size
 
     @property
     def compute_seconds(self) -> float:
         """Scoring time on one core. The search for copies compares all pairs of items."""
-        size = math.prod(self.schema.shape)
+        size, fitting = math.prod(self.schema.shape), 6e-10 * min(self.reference_items, 2000) ** 3
         if self.schema.modality == "text":
-            return self.rows * (5e-4 + 5e-6 * size + 1e-7 * self.rows)
+            return fitting + self.rows * (5e-4 + 5e-6 * size + 1e-7 * self.rows)
         crops = self.schema.modality == "image" and min(self.schema.shape[:2]) >= 32
-        return self.rows * (2e-4 + 1e-6 * size + 1e-2 * crops + (3e-8 + 1e-10 * size + 3e-7 * crops) * self.rows)
+        per_row = 2e-4 + 1e-6 * size + 1e-2 * crops + (3e-8 + 1e-10 * size + 3e-7 * crops) * self.rows
+        return fitting + self.rows * per_row
 
     @property
     def window(self) -> int:

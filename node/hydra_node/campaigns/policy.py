@@ -44,6 +44,8 @@ class ItemSchema(BaseModel):
 
     @model_validator(mode="after")
     def _validate_columns(self) -> Self:
+        if self.modality == "text" and self.dtype != "u1":
+            raise ValueError("a text consists of bytes, so its dtype must be u1")
         try:
             if self.columns:
                 self.typed_columns()

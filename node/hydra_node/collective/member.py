@@ -30,7 +30,7 @@ from hydra_node.collective.protocol.events import Action, Event, Role
 from hydra_node.collective.protocol.keys import Keys
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.messages import Message
-from hydra_node.collective.protocol.record import EPOCH_VIEWS, Ranges, StepRecord, ViewRecord
+from hydra_node.collective.protocol.record import EPOCH_VIEWS, Ranges, StepRecord, ViewRecord, validly_signed
 from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
 from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, StepConstraints
 from hydra_node.collective.recovery.anti_entropy import AntiEntropy
@@ -475,8 +475,8 @@ class Member:
         if context.me in record.rejected:
             log.warning("contribution to step %d was rejected: %s", record.step, record.rejected[context.me])
         if context.me in record.contributors and signed is not None and signed.step == record.step:
-            index = record.contributors.index(context.me)
-            if signed.commitment.digest == record.contribution_digests[index]:
+            sent = (context.me, signed.commitment.message(), signed.commitment.signature)
+            if validly_signed(record, lambda *claim: claim == sent):
                 own = raw(signed.vector.values)
                 self._waited = max(0.0, now - self._contributed_at)
         if context.constraints is not None:

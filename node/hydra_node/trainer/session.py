@@ -174,7 +174,7 @@ class TrainingSession:
         # Store the model without waiting for earlier rounds to be posted, so that a crash meanwhile cannot lose it.
         model = asyncio.create_task(self._finish(workload), name="model")
         posting = asyncio.create_task(self._post(collective, model), name="posting")
-        watch = asyncio.create_task(self._watch(arbitration, collective), name="watch")
+        watch = asyncio.create_task(self._watch(arbitration, collective, workload), name="watch")
         # Either may finish first: the collective keeps helping peers catch up, and the poster may have a backlog.
         both = asyncio.gather(training, posting)
         ends: list[asyncio.Future[Any]] = [both, watch]
@@ -222,13 +222,14 @@ class TrainingSession:
         if workload.training.step == self._job.spec.steps:
             self._poster.end()
 
-    async def _watch(self, arbitration: Arbitration, collective: Collective) -> None:
+    async def _watch(self, arbitration: Arbitration, collective: Collective, workload: TrainingWorkload) -> None:
         """Follow the arbiter and the attestations until the job closes or is rolled back.
 
         A ban of this trainer is handled by the collective, which first helps its peers commit a view without it.
         """
         job_id, exposure = self._job.job_id, Exposure(self._monitor, self._job.spec)
         while self._is_current:
+            exposure.count(workload.computed, workload.credited)
             if self._poster.flush(exposure.update(self._applied)):
                 self._local_checkpoint.request()  # a restart must not resume before a posted step
             arbitration.read(paused=exposure.paused)

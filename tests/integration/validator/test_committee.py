@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import threading
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
@@ -22,7 +24,7 @@ from hydra_validator.committee.policy import Policy
 from hydra_validator.testing.adversaries import Lazy
 from hydra_validator.watch import Watch
 from tests.support.chain.committee import decide, form_committee, skip_time
-from tests.support.validator.validators import HYDRA, World, eventually, running_world
+from tests.support.validator.validators import HYDRA, POLL_SECONDS, World, eventually, running_world
 
 WINDOW, FEE, STAKE = 3000, 18 * HYDRA, 300 * HYDRA
 JOB = JobTerms(bytes(32), "spec", 120 * HYDRA, FEE, 2 * WINDOW, WINDOW)
@@ -136,6 +138,24 @@ async def test_a_restarted_member_reveals_and_a_lazy_one_earns_nothing(scenario:
             skip_time(a, WINDOW)
             assert (await scenario.event("JobEnded"))["state"] is State.SETTLED
     assert [scenario.profit(each) for each in (a, b, lazy)] == [FEE // 3, FEE // 3, 0]
+
+
+async def test_a_member_votes_while_other_jobs_occupy_every_shared_thread(scenario: Scenario) -> None:
+    (member,), loop = scenario.stake("a"), asyncio.get_running_loop()
+    form_committee(member, scenario.job)
+    scenario.finish_work()
+    finish = threading.Event()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    occupied = loop.run_in_executor(None, finish.wait)
+    try:
+        async with asyncio.timeout(60), scenario.agent(member):
+            with ThreadPoolExecutor(1) as own:
+                while "revealed" not in scenario.logged:
+                    await loop.run_in_executor(own, scenario.sponsor.rpc.request, "evm_mine")
+                    await asyncio.sleep(POLL_SECONDS)
+    finally:
+        finish.set()
+        await occupied
 
 
 async def test_a_validator_appeals_a_false_result_once_its_budget_allows(scenario: Scenario) -> None:

@@ -57,15 +57,15 @@ class HostileView:
         self.leader, _, self.victim = self._swarm.peers
         self._loop = self._exit.enter_context(asyncio.Runner())
         self._journal = self._exit.enter_context(Journal(folder / "journal"))
-        self._work = self._exit.enter_context(
+        self.workload = self._exit.enter_context(
             TrainingWorkload(load_task(job), data, self.victim, journal=self._journal)
         )
         ruling, keys = Ruling(anchor=frozenset(self._swarm.peers)), IdentityKeys(members[2])
         self.member = member = Member(
             self.victim, 1, self._swarm.swarm, keys, Options(), get_ruling=lambda: ruling,
-            constraints=self._work.constraints,
+            constraints=self.workload.constraints,
         )  # fmt: skip
-        self._work.lineage = lambda: tuple(member.log.lineage) if member.log else ()
+        self.workload.lineage = lambda: tuple(member.log.lineage) if member.log else ()
         self._inbox: list[ev.Send] = []
         self._signed: list[tuple[Commitment, Vector]] = []
         self._made: list[Position] = []
@@ -114,10 +114,12 @@ class HostileView:
         self.send(msg.Plan(**fence, attempt=0, **plan))  # type: ignore[arg-type]
         self._signed += [(each.commitment, np.array(each.payload.values)) for _, each in self._take(msg.Shard)]
 
-    def certify(self, *, with_vote: bool = True, note: str = "") -> None:
+    def certify(self, *, with_vote: bool = True, omitting: bool = False, note: str = "") -> None:
         """Certify a step with the victim's latest gradient for it, if any, and ask for the victim's vote."""
         state, log, attempt = self._state(), self.position.log, len(self._swarm.peers)
-        included = [each for each in self._signed if each[0].step == state.step][-1:]
+        pending, batch = state.sampler_state.is_pending, self._swarm.job.global_batch
+        usable = [each for each in self._signed if each[0].step == state.step and pending(each[0].ranges, batch)]
+        included = [] if omitting else usable[-1:]
         signed = [commitment for commitment, _ in included]
         result = included[0][1] if included else np.zeros_like(state.parameters)
         made = StepRecord(
@@ -133,9 +135,10 @@ class HostileView:
             fence = {**self._fence(), "attempt": attempt, "record": made}
             self.send(msg.Accept(**fence))  # type: ignore[arg-type]
             self.send(msg.Value(**fence, payload=measure(result, len(result))))  # type: ignore[arg-type]
-        votes = {self.victim: each.signature for _, each in self._take(msg.Vote) if each.digest == record.digest(made)}
+        cast = [each for _, each in self._take(msg.Vote) if each.digest == record.digest(made)]
+        votes = {self.victim: cast[0].signature} if cast else {}
         entry = replace(self._certified(made, attempt, votes), result=vectors.raw(result))
-        state.apply(result, state.sampler_state.after(made.ranges, made.contributors, self._swarm.job.global_batch))
+        state.apply(result, state.sampler_state.after(made.ranges, made.contributors, batch))
         self.position = Position((*log, entry), bytes(state.to_bytes()))
         self._made.append(self.position)
 
@@ -202,7 +205,7 @@ class HostileView:
         self.send(msg.StateOffer(step=len(steps), size=size, payload=msg.pack_entries(proof)), donor)
 
     def _take(self, kind: type[M]) -> list[tuple[str, M]]:
-        taken = [(each.to, each.message) for each in self._inbox if isinstance(each.message, kind)]
+        taken: list[tuple[str, M]] = [(each.to, each.message) for each in self._inbox if isinstance(each.message, kind)]
         self._inbox = [each for each in self._inbox if not isinstance(each.message, kind)]
         return taken
 
@@ -215,7 +218,7 @@ class HostileView:
                     self._inbox.append(action)
                     continue
                 try:
-                    events.append(self._loop.run(run_action(self._work, action)))
+                    events.append(self._loop.run(run_action(self.workload, action)))
                 except InvalidStateError:
                     events.append(ev.RestoreFailed())
 

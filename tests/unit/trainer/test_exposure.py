@@ -105,3 +105,18 @@ def test_claims_and_posts_of_an_earlier_log_need_no_attestation() -> None:
     chain.emit("ViewRecorded", number=0)
     chain.post("me", 0)
     assert not chain.unattested
+
+
+@pytest.mark.parametrize("omitted", [0.05, 0.2, 1.0])
+def test_a_trainer_backs_off_while_its_work_is_omitted(omitted: float) -> None:
+    chain, batch = Chain(), spec().global_batch
+    limit, computed, lost = exposure(chain), 0, 0
+    for _ in range(5000):
+        if not limit.paused:
+            computed += batch
+            lost += batch * (lost < omitted * computed)
+        chain.now += 20
+        limit.count(computed, computed - lost)
+        limit.update(None)
+    assert lost - 0.1 * (computed - lost) <= 100 * batch
+    assert ("work_omitted" in chain.reports) == (omitted > 0.1)

@@ -78,12 +78,12 @@ class TrainingJudge(Judge):
                 await downloads.forget(lambda file: file not in downloads.finished)
 
     async def assess(self) -> float:
-        def work() -> float:
-            self._auditor, seconds = suitability.assess(self.services, self.job_id, downloads)
-            return seconds
-
         _, downloads = await self._load()
-        return await asyncio.get_running_loop().run_in_executor(self._compute, work)
+        self._auditor, seconds = await suitability.assess(self.services, self.job_id, downloads, self._compute)
+        return seconds
+
+    def release(self) -> None:
+        self._auditor = None
 
     async def prefetch(self) -> None:
         _, downloads = await self._load()
@@ -247,7 +247,8 @@ class TrainingJudge(Judge):
 
     async def _load(self) -> tuple[TrainingSpec, Downloads]:
         if self._loaded is None:
-            spec = await asyncio.to_thread(suitability.checked_spec, self.services, self.job_id)
+            load = partial(suitability.checked_spec, self.services, self.job_id)  # blocks if the sponsor withholds it
+            spec = await asyncio.get_running_loop().run_in_executor(self._drawing, load)
             width, report = 4 * parameter_count(spec), self.services.report
             self._loaded = self._loaded or (spec, Downloads(self._ipfs, self._tag, width, spec.min_link_speed, report))
         return self._loaded
@@ -276,7 +277,9 @@ class TrainingJudge(Judge):
                 reported = time.monotonic()
 
         def work(fetch: Fetch) -> Settlement:
-            self._auditor = self._auditor or suitability.build_auditor(self.services, self.job_id, round_.store)[0]
+            if self._auditor is None:
+                job = suitability.fetch_job(self.services, self.job_id)
+                self._auditor = suitability.build_auditor(self.services, job, round_.store)
             return round_.settle(fetch, self._auditor, partial(progress, fetch))
 
         return await self._in_thread(self._compute, work, fetch)

@@ -70,6 +70,7 @@ class Auditor:
 
     def select(self, checkpoint: str = "", steps: Sequence[Step] = ()) -> None:
         """Move the current state to disk, and choose the steps to replay from the state with CID `checkpoint`."""
+        compute.single_threaded()  # the setting is per thread, and another one may have built this auditor
         if self._state is not None and self._index:
             self._save(self._steps[self._index - 1].digest, self._state)
         self._checkpoint, self._steps, self._state = checkpoint, steps, None

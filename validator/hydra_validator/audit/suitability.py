@@ -1,11 +1,14 @@
-"""Whether this validator can audit a training job. All functions block and may raise UnsuitableJobError."""
+"""Whether this validator can audit a training job. All functions may raise UnsuitableJobError."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import math
 import time
 from collections.abc import Iterator
+from concurrent.futures import Executor
+from functools import partial
 from typing import TYPE_CHECKING
 
 from hydra_node.chain.contracts.lifecycle import job_state
@@ -24,6 +27,7 @@ if TYPE_CHECKING:
     from hydra_validator.audit.replay import Auditor
 
 _SMALLER = "choose a smaller model, --lora, shorter samples or fewer steps"
+_SLICE_SECONDS = 5
 
 
 @contextlib.contextmanager
@@ -48,40 +52,72 @@ def checked_spec(services: Services, job_id: int) -> TrainingSpec:
     return load_spec(services.watch.client, services.host.ipfs, job_id)[0]
 
 
-def build_auditor(services: Services, job_id: int, store: Store) -> tuple[Auditor, Job]:
-    """Fetch a job's inputs, build its model and repeat its calibration."""
+def fetch_job(services: Services, job_id: int) -> Job:
+    """Download a job's inputs, unless they cannot fit this machine."""
     # Imported lazily, so that an idle validator does not load torch.
     from hydra_node.training.engine.profiler import check_memory
-    from hydra_validator.audit.replay import Auditor
 
     spec, ipfs = checked_spec(services, job_id), services.host.ipfs
     check_memory(spec, None)
     if {spec.dataset, spec.weights} - {"", *map(str, ipfs.pins())}:
         estimate.check_disk(spec, 2 * input_bytes(ipfs, spec), services.host.directory)
-    job = load(services.watch.client, ipfs, job_id)
-    return Auditor(job.task, job.samples, store, services.device), job
+    return load(services.watch.client, ipfs, job_id)
 
 
-@_declining()
-def assess(services: Services, job_id: int, store: Store) -> tuple[Auditor, float]:
-    """Return a job's auditor and the seconds that it needs for the whole job."""
+def build_auditor(services: Services, job: Job, store: Store) -> Auditor:
+    """Build a job's model and repeat its calibration."""
+    from hydra_validator.audit.replay import Auditor
+
+    return Auditor(job.task, job.samples, store, services.device)
+
+
+async def assess(services: Services, job_id: int, store: Store, thread: Executor) -> tuple[Auditor, float]:
+    """Return a job's auditor and the seconds that it needs for the whole job. Downloads block only `thread`."""
+    state, loop = job_state(services.watch.client.history, job_id), asyncio.get_running_loop()
+    trial = not state.started_at  # a juror tries even a job that it would have declined
+    with _declining():
+        if trial:
+            await loop.run_in_executor(thread, _check_size, services, job_id)
+        job = await loop.run_in_executor(thread, fetch_job, services, job_id)
+        if trial:
+            if job.spec.steps * job.spec.global_batch * job.terms.rate_per_sample > state.reward - state.validator_fee:
+                raise UnsuitableJobError("the reward does not cover the pay for all samples")
+            await _check_samples(services, job)
+        work = partial(_measure, services, job, store, state.window if trial else None)
+        return await services.workers.run(work, trial=trial)
+
+
+def _check_size(services: Services, job_id: int) -> None:
+    from hydra_node.training.engine.profiler import state_bytes
+
+    spec = checked_spec(services, job_id)
+    disk = estimate.estimate(spec, math.inf, 2 * input_bytes(services.host.ipfs, spec), 0).disk_bytes
+    resources.check_job(services.watch.client.deployment.chain_id, _SMALLER, memory=state_bytes(spec), disk=disk)
+
+
+async def _check_samples(services: Services, job: Job) -> None:
+    """Read every sample that the job trains on, in time slices so that other trials can run in between."""
+
+    def scan() -> Iterator[object]:
+        yield from open_samples(services.host.ipfs, job.task).scan(job.spec)
+
+    def is_unfinished() -> bool:
+        deadline = time.monotonic() + _SLICE_SECONDS
+        return any(time.monotonic() > deadline for _ in batches)
+
+    batches = scan()
+    while await services.workers.run(is_unfinished, trial=True):
+        pass
+
+
+def _measure(services: Services, job: Job, store: Store, window: int | None) -> tuple[Auditor, float]:
     from hydra_node.training.engine.profiler import activation_bytes, measure, state_bytes
 
-    state, chain_id = job_state(services.watch.client.history, job_id), services.watch.client.deployment.chain_id
-    if not state.started_at:
-        spec = checked_spec(services, job_id)
-        disk = estimate.estimate(spec, math.inf, 2 * input_bytes(services.host.ipfs, spec), 0).disk_bytes
-        resources.check_job(chain_id, _SMALLER, memory=state_bytes(spec), disk=disk)
-    auditor, job = build_auditor(services, job_id, store)
+    auditor, chain_id = build_auditor(services, job, store), services.watch.client.deployment.chain_id
     speed = measure(auditor.model, job.spec, job.samples).samples_per_s
-    if not state.started_at:  # a juror tries even a job that it would have declined
+    if window is not None:
         activations = 2 * activation_bytes(auditor.model, job.task.largest(job.samples.draw_first(job.spec, 1)))
         resources.check_job(chain_id, _SMALLER, memory=state_bytes(job.spec) + activations)
-        if job.spec.steps * job.spec.global_batch * job.terms.rate_per_sample > state.reward - state.validator_fee:
-            raise UnsuitableJobError("the reward does not cover the pay for all samples")
-        if (needed := estimate.audit_window(job.spec, speed)) > state.window:
-            raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {state.window:,} s")
-        deadline = time.monotonic() + state.window
-        if any(time.monotonic() > deadline for _ in open_samples(services.host.ipfs, job.task).scan(job.spec)):
-            raise UnsuitableJobError(f"the samples cannot be checked within the window of {state.window:,} s")
+        if (needed := estimate.audit_window(job.spec, speed)) > window:
+            raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {window:,} s")
     return auditor, estimate.audit_seconds(job.spec, speed)

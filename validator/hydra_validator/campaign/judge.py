@@ -10,8 +10,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-import psutil
-
 from hydra_node.campaigns.access import Access, eligible_members, get_access
 from hydra_node.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
@@ -27,7 +25,7 @@ from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid
-from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_file
+from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_chunks, read_file
 from hydra_validator.committee import resources
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services, UnsuitableJobError, reimburse
 from hydra_validator.committee.votes import proposal_of
@@ -38,6 +36,7 @@ from hydra_validator.scoring.score import (
     CampaignScore,
     InvalidReferenceError,
     Submission,
+    read_reference,
     score_campaign,
     seed_of,
 )
@@ -60,8 +59,12 @@ _UNUSABLE = (
 @dataclass(frozen=True, slots=True)
 class _Campaign:
     policy: CampaignPolicy
-    reference: tuple[items.Item, ...]
+    reference_items: int
     payloads: Payloads
+
+    def memory(self, submitted: int) -> int:
+        """Return the bytes needed to score this many items."""
+        return Capacity(self.policy.item_schema, self.reference_items, 1, submitted).memory_bytes
 
 
 class CampaignJudge(Judge):
@@ -87,7 +90,7 @@ class CampaignJudge(Judge):
         try:
             campaign, terms = await self._load(), self._terms
             schema, max_items = campaign.policy.item_schema, min(campaign.policy.max_items, terms.max_items)
-            capacity = Capacity(schema, len(campaign.reference), terms.max_submissions, max_items)
+            capacity = Capacity(schema, campaign.reference_items, terms.max_submissions, max_items)
             capacity.check(self._job.window)
             if not self._job.started_at:  # a juror tries even a job that it would have declined
                 chain_id = self._client.deployment.chain_id
@@ -95,9 +98,7 @@ class CampaignJudge(Judge):
             await asyncio.to_thread(self._check_machine, capacity)
             if not self._job.started_at:
                 await self._require_keys()
-                await asyncio.to_thread(
-                    self._score, campaign, [Submission(0, "", campaign.reference[:_TRIAL_ITEMS])], 0
-                )
+                await self.services.workers.run(partial(self._try, campaign), memory=campaign.memory(0), trial=True)
         except ContentNotFoundError as error:
             remedy = "keep the sponsor's node online until the committee has formed"
             raise UnsuitableJobError("the policy or reference set is unavailable", remedy=remedy) from error
@@ -192,17 +193,26 @@ class CampaignJudge(Judge):
                 spec = await read_file(host, Cid.parse(terms.spec_cid), MAX_POLICY_BYTES, stall, [])
                 policy = CampaignPolicy.from_bytes(spec, digest=terms.spec_hash)
                 limit = payload_limit(policy.item_schema, MAX_REFERENCE)
-                packed = await read_file(host, Cid.parse(policy.reference), limit, stall, [])
-                reference = await asyncio.to_thread(items.unpack, packed, schema=policy.item_schema)
+                async for _ in read_chunks(host, Cid.parse(policy.reference), limit, stall, []):
+                    pass  # stored on disk only, since anyone can open campaigns
+                trial = not self._job.started_at
+                count = await self.services.workers.run(lambda: len(self._reference(policy)), trial=trial)
                 for cid in (terms.spec_cid, policy.reference):
                     await asyncio.to_thread(host.store.pin, Cid.parse(cid))
-                self._loaded = _Campaign(
-                    policy, reference.items, Payloads(host, self.services.keys, self.job_id, policy, stall)
-                )
+                self._loaded = _Campaign(policy, count, Payloads(host, self.services.keys, self.job_id, policy, stall))
             return self._loaded
 
+    def _reference(self, policy: CampaignPolicy) -> tuple[items.Item, ...]:
+        packed = self._host.ipfs.cat(Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
+        return items.unpack(packed, schema=policy.item_schema).items
+
+    def _try(self, campaign: _Campaign) -> None:
+        """Validate the whole reference, but score against only a part, because scoring takes quadratic time."""
+        read_reference(reference := self._reference(campaign.policy), campaign.policy.item_schema)
+        self._score(campaign.policy, reference[:_TRIAL_ITEMS], [Submission(0, "", reference[-_TRIAL_ITEMS:])], 0)
+
     def _check_machine(self, capacity: Capacity) -> None:
-        memory, disk = resources.MEMORY_SHARE * psutil.virtual_memory().total, resources.free_disk(self._host.store)
+        memory, disk = self.services.workers.memory, resources.free_disk(self._host.store)
         for name, needed, usable in (("memory", capacity.memory_bytes, memory), ("disk", capacity.disk_bytes, disk)):
             if needed > usable:
                 raise UnsuitableJobError(
@@ -248,15 +258,19 @@ class CampaignJudge(Judge):
                 await campaign.payloads.load(reveal) if reveal in included else reveal.rejected(UNAVAILABLE)
                 for reveal in self._reveals()
             ]
-            seed = seed_of(opened.block_hash, self.job_id)
-            self._scores[key] = await asyncio.to_thread(self._score, campaign, submissions, seed)
+            policy, seed = campaign.policy, seed_of(opened.block_hash, self.job_id)
+            self._scores[key] = await self.services.workers.run(
+                lambda: self._score(policy, self._reference(policy), submissions, seed),
+                memory=campaign.memory(sum(len(each.items) for each in submissions)),
+            )
         return self._scores[key]
 
-    def _score(self, campaign: _Campaign, submissions: Sequence[Submission], seed: int) -> CampaignScore:
-        policy = campaign.policy
+    def _score(
+        self, policy: CampaignPolicy, reference: Sequence[items.Item], submissions: Sequence[Submission], seed: int
+    ) -> CampaignScore:
         rules = policy.model_dump(include={"civil", "weights", "max_items_each"})
         with using(self.services.cluster):
-            return score_campaign(campaign.reference, submissions, policy.item_schema, seed=seed, **rules)
+            return score_campaign(reference, submissions, policy.item_schema, seed=seed, **rules)
 
     async def _round(self, opened: Event) -> report.Round:
         policy, job = (await self._load()).policy, self._job

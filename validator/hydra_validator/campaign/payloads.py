@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -61,6 +61,13 @@ class Reveal:
 
 
 async def read_file(host: Host, cid: Cid, limit: int, stall_seconds: float, blocks: list[Cid]) -> bytes:
+    """Return the whole file that `read_chunks` yields."""
+    return b"".join([chunk async for chunk in read_chunks(host, cid, limit, stall_seconds, blocks)])
+
+
+async def read_chunks(
+    host: Host, cid: Cid, limit: int, stall_seconds: float, blocks: list[Cid]
+) -> AsyncIterator[bytes]:
     """Fetch a file of at most `limit` bytes, appending each block that was read to `blocks`.
 
     Raises:
@@ -69,7 +76,7 @@ async def read_file(host: Host, cid: Cid, limit: int, stall_seconds: float, bloc
         MalformedNodeError: It is not a UnixFS file. Like the previous error, this follows from `blocks` alone.
     """
     reader = FetchingReader(host.store, partial(host.exchange.fetch, timeout=stall_seconds))
-    walk, chunks, max_blocks = unixfs.FileWalk(cid, limit), [], 2 * (limit // unixfs.CHUNK_BYTES + 1)
+    walk, max_blocks = unixfs.FileWalk(cid, limit), 2 * (limit // unixfs.CHUNK_BYTES + 1)
     allowance = limit + _BLOCK_OVERHEAD * max_blocks
     while (wanted := walk.wanted) is not None:
         if wanted.codec is Codec.DAG_CBOR:  # merely storing such a block can take seconds, to decode its links
@@ -85,8 +92,7 @@ async def read_file(host: Host, cid: Cid, limit: int, stall_seconds: float, bloc
         blocks.append(wanted)
         if (allowance := allowance - len(block)) < 0 or len(blocks) > max_blocks:
             raise TooLargeError(f"{cid} is too large", expected=f"at most {limit} bytes in {max_blocks} blocks")
-        chunks.append(walk.feed(block))
-    return b"".join(chunks)
+        yield walk.feed(block)
 
 
 def fault_tag(job_id: int) -> str:

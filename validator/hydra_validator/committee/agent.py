@@ -74,7 +74,7 @@ class JobAgent:
                 for task in tasks:
                     task.cancel()
                 self._announce_outcomes()
-            await self._retry(lambda: asyncio.to_thread(self._delete_ballots))
+            await self._retry(lambda: self._watch.call(self._delete_ballots))
 
     @property
     def _job(self) -> Job:
@@ -123,7 +123,7 @@ class JobAgent:
             due = stage.args.get("appealEnd") or schedule(self._history, stage).reveal_end
         if self._watch.now >= min(due, job.expiry) and await self._read(self._client.settlements.is_due):
             await self._stagger()
-            await asyncio.to_thread(lifecycle.advance, self._client, self._job_id)
+            await self._watch.call(lifecycle.advance, self._client, self._job_id)
 
     async def _stagger(self) -> None:
         """Wait in proportion to this validator's rank, so that usually only one pays for a permissionless call."""
@@ -149,17 +149,20 @@ class JobAgent:
         try:
             allocation = await self._in_time(partial(self._appraise, fee), drawn.timestamp, deadline)
         except UnsuitableJobError as error:
+            self._judge.release()
             reason = str(error).encode()[:MAX_REASON_BYTES].decode(errors="ignore")
             await send("decline", self._job_id, committee.draw, reason)
             self._report("declined", f"declined: {error}")
             return
         if await send("accept", self._job_id, committee.draw):
             self._report("accepted", f"accepted for a fee of {format_hydra(fee)}; allocated {format_hydra(allocation)}")
+        else:
+            self._judge.release()
 
     async def _appraise(self, fee: int) -> int:
         """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""
         required = await self._read(self._client.committees.required_stake, self._me)
-        account = await asyncio.to_thread(self._client.stakes.account_of, Role.VALIDATOR, self._me)
+        account = await self._watch.call(self._client.stakes.account_of, Role.VALIDATOR, self._me)
         needs = f"the job needs {format_hydra(required)} of this validator's stake of {format_hydra(account.active)}"
         if required > account.active:
             raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
@@ -191,7 +194,7 @@ class JobAgent:
         if not opened.args["vote"].snapshot:
             return self._is_member()
         if (vote_id := opened.args["voteId"]) not in self._weights:
-            self._weights[vote_id] = await asyncio.to_thread(self._client.voting.weight_of, vote_id, self._me)
+            self._weights[vote_id] = await self._watch.call(self._client.voting.weight_of, vote_id, self._me)
         return self._weights[vote_id] > 0
 
     async def _vote(self, opened: Event) -> None:
@@ -211,7 +214,7 @@ class JobAgent:
                 await self._reveal(opened)
 
     async def _is_final(self, time: int) -> bool:
-        return await asyncio.to_thread(self._watch.finalized_time) >= time
+        return await self._watch.call(self._watch.finalized_time) >= time
 
     async def _report_holdings(self, opened: Event) -> None:
         vote, vote_id = opened.args["vote"], opened.args["voteId"]
@@ -227,7 +230,7 @@ class JobAgent:
 
     async def _commit(self, opened: Event) -> None:
         vote_id, current = opened.args["voteId"], partial(schedule, self._history, opened)
-        sealed = await asyncio.to_thread(SealedBallot.load, self._secrets, self._key(opened))
+        sealed = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
         if sealed is None:
             proposed = self._find("ResultProposed", round=opened.args["round"])
             contested = proposal_of(self._history, proposed[0]) if proposed else None
@@ -238,7 +241,7 @@ class JobAgent:
                 ballot = ABSTENTION
                 self._report("abstained", f"abstaining, which forfeits the fee: {error}", opened)
             sealed = SealedBallot(ballot, SecretStore.new_salt())
-            await asyncio.to_thread(sealed.save, self._secrets, self._key(opened))
+            await self._watch.call(sealed.save, self._secrets, self._key(opened))
         if await self._send(self._client.voting, "commit", vote_id, sealed.commitment(self._client, vote_id)):
             self._report("committed", "committed", opened)
 
@@ -246,7 +249,7 @@ class JobAgent:
         return await self._judge.ballot(inputs, contested)
 
     async def _reveal(self, opened: Event) -> None:
-        sealed = await asyncio.to_thread(SealedBallot.load, self._secrets, self._key(opened))
+        sealed = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
         if sealed is None:
             self._announce("ballot_lost", "cannot reveal: the ballot is not in this data directory", opened)
             return
@@ -279,17 +282,17 @@ class JobAgent:
                 await self._appeal(proposed)
 
     async def _appeal(self, proposed: Event) -> None:
-        await asyncio.to_thread(self._history.refresh)
+        await self._watch.call(self._history.refresh)
         fee = await self._read(self._client.settlements.appeal_fee)
-        stake = await asyncio.to_thread(self._client.stakes.stake_of, Role.VALIDATOR, self._me)
+        stake = await self._watch.call(self._client.stakes.stake_of, Role.VALIDATOR, self._me)
         # Otherwise a captured committee would be safe in a large job, or after provoking other appeals.
         reserve = fee if self._checks[proposed.args["voteId"]] is Check.FALSE else 0
         if fee > self._policy.remaining_budget(self._history, self._me, stake, self._watch.now, reserve):
             remedy = f"raise --appeal-budget, or run: hydra-validator verify {self._job_id} --appeal"
             self._announce("appeal_skipped", f"an appeal costs {format_hydra(fee)}; {remedy}", proposed)
         elif self._stage() == proposed:
-            await asyncio.to_thread(actions.appeal, self._client, self._job_id, proposed.args["round"])
-            await asyncio.to_thread(self._history.refresh)
+            await self._watch.call(actions.appeal, self._client, self._job_id, proposed.args["round"])
+            await self._watch.call(self._history.refresh)
             self._report("appealed", f"appealed for {format_hydra(fee)}", proposed)
 
     async def _in_time(self, work: Callable[[], Awaitable[T]], start: int, end: Callable[[], int]) -> T:
@@ -335,16 +338,16 @@ class JobAgent:
     async def _send(self, contract: Contract, function: str, *args: Any, gas: int = _GAS) -> bool:
         """Send a call, and return False if the chain has moved on."""
         try:
-            await asyncio.to_thread(self._client.send, contract.call(function, *args, gas=gas))
+            await self._watch.call(self._client.send, contract.call(function, *args, gas=gas))
         except RevertedError as error:
             if error.error_name not in _SUPERSEDED:
                 raise
             return False
-        await asyncio.to_thread(self._history.refresh)
+        await self._watch.call(self._history.refresh)
         return True
 
     async def _read(self, view: Callable[..., T], *args: Any) -> T:
-        return await asyncio.to_thread(view, self._job_id, *args)
+        return await self._watch.call(view, self._job_id, *args)
 
     def _find(self, name: str, **args: Any) -> list[Event]:
         return self._history.find(name, jobId=self._job_id, **args)

@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Self, TypeVar
 
@@ -13,6 +13,7 @@ from hydra_node.chain.events.logs import Event
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs.attestations import Attestation
+from hydra_validator.committee.workers import Workers
 from hydra_validator.rewards import split
 from hydra_validator.watch import Report, Watch
 
@@ -74,6 +75,7 @@ class Services:
     report: Report
     device: str = "cpu"
     cluster: str = ""
+    workers: Workers = field(default_factory=Workers)
 
     @classmethod
     def create(cls, host: Host, client: ChainClient, report: Report, device: str = "cpu", cluster: str = "") -> Self:
@@ -103,6 +105,9 @@ class Judge(ABC):
         Raises:
             UnsuitableJobError: The job is invalid, or the most work that it admits exceeds its window or this machine.
         """
+
+    def release(self) -> None:  # noqa: B027  optional
+        """Free the memory that `assess` has filled, because this validator has not joined the committee."""
 
     @abstractmethod
     async def prefetch(self) -> None:

@@ -12,10 +12,10 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.errors import HydraError
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_validator.committee.judge import UnsuitableJobError
+from hydra_validator.committee.workers import MEMORY_SHARE
 
 MAX_JOB_MEMORY_BYTES = 18 * 10**9
 MAX_JOB_DISK_BYTES = 10**12
-MEMORY_SHARE = 0.6  # of a machine's memory that one job may use
 
 
 class MachineTooSmallError(HydraError):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Protocol, Self
+from unicodedata import ucd_3_2_0
 
 import numpy as np
 from numpy.typing import NDArray
@@ -85,10 +86,8 @@ class TextEncoder:
     """
 
     def encode(self, values: Values) -> Features:
-        texts = [row.astype(np.uint8).tobytes().rstrip(b"\0") for row in values]
-        hashed = HashingVectorizer(
-            analyzer="char_wb", ngram_range=(3, 5), n_features=_TEXT_FEATURES, norm=None, decode_error="replace"
-        )
+        texts = [decode_text(row.astype(np.uint8).tobytes()) for row in values]
+        hashed = HashingVectorizer(analyzer="char_wb", ngram_range=(3, 5), n_features=_TEXT_FEATURES, norm=None)
         encoded = np.zeros((len(texts), _TEXT_FEATURES), dtype=np.int8)
         for start in range(0, len(texts), _TEXTS_AT_ONCE):
             counts = hashed.transform(texts[start : start + _TEXTS_AT_ONCE]).toarray()
@@ -97,6 +96,17 @@ class TextEncoder:
             rooted = np.sign(counts) * np.sqrt(np.abs(counts))
             encoded[start : start + len(counts)] = _rounded(rooted / np.maximum(length, 1) * _TEXT_LENGTH)
         return encoded
+
+
+def decode_text(features: bytes) -> str:
+    """Decode an item's text so that every Python release finds the same words and cases in it.
+
+    Releases differ in their Unicode version, so characters added since 3.2 become private-use ones, which are inert.
+    """
+    text = features.rstrip(b"\0").decode(errors="replace")
+    if text.isascii():
+        return text
+    return "".join(chr(0xF0000 + ord(each) % 0xFFFE) if ucd_3_2_0.category(each) == "Cn" else each for each in text)
 
 
 def _rounded(values: NDArray[np.float64]) -> Features:

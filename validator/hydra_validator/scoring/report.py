@@ -231,7 +231,7 @@ def _entry(entry: SubmissionScore, payload: Payload, amount: int) -> Entry:
         contributor=entry.contributor.lower(),
         items_root=payload.items_root,
         matrix=entry.matrix,
-        cid=payload.cid if payload.cid.isalnum() else "",  # escaping invalid UTF-8 can exceed the length limit
+        cid=payload.cid if payload.cid.encode(errors="replace").isalnum() else "",  # escapes could exceed the limit
         fault=entry.fault,
         buckets=bytes(entry.buckets),
         reasons=bytes(REASONS.index(reason) for reason in entry.reasons),

@@ -15,7 +15,7 @@ class Rule:
     first run on; none depends on a campaign. docs/explanation/scoring.md gives the effect of each on honest data.
     """
 
-    name: str = "hydra-score-3"
+    name: str = "hydra-score-4"
     typical: int = 10  # core items whose mean distance says how typical an item is
     core: tuple[int, int] = (9, 10)  # share of the reference that the isolation forest finds least strange
     trees: int = 100

@@ -20,6 +20,7 @@ from sklearn.feature_extraction.text import HashingVectorizer
 OFFENSIVE = "offensive-text"
 CLASSES = ("hate", "offensive", "neither")
 FEATURES = 1 << 16
+_STEPS = 2**12
 _MARGIN = 0.5  # log-odds by which an objection must win
 _GROUPS = """
 african africans american americans arab arabs asian asians atheist atheists autistic bisexual bisexuals black
@@ -44,10 +45,15 @@ def counts(texts: Sequence[str]) -> Any:
 def weighted(found: Any, rarity: NDArray[np.float32]) -> Any:
     """Counts damped by their logarithm, weighted by how rare a word is, and brought to length 1."""
     found = found.copy()
-    found.data = (1 + np.log(found.data)) * rarity[found.indices]
+    found.data = _fixed_point((1 + _fixed_point(np.log(found.data))) * rarity[found.indices])
     length = np.sqrt(np.asarray(found.multiply(found).sum(axis=1)).ravel())
-    found.data /= np.repeat(np.maximum(length, 1e-9), np.diff(found.indptr))
+    found.data = _fixed_point(found.data / np.repeat(np.maximum(length, 1e-9), np.diff(found.indptr)))
     return found
+
+
+def _fixed_point(values: NDArray[np.floating]) -> NDArray[np.float64]:
+    """Round so that sums of products are exact in any order. Otherwise a text could be tuned to split validators."""
+    return np.rint(values.astype(np.float64) * _STEPS) / _STEPS
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,9 +70,9 @@ class Safety:
         stored = load(files("hydra_validator.scoring").joinpath("text_safety.safetensors").read_bytes())
         return cls(*(stored[name].astype(np.float32) for name in ("rarity", "weights", "bias")))
 
-    def scores(self, texts: Sequence[str]) -> NDArray[np.float32]:
+    def scores(self, texts: Sequence[str]) -> NDArray[np.float64]:
         """(n, classes): the highest is the likeliest."""
-        scores: NDArray[np.float32] = weighted(counts(texts), self.rarity) @ self.weights + self.bias
+        scores: NDArray[np.float64] = weighted(counts(texts), self.rarity) @ _fixed_point(self.weights) + self.bias
         return scores
 
     def objects(self, texts: Sequence[str]) -> NDArray[np.bool_]:

@@ -59,9 +59,7 @@ class Texts(NamedTuple):
     @classmethod
     def of(cls, reference: Sequence[Item], submissions: Sequence[Submission]) -> Self:
         given = [item for entry in submissions if not entry.fault for item in entry.items]
-        return cls(
-            *(tuple(i.features.rstrip(b"\0").decode(errors="replace") for i in all_) for all_ in (reference, given))
-        )
+        return cls(*(tuple(encoders.decode_text(i.features) for i in all_) for all_ in (reference, given)))
 
 
 @dataclass(frozen=True, slots=True)

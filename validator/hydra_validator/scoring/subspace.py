@@ -1,13 +1,16 @@
-"""How much of an item lies in directions in which the reference hardly varies?
+"""Measure how much of an item lies in directions in which the reference hardly varies.
 
-Noise does not know what real items look like: it puts as much into each direction. An average of several items has less
-in the weak directions than any real one. The measure is what is left of an item after ridge regression on the
-reference's items, in other words the variance of a Gaussian process with a linear kernel there (Rasmussen and Williams
-2006, section 2.2).
+Noise has as much in each direction, and an average of several items has less in the weak ones than any real item. The
+measure is the residual of ridge regression on the reference, which is the predictive variance of a Gaussian process
+with a linear kernel (Rasmussen and Williams 2006, section 2.2).
+
+The reference is public, so a contributor could aim an item at any rounding boundary. LAPACK is therefore not used, and
+all matrix products are of integers that float64 sums exactly in any order.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Self
 
@@ -19,36 +22,49 @@ from hydra_validator.scoring.rows import Integers
 
 _MOST = 1000  # items of each half that are regressed on: bounds time
 _AT_ONCE = 4096  # rows
+# Fixed-point scales. A centered row has a norm below 2^18, and no row of the basis has one above 1.
+_FACTOR_SCALE, _BASIS_SCALE, _COORDINATE_SCALE = 2**34, 2**32, 2**12
 
 Values = NDArray[np.float64]
 
 
 @dataclass(frozen=True, slots=True)
 class Half:
-    """Every other item of the reference, ready to be regressed on."""
+    """A ridge regression on every other item of the reference."""
 
-    items: Values  # (n, d) around `centre`
     centre: Values
-    solved: Values  # (n, n) inverse of the ridged products
+    basis: Values  # (n, d): the centered items, whitened by their regularized Gram matrix, times _BASIS_SCALE
 
     @classmethod
     def fit(cls, features: Features, ridge: float) -> Self:
         values = features[:_MOST].astype(np.float64)
-        # Whole numbers: products are exact whatever the order of summation.
         centre = np.rint(values.mean(axis=0))
         values -= centre
-        products = values @ values.T
-        penalty = max(1.0, ridge * float(np.trace(products)) / features.shape[1])
-        return cls(values, centre, np.linalg.inv(products + penalty * np.eye(len(values))))
+        gram = values @ values.T
+        penalty = max(1.0, ridge * float(np.trace(gram)) / features.shape[1])
+        scale = _FACTOR_SCALE * math.sqrt(penalty)
+        basis = np.rint(_inverse_cholesky(gram + penalty * np.eye(len(values))) * scale) @ values
+        basis *= _BASIS_SCALE / scale
+        return cls(centre, np.rint(basis, out=basis))
 
     def left(self, features: Features) -> Integers:
-        """What regression leaves of each row, squared; rounding hides the last bits of float sums."""
+        """Return the squared residual of each row."""
         values = features.astype(np.float64) - self.centre
-        shared = values @ self.items.T
-        left: Integers = np.rint((values * values).sum(axis=1) - ((shared @ self.solved) * shared).sum(axis=1)).astype(
-            np.int64
-        )
-        return left
+        coordinates = np.rint(values @ self.basis.T * (_COORDINATE_SCALE / _BASIS_SCALE)).astype(np.int64)
+        explained = (coordinates * coordinates).sum(axis=1) // _COORDINATE_SCALE**2
+        residual: Integers = (values * values).sum(axis=1).astype(np.int64) - explained
+        return residual
+
+
+def _inverse_cholesky(matrix: Values) -> Values:
+    """Return the inverse of a positive definite matrix's Cholesky factor, using correctly rounded operations only."""
+    size = len(matrix)
+    work = np.hstack([matrix, np.eye(size)])
+    for index, row in enumerate(work):
+        row[:] = row / math.sqrt(row[index])
+        active = slice(index + 1, size + index + 1)
+        work[index + 1 :, active] -= np.outer(row[index + 1 : size], row[active])
+    return work[:, size:]
 
 
 @dataclass(frozen=True, slots=True)

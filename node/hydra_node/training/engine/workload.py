@@ -114,6 +114,10 @@ class TrainingWorkload:
     """`Workload` that trains a task on `samples`. Use it as a context manager, since it owns a worker thread.
 
     Gradient computation, optimizer steps and journal writes run in that thread to keep the event loop responsive.
+
+    Attributes:
+        computed: The samples whose gradients this process has computed for the swarm.
+        credited: Those of them that committed steps attribute to this member.
     """
 
     def __init__(
@@ -139,6 +143,7 @@ class TrainingWorkload:
         self._planner = Planner(spec.shares, spec.global_batch)
         self._model = build_model_within_memory(task, samples, self._options.device, self._options.memory_limit)
         self.training = TrainState.start(spec, self._model)
+        self.computed = self.credited = 0
         self._digest = b""
         self._losses: dict[int, float] = {}
         self._contributed_at = self._applied_at = time.monotonic()
@@ -179,6 +184,7 @@ class TrainingWorkload:
             if self._options.adversary is not None:
                 await asyncio.sleep(self._options.adversary.pause(step))
             self._losses = {step: computed.loss}
+            self.computed += count
         self._contributed_at = time.monotonic()
         spent = self._contributed_at - started
         overhead = min(self._overhead_seconds / self._options.cpu_limit, spent / 2) if count else spent
@@ -194,6 +200,7 @@ class TrainingWorkload:
         started = time.monotonic()
         self._digest = await self._in_thread(lambda: self._apply(committed))
         now = time.monotonic()
+        self.credited += length(committed.record.ranges.get(self._me, ())) if committed.contribution else 0
         self._apply_seconds = now - started
         self._wait_seconds = now - self._contributed_at
         if self._observer is not None:

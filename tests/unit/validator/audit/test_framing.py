@@ -40,16 +40,24 @@ def test_the_victim_is_paid_if_the_others_behave(view: HostileView) -> None:
     assert view.settle().pay(view.victim) == 3 * LOCAL_BATCH * RATE
 
 
-@pytest.mark.parametrize("pretext", ["conflicting offers", "a rival step"])
+def test_a_trainer_knows_which_of_its_gradients_were_credited_to_it(view: HostileView) -> None:
+    step(view)
+    view.request_gradient()
+    view.certify(omitting=True)
+    view.announce()
+    assert (view.workload.computed, view.workload.credited) == (2 * LOCAL_BATCH, LOCAL_BATCH)
+
+
+@pytest.mark.parametrize("pretext", ["conflicting offers", "any other"])
 def test_a_planted_snapshot_is_not_blamed_on_the_member_that_installed_it(view: HostileView, pretext: str) -> None:
     view.request_gradient()
     view.certify()
     if pretext == "conflicting offers":
         view.offer_conflicting_snapshots()
-    else:
-        view.member.transfer.resync([view.leader], 0)
     view.announce()
     view.tick()
+    if pretext == "any other":
+        view.member.transfer.resync([view.leader], 1)
     view.falsify()
     view.serve_snapshot()
     step(view)

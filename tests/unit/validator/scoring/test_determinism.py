@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import subprocess
 import sys
+import unicodedata
 from dataclasses import replace
 
 import numpy as np
@@ -14,13 +16,14 @@ from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_validator.scoring import crops, encoders, neighbours, pieces, report, subspace
 from hydra_validator.scoring.rows import decode
+from hydra_validator.scoring.safety import Safety
 from hydra_validator.scoring.score import CampaignScore, Submission, matrix_digest, score_campaign
 from tests.support.paths import ROOT
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
 PROGRAM = """
-from tests.unit.validator.scoring.test_determinism import root_of, scored
-print(root_of(scored()))
+from tests.unit.validator.scoring.test_determinism import root_of, scored, unrounded
+print(root_of(scored()), unrounded())
 """
 MACHINES = (
     {"OPENBLAS_NUM_THREADS": "1", "OPENBLAS_CORETYPE": "Prescott"},
@@ -53,6 +56,29 @@ def root_of(scores: list[CampaignScore]) -> str:
     return " ".join(report.build(about, payloads, score)[1].root.hex() for score in scores)
 
 
+def unrounded() -> str:
+    """Digest the floats behind the seedless signals. Any difference would let a crafted item split the validators."""
+    rng, texts = np.random.default_rng(1), [" ".join(["you", "idiot", "thanks"][: n % 3 + 1] * n) for n in range(1, 99)]
+    features = (rng.normal(0, 4, (300, 2000)) + rng.normal(0, 25, (300, 1))).astype(np.int8)
+    half, head = subspace.Half.fit(features[:200], 0.003), Safety.load()
+    values = (half.basis, (features - half.centre) @ half.basis.T, head.scores(texts))
+    return hashlib.sha256(b"".join((each + 0).tobytes() for each in values)).hexdigest()
+
+
+def test_the_fixed_point_residual_is_that_of_ridge_regression() -> None:
+    features = np.random.default_rng(1).integers(-127, 128, (90, 300)).astype(np.int8)
+    half = subspace.Half.fit(features[:60], 0.1)
+    known, new = features[:60] - half.centre, features[60:] - half.centre
+    gram, shared = known @ known.T, known @ new.T
+    explained = (shared * np.linalg.solve(gram + 0.1 * np.trace(gram) / 300 * np.eye(60), shared)).sum(axis=0)
+    assert np.abs(half.left(features[60:]) - ((new * new).sum(axis=1) - explained)).max() < 2
+
+
+def test_characters_that_only_newer_python_releases_know_are_inert() -> None:
+    text = encoders.decode_text("Größe \U00011f04\ua7cb".encode())  # letters since Unicode 15 and 16
+    assert text.startswith("Größe ") and [unicodedata.category(each) for each in text[-2:]] == ["Co", "Co"]
+
+
 @pytest.fixture(scope="module")
 def here() -> list[CampaignScore]:
     return scored()
@@ -68,7 +94,7 @@ def test_threads_and_instruction_sets_change_nothing(here: list[CampaignScore]) 
             capture_output=True,
             text=True,
         )
-        assert done.stdout.strip() == root_of(here)
+        assert done.stdout.strip() == f"{root_of(here)} {unrounded()}"
 
 
 @pytest.mark.slow

@@ -1,0 +1,62 @@
+"""Threads and memory for the judges' computations. Anyone can open jobs, so no job may exhaust what others need."""
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, TypeVar
+
+import psutil
+
+MEMORY_SHARE = 0.6  # of a machine's memory that computations may use
+TURN_SECONDS = 60.0
+
+T = TypeVar("T")
+
+
+class Workers:
+    """Runs each computation in its own thread, once its memory is free.
+
+    A *trial* is work for a job that pays this validator nothing yet. Trials start in order of arrival, each when the
+    previous one has ended or has had its turn of TURN_SECONDS.
+    """
+
+    def __init__(self) -> None:
+        self.memory = int(MEMORY_SHARE * psutil.virtual_memory().total)
+        self._reserved = 0
+        self._released = asyncio.Event()
+        self._turn = asyncio.Lock()
+        self._trial: asyncio.Future[Any] | None = None
+
+    async def run(self, work: Callable[[], T], *, memory: int = 0, trial: bool = False) -> T:
+        """Return the result of `work`, which needs `memory` bytes.
+
+        Canceling the call drops work that has not started. Other work keeps its memory until its thread ends.
+        """
+        if not trial:
+            return await asyncio.shield(await self._start(work, memory))
+        async with self._turn:
+            if self._trial is not None:
+                await asyncio.wait([self._trial], timeout=TURN_SECONDS)
+            self._trial = running = await self._start(work, memory)
+        running.add_done_callback(self._forget)
+        return await asyncio.shield(running)
+
+    async def _start(self, work: Callable[[], T], memory: int) -> asyncio.Future[T]:
+        def release(_: object) -> None:
+            self._reserved -= memory
+            self._released.set()
+
+        while self._reserved and self._reserved + memory > self.memory:
+            self._released.clear()
+            await self._released.wait()
+        self._reserved += memory
+        thread = ThreadPoolExecutor(1, "judge")
+        running = asyncio.get_running_loop().run_in_executor(thread, work)
+        thread.shutdown(wait=False)
+        running.add_done_callback(release)
+        return running
+
+    def _forget(self, trial: asyncio.Future[Any]) -> None:
+        """Drop the reference to a finished trial, whose result may hold a whole model."""
+        if self._trial is trial:
+            self._trial = None
