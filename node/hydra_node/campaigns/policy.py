@@ -6,7 +6,7 @@ import hashlib
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Literal, Self
+from typing import Annotated, Any, Literal, Self
 
 import msgspec
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
@@ -63,7 +63,7 @@ class CampaignPolicy(BaseModel):
     title: str = Field(min_length=1, max_length=200)
     item_schema: ItemSchema
     reference: str = Field(description="CID of the sponsor's clean reference set, packed like a submission")
-    licences: tuple[str, ...] = Field(min_length=1, description="accepted data licenses")
+    licences: tuple[str, ...] = Field(min_length=1, max_length=64, description="accepted data licenses")
     consent: str = Field(min_length=1, max_length=2000, description="consent statement for contributors")
     max_items: int = Field(ge=MIN_ITEMS, le=100_000)
     max_items_each: int | None = Field(
@@ -74,7 +74,8 @@ class CampaignPolicy(BaseModel):
         gt=0,
         description="maximum reward for a top-scoring item, in wei; none: distribute the entire reward",
     )
-    weights: dict[int, int] = Field(
+    # The bound on the keys precedes their insertion, since colliding integers would take quadratic time.
+    weights: dict[Annotated[int, Field(ge=0, lt=items.MAX_CLASSES)], int] = Field(
         default={}, description="reward weight per class, in percent (1 to 100, default 100)"
     )
     civil: bool = Field(default=False, description="reject hateful and offensive text")

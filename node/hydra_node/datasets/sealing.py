@@ -14,6 +14,7 @@ import os
 import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import Annotated
 
 import msgspec
 from cryptography.exceptions import InvalidTag
@@ -36,6 +37,9 @@ _LABEL = struct.Struct(">q")
 _COMMITMENT_DOMAIN = b"hydra-item-key-1"
 _SEALED_START = b"\xa2\x65boxes"
 """Canonical dag-cbor sorts map keys, so sealed payloads start with this prefix and plaintext payloads never do."""
+_MAX_ENVELOPE_BYTES = items.MAX_ITEMS * (KEY_BYTES + 8) + 256
+# Python does not randomize the hashes of integers, so unbounded keys can make a dict take quadratic time to build.
+_Index = Annotated[int, msgspec.Meta(ge=0, lt=items.MAX_ITEMS)]
 _ENVELOPE = hpke.Suite(hpke.KEM.X25519, hpke.KDF.HKDF_SHA256, hpke.AEAD.CHACHA20_POLY1305)
 
 
@@ -43,7 +47,7 @@ class Keys(msgspec.Struct, frozen=True, omit_defaults=True):
     """A payload's decryption keys: either the `master` key or individual item keys by index."""
 
     master: bytes = b""
-    items: dict[int, bytes] = {}
+    items: dict[_Index, bytes] = {}
 
     @classmethod
     def new(cls) -> "Keys":
@@ -127,6 +131,8 @@ def seal_envelope(keys: Keys, recipient: bytes, context: bytes) -> bytes:
 
 def open_envelope(envelope: bytes, private: X25519PrivateKey, context: bytes) -> Keys:
     """Decrypt an envelope. Raises WrongKeyError if the recipient or `context` does not match."""
+    if len(envelope) > _MAX_ENVELOPE_BYTES:
+        raise WrongKeyError(f"a key envelope has {len(envelope):,} bytes", expected=f"at most {_MAX_ENVELOPE_BYTES:,}")
     try:
         return msgspec.msgpack.decode(_ENVELOPE.decrypt(envelope, private, context), type=Keys)
     except (InvalidTag, ValueError, RecursionError) as error:

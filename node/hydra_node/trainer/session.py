@@ -229,7 +229,7 @@ class TrainingSession:
         """
         job_id, exposure = self._job.job_id, Exposure(self._monitor, self._job.spec)
         while self._is_current:
-            exposure.count(workload.computed, workload.credited)
+            exposure.count(workload.computed, self._journal.credited)
             if self._poster.flush(exposure.update(self._applied)):
                 self._local_checkpoint.request()  # a restart must not resume before a posted step
             arbitration.read(paused=exposure.paused)

@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from contextlib import ExitStack
 from pathlib import Path
-from typing import NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 import numpy as np
 from msgspec.structs import replace
@@ -18,7 +18,7 @@ from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.keys import IdentityKeys
 from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.protocol.record import Commitment, Record, StepRecord
+from hydra_node.collective.protocol.record import Commitment, Record, StepRecord, View, ViewRecord
 from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.codec import CODECS
@@ -34,6 +34,7 @@ from tests.support.validator.training_round import Posted, Swarm, Vector, files_
 
 M = TypeVar("M", bound=msg.Message)
 LOCAL_BATCH = 4
+EMPTY = np.zeros(0, np.float32)
 
 
 class Position(NamedTuple):
@@ -42,34 +43,39 @@ class Position(NamedTuple):
     log: tuple[Entry, ...]
     state: bytes
 
+    @property
+    def view(self) -> View:
+        return next(each.record.next for each in reversed(self.log) if isinstance(each.record, ViewRecord))
+
 
 class HostileView:
     """The attackers, who have a majority, and their `victim`. Use it as a context manager.
 
-    `position` is where the attackers continue; assigning an earlier value forks the log.
+    `position` is where the attackers continue; assigning an earlier value forks the log. They vote in `attempt`.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, **changes: object) -> None:
         self._exit, self._now = ExitStack(), 0.0
-        job, data, members = spec(steps=100, round_steps=50), samples(), identities(3)
-        self._swarm = Swarm(job, data, members)
+        job, data, members = spec(**{"steps": 100, "round_steps": 50, **changes}), samples(), identities(3)
+        self.swarm = Swarm(job, data, members)
         self._keys = {str(each.peer_id): IdentityKeys(each) for each in members[:2]}
-        self.leader, _, self.victim = self._swarm.peers
+        self.leader, _, self.victim = self.swarm.peers
         self._loop = self._exit.enter_context(asyncio.Runner())
-        self._journal = self._exit.enter_context(Journal(folder / "journal"))
+        self.journal = self._exit.enter_context(Journal(folder / "journal"))
         self.workload = self._exit.enter_context(
-            TrainingWorkload(load_task(job), data, self.victim, journal=self._journal)
+            TrainingWorkload(load_task(job), data, self.victim, journal=self.journal)
         )
-        ruling, keys = Ruling(anchor=frozenset(self._swarm.peers)), IdentityKeys(members[2])
+        ruling, keys = Ruling(anchor=frozenset(self.swarm.peers)), IdentityKeys(members[2])
         self.member = member = Member(
-            self.victim, 1, self._swarm.swarm, keys, Options(), get_ruling=lambda: ruling,
+            self.victim, 1, self.swarm.swarm, keys, Options(), get_ruling=lambda: ruling,
             constraints=self.workload.constraints,
         )  # fmt: skip
         self.workload.lineage = lambda: tuple(member.log.lineage) if member.log else ()
         self._inbox: list[ev.Send] = []
         self._signed: list[tuple[Commitment, Vector]] = []
         self._made: list[Position] = []
-        genesis = record.genesis(self._swarm.swarm, self._swarm.peers, (1, 1, 1), 0)
+        self.attempt = len(members)
+        genesis = record.genesis(self.swarm.swarm, self.swarm.peers, (1, 1, 1), 0)
         start = TrainState.start(job, FlatModel(load_task(job)))
         self.position = Position((self._certified(genesis, 0, {}),), bytes(start.to_bytes()))
         self.send(msg.Genesis(record=genesis))
@@ -110,42 +116,66 @@ class HostileView:
     def request_gradient(self) -> None:
         state, fence = self._state(), self._fence()
         ranges = {self.victim: ((state.sampler_state.cursor, state.sampler_state.cursor + LOCAL_BATCH),)}
-        plan = {"step": state.step, "participants": (self.victim,), "owners": (self.leader,), "ranges": ranges}
-        self.send(msg.Plan(**fence, attempt=0, **plan))  # type: ignore[arg-type]
+        plan: dict[str, Any] = {
+            "step": state.step,
+            "participants": (self.victim,),
+            "owners": (self.leader,),
+            "ranges": ranges,
+        }
+        self.send(msg.Plan(**fence, attempt=0, **plan))
         self._signed += [(each.commitment, np.array(each.payload.values)) for _, each in self._take(msg.Shard)]
 
-    def certify(self, *, with_vote: bool = True, omitting: bool = False, note: str = "") -> None:
-        """Certify a step with the victim's latest gradient for it, if any, and ask for the victim's vote."""
-        state, log, attempt = self._state(), self.position.log, len(self._swarm.peers)
-        pending, batch = state.sampler_state.is_pending, self._swarm.job.global_batch
+    def certify(self, *, with_vote: bool = True, omitting: bool = False, note: str = "", stranger: str = "") -> None:
+        """Certify a step with the victim's latest gradient for it, if any. A `stranger` is named in the plan."""
+        state, view, batch = self._state(), self.position.view, self.swarm.job.global_batch
+        pending = state.sampler_state.is_pending
         usable = [each for each in self._signed if each[0].step == state.step and pending(each[0].ranges, batch)]
         included = [] if omitting else usable[-1:]
         signed = [commitment for commitment, _ in included]
         result = included[0][1] if included else np.zeros_like(state.parameters)
         made = StepRecord(
-            swarm=self._swarm.swarm, height=len(log), view=1, attempt=0, step=state.step, members=self._swarm.peers,
-            incarnations=(1, 1, 1), ranges={each.peer: each.ranges for each in signed}, size=len(result),
+            **self._header(), members=view.members, incarnations=view.incarnations, size=len(result),
+            ranges={each.peer: each.ranges for each in signed} | ({stranger: ()} if stranger else {}),
             contributors=tuple(each.peer for each in signed), samples=tuple(each.samples for each in signed),
             clip_factors=(1.0,) * len(signed), contribution_digests=tuple(each.digest for each in signed),
             contribution_signatures=tuple(each.signature for each in signed), rejected={self.leader: note},
-            owners=(self.leader,), state_digest=state.digest(), previous_digest=record.digest(log[-1].record),
-            result_digest=vectors.vector_digest(result),
+            owners=(self.leader,), state_digest=state.digest(), result_digest=vectors.vector_digest(result),
         )  # fmt: skip
-        if with_vote:
-            fence = {**self._fence(), "attempt": attempt, "record": made}
-            self.send(msg.Accept(**fence))  # type: ignore[arg-type]
-            self.send(msg.Value(**fence, payload=measure(result, len(result))))  # type: ignore[arg-type]
-        cast = [each for _, each in self._take(msg.Vote) if each.digest == record.digest(made)]
-        votes = {self.victim: cast[0].signature} if cast else {}
-        entry = replace(self._certified(made, attempt, votes), result=vectors.raw(result))
         state.apply(result, state.sampler_state.after(made.ranges, made.contributors, batch))
-        self.position = Position((*log, entry), bytes(state.to_bytes()))
+        self._append(made, result, with_vote=with_vote)
+        self.position = self.position._replace(state=bytes(state.to_bytes()))
+
+    def change_view(self, incarnation: int = 1, *, note: str = "", with_vote: bool = True) -> None:
+        """Certify a view that names this incarnation of the victim."""
+        following = View(self.position.view.number + 1, self.swarm.peers, (1, 1, incarnation))
+        self._append(ViewRecord(**self._header(), next=following, removed={"": note}), EMPTY, with_vote=with_vote)
+
+    def _append(self, made: Record, result: Vector, *, with_vote: bool) -> None:
+        fence = {**self._fence(), "attempt": self.attempt, "record": made}
+        if with_vote:
+            self.send(msg.Accept(**fence))
+        if with_vote and isinstance(made, StepRecord):
+            self.send(msg.Value(**fence, payload=measure(result, len(result))))
+        cast = [each.signature for _, each in self._take(msg.Vote) if each.digest == record.digest(made)]
+        entry = self._certified(made, self.attempt, {self.victim: cast[0]} if cast else {})
+        self.position = self.position._replace(log=(*self.position.log, replace(entry, result=vectors.raw(result))))
         self._made.append(self.position)
 
+    def _header(self) -> dict[str, Any]:
+        position = {"step": self._state().step, "previous_digest": record.digest(self.position.log[-1].record)}
+        return {"swarm": self.swarm.swarm, "attempt": 0, **self._fence(), **position}
+
     def announce(self) -> None:
-        """Send the victim the certified steps of the current branch."""
-        log = self.position.log
-        self.send(msg.Committed(height=len(log), payload=msg.pack_entries(log)))
+        """Send the victim the entries of the current branch from its height on."""
+        log, height = self.position.log, self.member.log.height if self.member.log else 0
+        self.send(msg.Committed(height=len(log), payload=msg.pack_entries(log[height:])))
+
+    def work(self, steps: int = 1) -> None:
+        """Behave correctly for some steps."""
+        for _ in range(steps):
+            self.request_gradient()
+            self.certify()
+            self.announce()
 
     def offer_conflicting_snapshots(self) -> None:
         self.send(msg.Behind(height=len(self.position.log) + 1))
@@ -154,41 +184,57 @@ class HostileView:
             self._offer(donor, 101)
         self._take(msg.ChunkRequest)
 
-    def serve_snapshot(self) -> None:
-        """Answer the victim's request for a snapshot, if it has sent one."""
+    def serve_snapshot(self, lineage: Position | None = None) -> None:
+        """Answer the victim's request for a snapshot, if any. The proof may take its views from another `lineage`."""
         data = memoryview(self.position.state)
         for donor, _ in self._take(msg.StateRequest):
-            self._offer(donor, len(data))
+            self._offer(donor, len(data), lineage)
         while requests := self._take(msg.ChunkRequest):
             for donor, each in requests:
                 self.send(msg.Chunk(step=each.step, start=each.start, payload=(data[each.start : each.stop],)), donor)
 
     def settle(self, *, with_rivals: bool = False) -> Audits:
         """Post the victim's journal and the current branch, or all branches, and settle the job."""
-        audits, last = Audits.of(self._swarm), self._journal.last
-        audits.attested_only = True
-        if files_of(entries := list(self._journal.entries(0, last))).results:
-            posted = self._journal.segment(
-                0, last, job="7", peer=self.victim, results=("r",), contributions=self._cids()
-            )
-            audits.post(Posted(read_segment(posted.document, posted.digest), files_of(entries)))
-        genesis = self.position.log[0]
-        self._swarm.views = [JournalView(1, record.encode(genesis.record), certificate.encode(genesis.certificate))]
+        audits = self.audits()
+        self.post_journal(audits)
         for position in self._made if with_rivals else [self.position]:
-            if steps := [_unclaimed(entry) for entry in position.log[1:]]:
-                audits.post(self._swarm.posted(self.leader, steps, 0, steps[-1].step))
+            self.post_branch(audits, position)
         audits.attest().settle(200)
         audits.settle(40 * DAY)
         return audits
 
-    def _cids(self) -> tuple[str, ...]:
-        return ("c",) if any(entry.contribution for entry in self._journal.entries(0, self._journal.last)) else ()
+    def audits(self, seed: int = 0) -> Audits:
+        audits = Audits.of(self.swarm, seed)
+        audits.attested_only = True
+        return audits
+
+    def post_journal(self, audits: Audits, first: int = 0, last: int | None = None) -> None:
+        last = self.journal.last if last is None else last
+        if (files := files_of(self.journal.entries(first, last))).results:
+            sent = ("contributions",) * bool(files.contributions)
+            made = self.journal.segment(first, last, job="7", peer=self.victim, results=("r",), contributions=sent)
+            audits.post(Posted(read_segment(made.document, made.digest), files))
+
+    def post_branch(self, audits: Audits, position: Position, first: int = 0) -> None:
+        """Post a branch's steps from `first` on as the leader, who claims no contribution."""
+        encoded = [(each, record.encode(each.record), certificate.encode(each.certificate)) for each in position.log]
+        self.swarm.views = [
+            JournalView(each.record.next.number, raw, proof)
+            for each, raw, proof in encoded
+            if isinstance(each.record, ViewRecord)
+        ]
+        steps = [
+            JournalEntry(each.record.step, raw, proof, vectors.raw(EMPTY), each.result, b"", b"")
+            for each, raw, proof in encoded
+            if isinstance(each.record, StepRecord) and each.record.step >= first
+        ]
+        audits.post(self.swarm.posted(self.leader, steps, first, steps[-1].step if steps else first))
 
     def _state(self) -> TrainState:
-        return TrainState.from_bytes(self._swarm.job, bytearray(self.position.state))
+        return TrainState.from_bytes(self.swarm.job, bytearray(self.position.state))
 
-    def _fence(self) -> dict[str, int]:
-        return {"height": len(self.position.log), "view": 1}
+    def _fence(self) -> dict[str, Any]:
+        return {"height": len(self.position.log), "view": self.position.view.number}
 
     def _status(self, genesis: bytes, height: int) -> msg.Status:
         return msg.Status(incarnation=1, genesis=genesis, height=height, view=1)
@@ -199,9 +245,11 @@ class HostileView:
         votes = votes | {peer: keys.sign(ballot) for peer, keys in self._keys.items()}
         return Entry(made, certificate.Certificate(digest, made.height, made.view, attempt, votes))
 
-    def _offer(self, donor: str, size: int) -> None:
-        genesis, *steps = self.position.log
-        proof = [genesis, *(Entry(each.record, each.certificate) for each in steps[-1:])]
+    def _offer(self, donor: str, size: int, lineage: Position | None = None) -> None:
+        steps = [each for each in self.position.log if isinstance(each.record, StepRecord)]
+        height = steps[-1].record.height if steps else 1
+        views = [each for each in (lineage or self.position).log[:height] if isinstance(each.record, ViewRecord)]
+        proof = [*views, *(Entry(each.record, each.certificate) for each in steps[-1:])]
         self.send(msg.StateOffer(step=len(steps), size=size, payload=msg.pack_entries(proof)), donor)
 
     def _take(self, kind: type[M]) -> list[tuple[str, M]]:
@@ -221,8 +269,3 @@ class HostileView:
                     events.append(self._loop.run(run_action(self.workload, action)))
                 except InvalidStateError:
                     events.append(ev.RestoreFailed())
-
-
-def _unclaimed(entry: Entry) -> JournalEntry:
-    raw, proof = record.encode(entry.record), certificate.encode(entry.certificate)
-    return JournalEntry(entry.record.step, raw, proof, memoryview(b""), entry.result, b"", b"")

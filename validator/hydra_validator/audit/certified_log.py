@@ -2,10 +2,12 @@
 
 import contextlib
 import math
+from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import lru_cache
+from itertools import accumulate
 
-from msgspec import structs
+from msgspec import msgpack, structs
 
 from hydra_node.collective.errors import CollectiveError
 from hydra_node.collective.protocol import certificate, record
@@ -17,6 +19,7 @@ from hydra_node.collective.tensor.sharding import layout
 from hydra_node.p2p.identity import verify
 from hydra_validator.audit.carryover import Branch, Step
 
+MAX_LINEAGE_BYTES = 64 << 20  # of a log's view changes, which every later round carries over
 _verify = lru_cache(maxsize=1 << 16)(verify)  # unsettled records are checked again whenever evidence arrives
 
 
@@ -46,6 +49,7 @@ class Records:
         self._steps = steps
         self._after: dict[bytes, dict[bytes, list[Entry]]] = {}  # by the digests of the parent and of the record
         self._by_digest: dict[bytes, list[Entry]] = {}
+        self._unfiltered: dict[bytes, list[Entry]] = {}  # by digest: as trainers accept them, whoever they name
         self._seen: dict[tuple[bytes, bytes], Entry] = {}
         self._voters: dict[tuple[bytes, int | None], set[str]] = {}
         self.timely: set[bytes] = set()
@@ -57,6 +61,8 @@ class Records:
             made, parsed = record.decode(raw), certificate.decode(proof)
             votes = {peer: vote for peer, vote in parsed.votes.items() if peer in self._trainers}
             self._seen[raw, proof] = entry = Entry(made, structs.replace(parsed, votes=votes))
+            variants = [entry] if votes == parsed.votes else [entry, Entry(made, parsed)]
+            self._unfiltered.setdefault(record.digest(made), []).extend(variants)
             members = made.next.members if isinstance(made, ViewRecord) else (*made.members, *made.ranges)
             if made.step < self._steps and self._trainers.issuperset(members):
                 self._voters.clear()
@@ -81,24 +87,33 @@ class Records:
 
         At a fork, the record that was attested first wins, then a timely one of the earliest epoch, then a takeover,
         then a record that the swarm has extended, then the one with more votes, then the higher digest.
+        The log also ends before the view change that exceeds MAX_LINEAGE_BYTES.
         """
+        entries = self._extend(branch)
+        totals = list(accumulate(map(_lineage_bytes, (*branch.proof, *entries))))[len(branch.proof) :]
+        return entries[: bisect_right(totals, MAX_LINEAGE_BYTES)]
+
+    def _extend(self, branch: Branch) -> list[Entry]:
         if branch.proof:
             return list(self._grow(_open(branch, branch.proof)))
         logs = ([log.lineage[0], *self._grow(log)] for log in self._beginnings(branch))
         return max(logs, key=lambda each: (self._priority(record.digest(each[0].record)), len(each)), default=[])
 
     def path(self, branch: Branch, made: Record) -> list[Entry] | None:
-        """Return the certified entries that lead from `branch` toward a record, or None if it forks earlier."""
+        """Return the certified entries that lead from `branch` toward a record, or None if it forks earlier.
+
+        They include whatever an honest trainer would have accepted, even if the log cannot.
+        """
         tip = branch.proof[-1].record if branch.proof else None
         end, digest = record.digest(tip) if tip else NO_DIGEST, record.digest(made)
         ancestors = Records(self._trainers, self._steps)
-        while digest != end and digest in self._by_digest:
-            made = self._by_digest[digest][0].record
+        while digest != end and digest in self._unfiltered:
+            made = self._unfiltered[digest][0].record
             passed = tip and (made.height <= tip.height or epoch_of(made) < epoch_of(tip))
             if passed or made.swarm != branch.swarm:
                 return None
-            ancestors._after[made.previous_digest], digest = {digest: self._by_digest[digest]}, made.previous_digest
-        return ancestors.extend(branch)
+            ancestors._after[made.previous_digest], digest = {digest: self._unfiltered[digest]}, made.previous_digest
+        return ancestors._extend(branch)
 
     def forks_before(self, branch: Branch) -> bool:
         """Return whether the swarm has started over, or was taken over at a point before the end of `branch`."""
@@ -195,7 +210,9 @@ def advanced(branch: Branch, entries: Sequence[Entry], steps: int) -> Branch:
 
 def is_certified(branch: Branch, views: Iterable[Entry], entry: Entry) -> bool:
     """Return whether `views` lead from the anchored view of `branch` to one that certified the entry."""
-    by_number = {each.record.next.number: each for each in views if isinstance(each.record, ViewRecord)}
+    by_number = {
+        each.record.next.number: each for each in (*branch.proof, *views) if isinstance(each.record, ViewRecord)
+    }
     proof = [entry]
     while view := by_number.pop(proof[-1].record.view, None):
         proof.append(view)
@@ -220,6 +237,10 @@ def step_of(made: StepRecord) -> Step:
     signers = record.validly_signed(made, _KEYS.verify)
     signed = {peer: digest for peer, digest, samples in columns if samples and peer in signers}
     return Step(made, record.digest(made), signed, list(signed))
+
+
+def _lineage_bytes(entry: Entry) -> int:
+    return len(msgpack.encode(entry)) if isinstance(entry.record, ViewRecord) else 0
 
 
 def _view_after(made: Record) -> View:

@@ -29,8 +29,6 @@ REPORT_BITS = 8 * (MAX_REPORT_BYTES - 64)  # zlib expands incompressible data by
 DOCUMENT_BUDGET = journal.MAX_SEGMENT  # bytes per trainer and round; further posts wait for the next round
 ROUND_BUDGET = 8 * DOCUMENT_BUDGET  # bytes of all trainers' documents
 _WAVE = 32  # documents that are requested at once
-_ENTRY_BYTES = 64 * 1024  # one step's record and certificate
-_VIEWS_BYTES = 16 * 1024 * 1024  # every document lists all view changes of the log
 _log = logging.getLogger(__name__)
 
 
@@ -228,5 +226,4 @@ def decode_report(report: bytes) -> int | None:
 
 
 def _document(post: Post) -> File:
-    limit = min(journal.MAX_SEGMENT, len(post.steps) * _ENTRY_BYTES + _VIEWS_BYTES)
-    return File(post.peer, post.index, post.cid, limit)
+    return File(post.peer, post.index, post.cid, journal.MAX_SEGMENT)

@@ -317,7 +317,9 @@ class Findings:
             # Of the steps that earlier rounds verified, only those with unjudged contributions are still known.
             steps = [each for each in steps if each[0].contribution or each[0].record.step >= self._first]
             on_log = all(step and step.digest == digest for _, step, digest in steps)
-            if on_log and any(step and each.contribution and each.state != step.state for each, step, _ in steps):
+            own = [each for each in steps if each[0].contribution]
+            payable = (step and (step.digest, step.state) == (digest, each.state) for each, step, digest in own)
+            if not all(payable):
                 misled.add(post.peer)  # for the whole round, or correct posts in between would keep it working
             if self.rollback or (on_log and post.peer not in misled):
                 account.confirmed = max(account.confirmed, post.index + 1)

@@ -120,6 +120,7 @@ class Payloads:
         self._keys = keys
         self._job_id = job_id
         self._policy = policy
+        self._licences = {hashlib.sha256(text.encode()).digest() for text in policy.licences}
         self._stall_seconds = stall_seconds
         self._announced: list[Cid] = []
         self._blocks: dict[Reveal, list[Cid]] = {}
@@ -191,7 +192,7 @@ class Payloads:
         policy = self._policy
         if reveal.item_count > policy.max_items:
             return TOO_MANY
-        if reveal.licence_hash not in {hashlib.sha256(text.encode()).digest() for text in policy.licences}:
+        if reveal.licence_hash not in self._licences:
             return LICENCE
         if reveal.consent_hash != hashlib.sha256(policy.consent.encode()).digest():
             return CONSENT

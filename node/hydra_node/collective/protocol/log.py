@@ -119,7 +119,11 @@ class Log:
             raise InvalidRecordError(f"record at height {record.height} does not follow the previous record")
         if isinstance(record, ViewRecord):
             self._check_next(record.next)
-        elif (record.members, record.incarnations) != (self.view.members, self.view.incarnations):
+        else:
+            self._check_members(record)
+
+    def _check_members(self, record: StepRecord) -> None:
+        if (record.members, record.incarnations) != (self.view.members, self.view.incarnations):
             raise InvalidRecordError(f"members of step {record.step} do not match view {self.view.number}")
 
     def _check_next(self, view: View) -> None:
@@ -217,6 +221,8 @@ class Log:
             elif entry is not proof[-1]:
                 raise InvalidRecordError(f"snapshot proof contains step {record.step} before its last entry")
             else:
+                # The head must determine the view, or a member could vote after it again as another incarnation.
+                log._check_members(record)
                 log.size = record.size
             log.height = record.height + 1
             log.head = records.digest(record)

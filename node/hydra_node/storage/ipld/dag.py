@@ -1,7 +1,6 @@
 """The dag-cbor and dag-json codecs (ipld.io/specs/codecs), with `Cid` links and bounded decoding."""
 
 import base64
-import io
 from typing import Any, TypeAlias, Union, cast
 
 import dag_cbor
@@ -14,32 +13,8 @@ from hydra_node.storage.ipld.cid import Cid
 Node: TypeAlias = Union[bool, int, float, str, bytes, Cid, "list[Node]", "dict[str, Node]", None]
 
 DEFAULT_MAX_VALUES = 2_000_000
-
-
-class _TooManyValuesError(Exception):
-    """Raised to abort the decoder, then converted to MalformedNodeError."""
-
-
-class _Budget(io.BytesIO):
-    """A stream with a limit on decoded values, since a megabyte of CBOR can expand to many megabytes of objects."""
-
-    def __init__(self, data: bytes, values: int, allow_links: bool) -> None:
-        super().__init__(data)
-        self.left, self.reads, self.allow_links = values, 5 * values + 1, allow_links
-
-    def read(self, size: int | None = -1, /) -> bytes:
-        # The decoder does not report values nested in a link's tag. A valid value takes at most five reads.
-        self.reads -= 1
-        if self.reads < 0:
-            raise _TooManyValuesError
-        return super().read(size)
-
-    def __call__(self, value: object, num_bytes_read: int) -> None:
-        if not self.allow_links and isinstance(value, multiformats.CID):
-            raise InvalidCidError("the node contains a link", expected="none")
-        self.left -= 1
-        if self.left < 0:
-            raise _TooManyValuesError
+MAX_DEPTH, MAX_KEY_BYTES = 32, 1024
+_BYTES, _TEXT, _LIST, _MAP, _TAG = range(2, 7)  # CBOR major types (RFC 8949, section 3.1)
 
 
 def encode(node: Node) -> bytes:
@@ -56,19 +31,46 @@ def decode(data: bytes, max_values: int = DEFAULT_MAX_VALUES, *, allow_links: bo
     Pass `allow_links=False` for formats without links, which are far slower to decode than other values.
     """
     try:
-        stream = _Budget(data, max_values, allow_links)
-        return _from_library(dag_cbor.decode(stream, callback=stream))
-    except _TooManyValuesError as error:
-        raise MalformedNodeError("dag-cbor holds too many values", expected=f"at most {max_values}") from error
+        _check_bounds(data, max_values, allow_links)
+        return _from_library(dag_cbor.decode(bytes(data)))
     except InvalidCidError as error:
         raise MalformedNodeError(f"invalid link in dag-cbor: {error.what}", expected=error.expected) from error
-    except MemoryError:  # says nothing about the data
+    except (MalformedNodeError, MemoryError):  # the latter says nothing about the data
         raise
-    # dag_cbor leaks low-level exceptions on malicious input, such as lengths that overflow a machine word,
-    # empty CIDs and unbounded nesting.
+    # dag_cbor leaks low-level exceptions on malicious input, such as lengths that overflow a machine word
+    # and empty CIDs.
     except Exception as error:
         reason = str(error).splitlines()[0] if str(error) else type(error).__name__
         raise MalformedNodeError(f"not canonical dag-cbor ({reason})") from error
+
+
+def _check_bounds(data: bytes, max_values: int, allow_links: bool) -> None:
+    """Scan the headers without building values. The library's errors copy invalid text once per level of nesting."""
+    at, containers = 0, [[1, _LIST]]  # for each open container, its remaining values and its type
+    while containers and at < len(data):
+        kind, size = divmod(data[at], 32)
+        width = 1 << size - 24 if 24 <= size < 28 else 0
+        size, at = int.from_bytes(data[at + 1 : at + 1 + width]) if width else size, at + 1 + width
+        parent = containers[-1]
+        if parent[1] == _MAP and not parent[0] % 2 and size > MAX_KEY_BYTES:
+            raise MalformedNodeError("dag-cbor holds a long key", expected=f"at most {MAX_KEY_BYTES} bytes")
+        if kind == _TAG and not allow_links:
+            raise InvalidCidError("the node contains a link", expected="none")
+        parent[0] -= 1
+        if (max_values := max_values - (parent[1] != _TAG)) < 0:
+            raise MalformedNodeError("dag-cbor holds too many values")
+        if kind == _TEXT:
+            str(data[at : at + size], "utf-8")
+        if kind in {_BYTES, _TEXT}:
+            at += size
+        elif kind in {_LIST, _MAP, _TAG}:
+            containers.append([1 if kind == _TAG else size * (1 + (kind == _MAP)), kind])
+        if len(containers) > MAX_DEPTH + 1:
+            raise MalformedNodeError("dag-cbor is nested too deeply", expected=f"at most {MAX_DEPTH} levels")
+        while containers and not containers[-1][0]:
+            containers.pop()
+    if containers or at != len(data):
+        raise MalformedNodeError("not canonical dag-cbor (it is truncated or has trailing bytes)")
 
 
 def links(node: Node) -> list[Cid]:

@@ -114,10 +114,7 @@ class TrainingWorkload:
     """`Workload` that trains a task on `samples`. Use it as a context manager, since it owns a worker thread.
 
     Gradient computation, optimizer steps and journal writes run in that thread to keep the event loop responsive.
-
-    Attributes:
-        computed: The samples whose gradients this process has computed for the swarm.
-        credited: Those of them that committed steps attribute to this member.
+    `computed` counts the samples of its contributions, whether committed or not.
     """
 
     def __init__(
@@ -143,7 +140,7 @@ class TrainingWorkload:
         self._planner = Planner(spec.shares, spec.global_batch)
         self._model = build_model_within_memory(task, samples, self._options.device, self._options.memory_limit)
         self.training = TrainState.start(spec, self._model)
-        self.computed = self.credited = 0
+        self.computed = 0
         self._digest = b""
         self._losses: dict[int, float] = {}
         self._contributed_at = self._applied_at = time.monotonic()
@@ -200,7 +197,6 @@ class TrainingWorkload:
         started = time.monotonic()
         self._digest = await self._in_thread(lambda: self._apply(committed))
         now = time.monotonic()
-        self.credited += length(committed.record.ranges.get(self._me, ())) if committed.contribution else 0
         self._apply_seconds = now - started
         self._wait_seconds = now - self._contributed_at
         if self._observer is not None:
@@ -300,14 +296,15 @@ class TrainingWorkload:
             )
             # A restarted trainer may replay a step that includes a contribution of its previous process.
             complete = bool(committed.contribution) or self._me not in record.contributors
-            self._write(self._journal, entry, complete=complete)
+            samples = length(record.ranges.get(self._me, ())) if committed.contribution else 0
+            self._write(self._journal, entry, samples, complete=complete)
         return after
 
-    def _write(self, journal: Journal, entry: JournalEntry, *, complete: bool) -> None:
+    def _write(self, journal: Journal, entry: JournalEntry, samples: int, *, complete: bool) -> None:
         """Append a step to the journal. Training continues if the write fails."""
         try:
             self._journal_views(journal)
-            journal.append(entry)
+            journal.append(entry, samples)
             if complete:
                 journal.unconfirmed.discard(entry.step)
             self._journal_failed = False

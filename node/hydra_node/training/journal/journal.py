@@ -10,6 +10,7 @@ import logging
 import struct
 import threading
 from collections.abc import Iterator
+from itertools import accumulate
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple, Self
 
@@ -23,6 +24,8 @@ from hydra_node.training.journal.unconfirmed import UnconfirmedContributions
 from hydra_node.training.journal.wal import WriteAheadLog, recover
 
 MAX_SEGMENT = 1 << 26  # a document holds no vectors, so its size does not depend on the model
+# Peers choose the sizes of records. These bounds keep every document below MAX_SEGMENT.
+MAX_ENTRY_BYTES, _ENTRIES_BYTES, _VIEWS_BYTES = MAX_SEGMENT // 64, MAX_SEGMENT // 2, MAX_SEGMENT // 4
 FILE_BYTES = 1 << 20
 MAX_UNCONFIRMED = 4  # per segment, because each one is audited
 
@@ -98,7 +101,8 @@ class UnconfirmedClaim(msgspec.Struct, frozen=True):
 class SegmentDocument(msgspec.Struct, frozen=True):
     """The document that a trainer uploads for a round. Its hash is posted on chain.
 
-    `views` lists all known view changes. `results` are the CIDs of the files with the entries' aggregated gradients,
+    `views` lists all known view changes, or the latest that fit.
+    `results` are the CIDs of the files with the entries' aggregated gradients,
     and `contributions` of those with this trainer's vectors for entries with `sent`. Each file concatenates
     `vectors_per_file` vectors. `checkpoint` is the final model's CID, set only in the last segment.
     `unconfirmed` claims may be for steps outside first..last.
@@ -124,6 +128,14 @@ class Segment(NamedTuple):
     last: int
     document: bytes
     digest: bytes
+
+
+class _Unposted(NamedTuple):
+    """A step's bytes in vector files and in its document, and the samples that this process has contributed to it."""
+
+    vectors: int
+    document: int
+    samples: int
 
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
@@ -160,7 +172,8 @@ class Journal:
         self._lock = threading.RLock()
         self._offsets: dict[int, int] = {}
         self._views: list[JournalView] = []
-        self._unposted: dict[int, int] = {}  # step -> size of its vectors in bytes
+        self._unposted: dict[int, _Unposted] = {}  # by step
+        self._posted_samples = 0
         self._reclaimable_bytes = 0  # vectors that were posted or rolled back
         self._missed = -1
         self._rollbacks: list[Rollback] = []  # since the last compaction
@@ -192,6 +205,12 @@ class Journal:
         with self._lock:
             return self._views[-1].number if self._views else 0
 
+    @property
+    def credited(self) -> int:
+        """The samples that were appended since the journal was opened, unless they were rolled back before a post."""
+        with self._lock:
+            return self._posted_samples + sum(each.samples for each in self._unposted.values())
+
     def append_view(self, view: JournalView) -> None:
         with self._lock:
             if view.number <= self.last_view:
@@ -199,11 +218,14 @@ class Journal:
             self._wal.append(*_encode(view))
             self._views.append(view)
 
-    def append(self, entry: JournalEntry) -> None:
-        """Append a committed step. Steps up to `last` are only checked against the existing entry, if any."""
+    def append(self, entry: JournalEntry, samples: int = 0) -> None:
+        """Append a committed step with this member's `samples`. Steps up to `last` are only checked, if present."""
         with self._lock:
-            if entry.step > self.last:
-                self._index(entry, self._wal.append(*_encode(entry)))
+            if entry.step > self.last and _size(entry) > MAX_ENTRY_BYTES:
+                _log.warning("the record of step %d is too large to be posted, so it will not be paid", entry.step)
+                self._missed = entry.step
+            elif entry.step > self.last:
+                self._index(entry, self._wal.append(*_encode(entry)), samples)
             elif entry.step in self._offsets and self.entry(entry.step).record != entry.record:
                 raise InvalidJournalError(
                     f"step {entry.step} was already committed with a different record",
@@ -236,9 +258,11 @@ class Journal:
         self._missed = min(self._missed, first - 1)
         self._release(first, max(self._unposted, default=first))
 
-    def _release(self, first: int, last: int) -> None:
-        for step in [step for step in self._unposted if first <= step <= last]:
-            self._reclaimable_bytes += self._unposted.pop(step)
+    def _release(self, first: int, last: int) -> int:
+        """Forget that steps are unposted, and return their samples."""
+        released = [self._unposted.pop(step) for step in list(self._unposted) if first <= step <= last]
+        self._reclaimable_bytes += sum(each.vectors for each in released)
+        return sum(each.samples for each in released)
 
     def revision(self, first: int, last: int) -> object:
         """Return a value that changes when any of steps first..last is appended or rolled back."""
@@ -252,7 +276,7 @@ class Journal:
         with self._lock:
             if revision not in (None, self.revision(posted.first, posted.last)):
                 raise InvalidJournalError("a rollback replaced steps while they were being posted")
-            self._release(posted.first, posted.last)
+            self._posted_samples += self._release(posted.first, posted.last)
             # If the disk is full, the next run reposts the segment and learns that it is already on chain.
             with contextlib.suppress(OSError):
                 self._wal.append(*_encode(posted))
@@ -323,14 +347,16 @@ class Journal:
         """Return the (first, last) unposted steps of each complete round.
 
         A step belongs to round `step // round_steps`. A partial last round is included only if training has `ended`.
+        A round whose records exceed one document is split.
         """
         with self._lock:
-            unposted = list(self._unposted)
+            unposted = dict(self._unposted)
             complete = (self.last + 1) // round_steps
-        rounds: dict[int, list[int]] = {}
-        for step in unposted:
-            rounds.setdefault(step // round_steps, []).append(step)
-        return [(steps[0], steps[-1]) for number, steps in sorted(rounds.items()) if ended or number < complete]
+        parts, total = dict[tuple[int, int], list[int]](), 0
+        for step, each in unposted.items():
+            total += each.document
+            parts.setdefault((step // round_steps, total // _ENTRIES_BYTES), []).append(step)
+        return [(steps[0], steps[-1]) for (number, _), steps in sorted(parts.items()) if ended or number < complete]
 
     def files(self, first: int, last: int, kind: Literal["result", "contribution"]) -> Iterator[list[memoryview]]:
         """Yield the vectors of each of a segment's files, one file at a time."""
@@ -360,7 +386,8 @@ class Journal:
         """Build the segment for steps first..last; `results` and `contributions` are the CIDs of its vector files."""
         entries = tuple(map(to_segment_entry, self.entries(first, last)))
         with self._lock:
-            views = tuple(self._views)
+            fitting = sum(total <= _VIEWS_BYTES for total in accumulate(map(_size, reversed(self._views))))
+            views = tuple(self._views[len(self._views) - fitting :])
         document = _encoder.encode(
             SegmentDocument(1, job, peer, first, last, views, entries, results, contributions, checkpoint, unconfirmed)
         )
@@ -382,7 +409,7 @@ class Journal:
                 corrupt[0],
             )
 
-    def _index(self, record: JournalEntry | JournalView | Posted | Rollback, offset: int) -> None:
+    def _index(self, record: JournalEntry | JournalView | Posted | Rollback, offset: int, samples: int = 0) -> None:
         if isinstance(record, Posted):
             self._release(record.first, record.last)
         elif isinstance(record, JournalView):
@@ -396,7 +423,12 @@ class Journal:
                 self._truncate(record.step)  # the rollback record was lost to corruption
             self._offsets[record.step] = offset
             if size := memoryview(record.result).nbytes + memoryview(record.contribution).nbytes:
-                self._unposted[record.step] = size
+                self._unposted[record.step] = _Unposted(size, _size(record), samples)
+
+
+def _size(entry: JournalEntry | JournalView) -> int:
+    """Return an upper bound on the bytes that an entry or view takes in a document."""
+    return len(entry.record) + len(entry.certificate) + 512
 
 
 def vectors_per_file(width: int) -> int:

@@ -28,24 +28,9 @@ def view(tmp_path: Path) -> Iterator[HostileView]:
         yield made
 
 
-def step(view: HostileView) -> None:
-    view.request_gradient()
-    view.certify()
-    view.announce()
-
-
 def test_the_victim_is_paid_if_the_others_behave(view: HostileView) -> None:
-    for _ in range(3):
-        step(view)
+    view.work(3)
     assert view.settle().pay(view.victim) == 3 * LOCAL_BATCH * RATE
-
-
-def test_a_trainer_knows_which_of_its_gradients_were_credited_to_it(view: HostileView) -> None:
-    step(view)
-    view.request_gradient()
-    view.certify(omitting=True)
-    view.announce()
-    assert (view.workload.computed, view.workload.credited) == (2 * LOCAL_BATCH, LOCAL_BATCH)
 
 
 @pytest.mark.parametrize("pretext", ["conflicting offers", "any other"])
@@ -60,7 +45,7 @@ def test_a_planted_snapshot_is_not_blamed_on_the_member_that_installed_it(view: 
         view.member.transfer.resync([view.leader], 1)
     view.falsify()
     view.serve_snapshot()
-    step(view)
+    view.work()
     assert view.victim not in view.settle().facts.banned
 
 
@@ -89,6 +74,26 @@ def test_a_member_that_returns_to_a_swarm_it_left_does_not_vote_twice(view: Host
     assert view.victim not in view.settle(with_rivals=True).facts.banned
 
 
+def test_a_forged_proof_does_not_let_the_next_incarnation_vote_again(view: HostileView) -> None:
+    start = view.position
+    view.change_view(2, with_vote=False)
+    twin, view.position = view.position, start
+    view.change_view()
+    view.announce()
+    view.work()
+    fork = view.position
+    view.change_view(note="first")
+    view.position = fork
+    view.work()
+    view.falsify()
+    view.certify(with_vote=False)
+    view.announce()  # the victim believes that it has diverged
+    view.position = fork
+    view.serve_snapshot(twin)
+    view.change_view(2, note="second")
+    assert view.victim not in view.settle(with_rivals=True).facts.banned
+
+
 @pytest.mark.parametrize("seed", range(int(os.environ.get("HYDRA_FRAMINGS", "12"))))
 def test_random_attacks_slash_no_honest_member(view: HostileView, seed: int) -> None:
     rng, positions = random.Random(seed), [view.position]
@@ -99,9 +104,11 @@ def test_random_attacks_slash_no_honest_member(view: HostileView, seed: int) -> 
     moves = {
         view.request_gradient: 4,
         lambda: view.certify(with_vote=rng.random() < 0.7, note=rng.choice("ab")): 3,
-        lambda: step(view): 2,
+        view.work: 2,
         view.announce: 3,
-        view.serve_snapshot: 4,
+        view.serve_snapshot: 3,
+        lambda: view.serve_snapshot(rng.choice(positions)): 1,
+        lambda: view.change_view(view.member.context.incarnation + rng.randrange(2), note=rng.choice("ab")): 1,
         view.tick: 2,
         fork: 1,
         view.falsify: 1,

@@ -1,0 +1,54 @@
+"""Decoding what strangers send takes time and memory in proportion to its size."""
+
+import json
+import tracemalloc
+
+import pytest
+
+from hydra_node.campaigns.policy import CampaignPolicy, InvalidPolicyError
+from hydra_node.datasets import sealing
+from hydra_node.datasets.errors import WrongKeyError
+from hydra_node.storage.errors import MalformedNodeError
+from hydra_node.storage.ipld import dag
+
+SIZE = 200_000
+LONG = b"\x7a" + SIZE.to_bytes(4) + bytes(SIZE)
+KEYS = b"".join(b"\x79\x03\xe8" + b"%03d" % n + bytes(997) + b"\0" for n in reversed(range(200)))
+COLLIDING = 2**61 - 1  # its multiples have the same hash
+
+
+@pytest.mark.parametrize("depth", [dag.MAX_DEPTH - 2, 440])
+@pytest.mark.parametrize(
+    "value",
+    [
+        b"\xa2" + (LONG + b"\0") * 2,
+        b"\xb8\xc8" + KEYS,
+        LONG[:-1] + b"\xff",
+        b"\xd8\x2a\x5a" + LONG[1:],
+        b"\xd8\x2a" + LONG,
+        b"\x5b" + b"\x7f" * 8 + bytes(SIZE),
+    ],
+    ids=["repeated key", "unsorted keys", "invalid UTF-8", "invalid link", "text as a link", "truncated"],
+)
+def test_invalid_cbor_is_not_amplified(depth: int, value: bytes) -> None:
+    tracemalloc.start()
+    try:
+        with pytest.raises(MalformedNodeError):
+            dag.decode(b"\x81" * depth + value)
+        assert tracemalloc.get_traced_memory()[1] < 20 * SIZE
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("keys", [{COLLIDING: b"k"}, {0: bytes(5_000_000)}], ids=["colliding", "large"])
+def test_a_key_envelope_is_bounded(keys: dict[int, bytes]) -> None:
+    private, public = sealing.new_recipient()
+    with pytest.raises(WrongKeyError):
+        sealing.open_envelope(sealing.seal_envelope(sealing.Keys(items=keys), public, b""), private, b"")
+
+
+def test_colliding_class_weights_are_rejected_before_they_are_hashed() -> None:
+    schema = {"dtype": "u1", "shape": [1], "scale": 1, "classes": 2}
+    fields = {"title": "t", "item_schema": schema, "reference": "r", "licences": ["l"], "consent": "c", "max_items": 12}
+    with pytest.raises(InvalidPolicyError, match="less than 100000"):
+        CampaignPolicy.from_bytes(json.dumps(fields | {"weights": {COLLIDING: 1}}).encode())
