@@ -10,6 +10,7 @@ from hydra_node.datasets import sealing
 from hydra_node.datasets.errors import WrongKeyError
 from hydra_node.storage.errors import MalformedNodeError
 from hydra_node.storage.ipld import dag
+from hydra_node.training.models import pretrained
 
 SIZE = 200_000
 LONG = b"\x7a" + SIZE.to_bytes(4) + bytes(SIZE)
@@ -52,3 +53,8 @@ def test_colliding_class_weights_are_rejected_before_they_are_hashed() -> None:
     fields = {"title": "t", "item_schema": schema, "reference": "r", "licences": ["l"], "consent": "c", "max_items": 12}
     with pytest.raises(InvalidPolicyError, match="less than 100000"):
         CampaignPolicy.from_bytes(json.dumps(fields | {"weights": {COLLIDING: 1}}).encode())
+
+
+def test_colliding_labels_of_a_model_are_rejected_before_they_are_hashed() -> None:
+    with pytest.raises(pretrained.UnsupportedModelError, match="id2label"):
+        pretrained.parse_config(json.dumps({"model_type": "bert", "id2label": {COLLIDING: "x"}}).encode())

@@ -29,7 +29,7 @@ from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
 from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
 from hydra_node.training.engine.profiler import build_model_within_memory
 from hydra_node.training.engine.state import InvalidStateError, TrainState
-from hydra_node.training.journal.journal import Journal, JournalEntry, JournalView
+from hydra_node.training.journal.journal import InvalidJournalError, Journal, JournalEntry, JournalView
 from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.base import Loss, Task
 
@@ -308,6 +308,9 @@ class TrainingWorkload:
             if complete:
                 journal.unconfirmed.discard(entry.step)
             self._journal_failed = False
+        except InvalidJournalError as error:
+            # A majority can fork the log. Exiting would leave this trainer's earlier evidence unavailable.
+            _log.warning("step %d is not posted and not paid: %s", entry.step, error)
         except OSError as error:
             if not self._journal_failed:
                 _log.warning(

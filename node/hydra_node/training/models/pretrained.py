@@ -88,6 +88,10 @@ def _sanitize(fields: Any) -> Any:
     for name, limit in (("num_labels", _MAX_LABELS), ("num_hidden_layers", _MAX_LAYERS)):
         if isinstance(fields.get(name), int) and fields[name] > limit:
             raise UnsupportedModelError(f"the model's {name} is {fields[name]}", expected=f"at most {limit}")
+    # They become integer keys, and large ones can be chosen to collide, which takes quadratic time.
+    for name in ("id2label", "pruned_heads"):
+        if isinstance(fields.get(name), dict) and any(len(key) > len(str(_MAX_LABELS)) for key in fields[name]):
+            raise UnsupportedModelError(f"the model's {name} has an invalid index", expected=f"at most {_MAX_LABELS}")
     return {
         name: value if name == "label2id" else _sanitize(value)
         for name, value in fields.items()

@@ -94,7 +94,7 @@ def test_a_forged_proof_does_not_let_the_next_incarnation_vote_again(view: Hosti
     assert view.victim not in view.settle(with_rivals=True).facts.banned
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("HYDRA_FRAMINGS", "12"))))
+@pytest.mark.parametrize("seed", sorted({*range(int(os.environ.get("HYDRA_FRAMINGS", "12"))), 150}))
 def test_random_attacks_slash_no_honest_member(view: HostileView, seed: int) -> None:
     rng, positions = random.Random(seed), [view.position]
 
