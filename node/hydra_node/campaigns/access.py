@@ -37,6 +37,8 @@ def get_access(client: ChainClient, job_id: int, wallet: str) -> Access:
     members = {event.args["validator"].lower() for event in history.find("Accepted", jobId=job_id, draw=draw)}
     if wallet in members & eligible_members(history, job_id):
         return Access.ALL
+    if not any(event.args["operator"].lower() == wallet for event in history.find("SeatChanged")):
+        return Access.NONE  # without a call to the chain, since anyone can ask
     snapshots = {event.args["vote"].snapshot for event in history.find("VoteOpened", jobId=job_id)} - {0}
     juries = (client.stakes.validators_at(snapshot) for snapshot in snapshots)
     return Access.ALL if any(wallet in _largest(jurors, weights) for jurors, weights, _ in juries) else Access.NONE

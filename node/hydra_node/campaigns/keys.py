@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
+import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Annotated
 
@@ -28,6 +30,7 @@ from hydra_node.datasets.sealing import Keys
 from hydra_node.errors import HydraError
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.storage.errors import InvalidCidError, StorageError
 from hydra_node.storage.ipld.cid import Cid
@@ -68,6 +71,8 @@ class KeyExchange:
         self._client = client
         self._history = client.history
         self.ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
+        self._serving, self._refreshing = HandlerThreads(PROTOCOL, threads=4), threading.Lock()
+        self._now, self._refresh_at = 0, 0.0
         host.node.handle(PROTOCOL, self._handle_request)
 
     async def obtain(self, job: int, payload: Cid, timeout: float, verify: Callable[[Keys], bytes]) -> Keys:
@@ -190,19 +195,29 @@ class KeyExchange:
             payload = Cid.parse(request.payload)
         except (msgspec.DecodeError, RecursionError, InvalidCidError) as error:
             raise MalformedFrameError(f"malformed key request: {error}") from error
+        return await self._serving.run(peer, self._respond, peer, request, payload)
+
+    def _respond(self, peer: PeerId, request: KeyRequest, payload: Cid) -> Message:
         context = self._signing_context(request.job, payload, request.recipient)
-        wallet = await asyncio.to_thread(recover_signer, context, request.signature)
-        record = await asyncio.to_thread(self.ring.get, payload, request.job)
+        wallet, record = recover_signer(context, request.signature), self.ring.get(payload, request.job)
         if wallet is None or record is None:
             raise AccessDeniedError(f"no keys for {payload} are available to {wallet or 'an invalid signer'}")
-        keys = await asyncio.to_thread(self._authorized_keys, wallet, record)
+        keys = self._authorized_keys(wallet, record)
         log.info("sent keys for %s to %s at %s", payload, wallet, peer)
         return Message(b"", sealing.seal_envelope(keys, request.recipient, context))
 
+    def _refresh(self) -> None:
+        """Read the chain, unless that would take over a tenth of the time: anyone can send requests."""
+        with self._refreshing:
+            if (started := time.monotonic()) >= self._refresh_at:
+                self._history.refresh()
+                self._now = chain_time(self._client.rpc)
+                self._refresh_at = started + min(10 * (time.monotonic() - started), REVOCATION_SECONDS)
+
     def _authorized_keys(self, wallet: str, record: KeyRecord) -> Keys:
         """Return the keys that `wallet` is authorized to receive, or raise AccessDeniedError."""
-        self._history.refresh()
-        if is_revoked(self._history, record, chain_time(self._client.rpc)):
+        self._refresh()
+        if is_revoked(self._history, record, self._now):
             raise AccessDeniedError(f"{record.payload} was revoked")
         # Before the reveal, a validator could still submit the data as its own.
         reveals = self._history.find("Revealed", jobId=record.job, cid=str(record.payload))

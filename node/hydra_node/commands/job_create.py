@@ -115,7 +115,9 @@ def create(
     round_steps: Annotated[int | None, _payment("--round-steps", "Steps per on-chain post.", min=1, max=1000)] = None,
     post_seconds: Annotated[int, _payment("--post-seconds", "Grace period for posting a round.", min=1)] = 60,
     timeout: SettledTimeout = None,
-    wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Serve the job until it is settled.")] = True,
+    wait: Annotated[
+        bool, typer.Option("--wait/--no-wait", help="Serve the job until settled, or only until accepted.")
+    ] = True,
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
@@ -363,7 +365,7 @@ def _show_plan(
         "memory": f"{decimal(state_bytes(spec))} per trainer, plus PyTorch and activations",
         "cost": f"{format_hydra(pay)} for trainers ({format_hydra(terms.rate_per_sample)} per sample) and "
         f"{format_hydra(fees)} for audits; the rest is refunded. Opening burns another {format_hydra(opening_fee)}",
-        "limits": f"{timedelta(seconds=offer.duration)} to train, {timedelta(seconds=offer.window)} per voting phase",
+        "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
     }
     if pretrained and not getattr(spec.model, "frozen", 0) and needs.slow_link_seconds > 10 * needs.lan_seconds:
         lines["hint"] = "for trainers on home links, --lora 8 needs a small fraction of this traffic and disk"

@@ -16,6 +16,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import RewardTree, claim
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
+from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs import registration
@@ -36,9 +37,10 @@ from hydra_node.trainer.posting import (
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
 from hydra_node.training.config.spec import describe_model, parameter_count
+from hydra_node.training.data.samples import InvalidSamplesError
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.calibration import check_calibration
-from hydra_node.training.engine.compute import single_threaded
+from hydra_node.training.engine.compute import ModelFailedError, single_threaded
 from hydra_node.training.engine.workload import StepReport, WorkerOptions
 from hydra_node.training.journal.journal import Journal
 
@@ -269,7 +271,7 @@ class Trainer:
                 await monitor.wait()
 
     async def _train_until_paused(self, job: Job, monitor: JobMonitor, folder: Path) -> bool:
-        """Run a session, or wait for the machine to become available; return whether the last step was applied."""
+        """Run a session, or wait for the machine to become available; return whether no work is left for it."""
         availability = self._options.availability
         if reason := availability.current_pause_reason():
             self._report("paused", f"paused: {reason}", {"reason": reason})
@@ -280,7 +282,12 @@ class Trainer:
         with TrainingSession(
             self._host, monitor, job, folder, worker=worker, samples_per_s=speed, on_step=self._observe
         ) as session:
-            finished = await _race(session.run(), availability.until(allowed=False)) == job.spec.steps
+            try:
+                finished = await _race(session.run(), availability.until(allowed=False)) == job.spec.steps
+            except (ModelFailedError, InvalidSamplesError, *INVALID_DATA) as error:
+                # Exiting would let the sponsor keep the pay for this trainer's earlier work.
+                self._report("job_failed", f"job {job.job_id} cannot be trained further: {error}", {"job": job.job_id})
+                return True
         self._steps = job.spec.steps if finished else self._steps
         return finished
 

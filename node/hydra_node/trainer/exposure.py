@@ -10,7 +10,7 @@ UNCREDITED_FRACTION = 0.1  # of its credited samples
 
 
 class Exposure:
-    """Follows the chain for one session. A job without audits is for trainers who trust each other, and has no limit.
+    """Follows the chain for one session.
 
     Attributes:
         paused: Whether the trainer must wait for attestations, or because the swarm has omitted too much of its work.
@@ -27,7 +27,7 @@ class Exposure:
         """Back off exponentially while the swarm omits computed samples, which its majority could sign as its own."""
         monitor, excess = self._monitor, computed - (1 + UNCREDITED_FRACTION) * credited
         self._written_off = min(self._written_off, excess)  # credit does not accumulate
-        if self._spec.audit_rate and excess > self._written_off + UNCREDITED_STEPS * self._spec.global_batch:
+        if excess > self._written_off + UNCREDITED_STEPS * self._spec.global_batch:
             text = (
                 f"job {monitor.job_id}: the swarm omitted {computed - credited:,} of {computed:,} computed samples, so"
                 f" this trainer pauses for {self._pause_seconds // 60} min; check its connection, or choose another job"
@@ -45,7 +45,7 @@ class Exposure:
         news, self._seen = monitor.posts[self._seen :], len(monitor.posts)
         # One post may wait, since validators fetch a segment while the next is computed.
         overdue = len(monitor.unattested) > 1 and monitor.now > monitor.unattested[0].timestamp + EXPOSURE_SECONDS
-        self._set_unattested(overdue and spec.audit_rate > 0)
+        self._set_unattested(overdue)
         self.paused = self._unattested or monitor.now < self._resume_at
         if step is None:  # the journal may still hold steps that the swarm has abandoned
             return -1

@@ -185,7 +185,8 @@ class SegmentPoster:
         for saved in unconfirmed:
             saved.path.unlink(missing_ok=True)
         fields = {"first": first, "last": last, "cid": cid, "digest": segment.digest.hex()}
-        self._report("record_posted", f"steps {first} to {last} posted", fields)
+        what = f"unconfirmed work up to step {claim_up_to}" if claim_up_to else f"steps {first} to {last}"
+        self._report("record_posted", f"{what} posted", fields)
 
 
 def discard_evidence(store: BlockStore, job_id: int) -> int:

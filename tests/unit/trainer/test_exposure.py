@@ -63,14 +63,13 @@ def test_a_post_needs_most_of_the_weight_on_this_chain() -> None:
 @pytest.mark.parametrize("ending", ["attested", "confirmed"])
 def test_training_pauses_while_two_posts_are_overdue(ending: str) -> None:
     chain = Chain()
-    limit, trusting = exposure(chain), exposure(chain, audit_rate=0.0)
+    limit = exposure(chain, audit_rate=0.0)  # a sponsor's choice, which must not lift the limit
     chain.post("me", 3)
     chain.now += EXPOSURE_SECONDS + 1
     limit.update(5)
     assert not limit.paused
     chain.post("me", 7)
-    trusting.update(9)
-    assert limit.update(9) == 9 and limit.paused and not trusting.paused
+    assert limit.update(9) == 9 and limit.paused
     if ending == "attested":
         chain.attest("ab", 0)
     else:
@@ -110,7 +109,7 @@ def test_claims_and_posts_of_an_earlier_log_need_no_attestation() -> None:
 @pytest.mark.parametrize("omitted", [0.05, 0.2, 1.0])
 def test_a_trainer_backs_off_while_its_work_is_omitted(omitted: float) -> None:
     chain, batch = Chain(), spec().global_batch
-    limit, computed, lost = exposure(chain), 0, 0
+    limit, computed, lost = exposure(chain, audit_rate=0.0), 0, 0
     for _ in range(5000):
         if not limit.paused:
             computed += batch

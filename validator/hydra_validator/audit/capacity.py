@@ -11,7 +11,8 @@ from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.jobs.planning.estimate import PROBE_SAMPLES
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import IGNORE_INDEX, InvalidSamplesError, SampleSource
-from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.compute import FlatModel, ModelFailedError, model_errors
+from hydra_node.training.engine.randomness import forbid_randomness
 
 BLOCK_ROWS, SKETCH_COLUMNS = 32, 48
 MAX_NOISE = 0.04  # at the reject threshold of bf16, the capacity of honest models would fluctuate too much
@@ -20,13 +21,20 @@ MAX_PROBES = 6  # on small batches, probes of one state can differ by a factor o
 
 
 def margin(model: FlatModel, samples: SampleSource, seed: bytes, floor: float) -> float:
-    """Return the bits by which the capacity exceeds `floor`. Negative only if MAX_PROBES probes are all below it."""
-    best = -math.inf
+    """Return the bits by which the capacity exceeds `floor`. Negative only if MAX_PROBES probes are all below it.
+
+    A probe on which the model fails counts as below, since that may be due to its state. NaN if all are invalid.
+    """
+    margins = []
     for probe in range(MAX_PROBES):
-        best = max(measure(model, samples, seed + bytes(probe)) - floor, best)  # in this order, NaN prevails
-        if not best < 0:
+        try:
+            with model_errors():
+                margins.append(measure(model, samples, seed + bytes(probe)) - floor)
+        except ModelFailedError:
+            margins.append(-math.inf)
+        if margins[-1] >= 0:
             break
-    return best
+    return max((each for each in margins if not math.isnan(each)), default=math.nan)
 
 
 def measure(model: FlatModel, samples: SampleSource, seed: bytes) -> float:
@@ -41,7 +49,8 @@ def measure(model: FlatModel, samples: SampleSource, seed: bytes) -> float:
     except (InvalidSamplesError, *INVALID_DATA):
         return math.nan
     labels = (order.keys(0, batch.labels.size) % np.uint64(spec.classes)).astype(np.int64).reshape(batch.labels.shape)
-    model.backward(replace(batch, labels=np.where(batch.labels == IGNORE_INDEX, IGNORE_INDEX, labels)))
+    with forbid_randomness():
+        model.backward(replace(batch, labels=np.where(batch.labels == IGNORE_INDEX, IGNORE_INDEX, labels)))
     gradients = [each.grad for each in model.trainable.values() if each.grad is not None]
     norm = math.hypot(*(float(each.norm()) for each in gradients))
     noise = min(spec.tolerance.reject, MAX_NOISE) * norm / math.sqrt(model.size)

@@ -29,6 +29,7 @@ MAX_CLEARINGS = 256  # void branches that one round replays, in equal shares; ea
 MIN_CLEARINGS = 4  # the smallest share of a trainer
 BORDERLINE_BITS = 0.02  # from the capacity floor, within which another machine might decide otherwise
 MAX_STRIKES = 8  # beyond which a trainer is ejected; a power failure can cause a few
+_PAID = frozenset({"verified", "undrawn", "inconclusive", "unauditable"})
 
 
 class _Voided(NamedTuple):
@@ -187,7 +188,7 @@ class Findings:
                 shown = self.evidence.has(claim.source, step.signed[peer])
                 if shown and self.collapsed and self._is_degenerate(auditor.recompute(step, peer).margin):
                     return True  # as for a false state
-                if not shown or self._recompute(auditor, step, peer) not in {"verified", "inconclusive"}:
+                if not shown or self._recompute(auditor, step, peer) not in _PAID:
                     return False
         return not claims
 
@@ -410,7 +411,7 @@ class Findings:
         account.strikes += verdict == "diverged" or (verdict == "unposted" and step.sum_drawn)
         if verdict == "contradicted":
             self._convict(peer, f"sent a false gradient in step {step.record.step}")
-        if verdict in {"verified", "undrawn", "inconclusive", "diverged"}:
+        if verdict in {*_PAID, "diverged"}:
             period = account.periods.setdefault(str(step.claims[peer].period), Period())
             period.accepted += samples
             # Anyone can claim to have had another state, so that must cost as much as withholding.

@@ -18,6 +18,7 @@ from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, SamplerState
 from hydra_node.training.data.samples import InvalidSamplesError, Samples, SampleSource
 from hydra_node.training.engine import calibration, compute, evaluate, profiler, verification
+from hydra_node.training.engine.randomness import forbid_randomness
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.tasks.base import Task
 from hydra_validator.audit import capacity
@@ -37,6 +38,10 @@ class Recomputed(NamedTuple):
     borderline: bool
     features: tuple[float, ...]
     margin: float = math.nan  # of the state's capacity over the floor, in bits
+
+
+UNAUDITABLE = Recomputed("unauditable", True, ())
+"""The sponsor's samples are invalid, or make its model fail or draw random numbers. That must cost no trainer."""
 
 
 class Auditor:
@@ -66,7 +71,8 @@ class Auditor:
         self._sums: dict[bytes, list[str]] = {}
         self._margins: dict[bytes, float] = {}
         fraction = task.spec.min_capacity
-        self._floor = capacity.measure(self.model, samples, b"") + math.log2(fraction) if fraction else math.nan
+        with compute.model_errors():
+            self._floor = capacity.measure(self.model, samples, b"") + math.log2(fraction) if fraction else math.nan
 
     def select(self, checkpoint: str = "", steps: Sequence[Step] = ()) -> None:
         """Move the current state to disk, and choose the steps to replay from the state with CID `checkpoint`."""
@@ -116,17 +122,22 @@ class Auditor:
                 self.model.load(self.state(step.record.step - self._steps[0].record.step).parameters)
             order = Sampler.after_rollbacks(self._spec.seed, len(self._samples), step.rollbacks)
             try:
-                batch, seed = self._samples.draw(order, step.record.ranges[peer]), claim.seed + step.digest
-            except (InvalidSamplesError, *INVALID_DATA):  # the sponsor's fault, which must not block the others' pay
-                return Recomputed("inconclusive", False, ())
-            replayed, loss = self.model.gradient(batch)
-            submitted = self._store.vector(claim.source.cid, step.signed[peer])
-            verdict, error = verification.verify(self.model, batch, submitted, seed, replayed)
-            gross = verdict == "contradicted" and error > verification.GROSS_ERROR
-            features = (math.log1p(abs(loss)), *self._activations(batch, seed))
-            borderline = error > self._spec.tolerance.accept / 2 and not gross
-            self._gradients[key] = Recomputed(verdict, borderline, features, self._margin(step.record.previous_digest))
+                with compute.model_errors():
+                    found = self._judge(self._samples.draw(order, step.record.ranges[peer]), step, peer)
+            except (compute.ModelFailedError, InvalidSamplesError, *INVALID_DATA):
+                found = UNAUDITABLE
+            self._gradients[key] = found._replace(margin=self._margin(step.record.previous_digest))
         return self._gradients[key]
+
+    def _judge(self, batch: Samples, step: Step, peer: str) -> Recomputed:
+        claim = step.claims[peer]
+        with forbid_randomness():  # calibration tries only a few samples
+            (replayed, loss), seed = self.model.gradient(batch), claim.seed + step.digest
+        submitted = self._store.vector(claim.source.cid, step.signed[peer])
+        verdict, error = verification.verify(self.model, batch, submitted, seed, replayed)
+        gross = verdict == "contradicted" and error > verification.GROSS_ERROR
+        borderline = error > self._spec.tolerance.accept / 2 and not gross
+        return Recomputed(verdict, borderline, (math.log1p(abs(loss)), *self._activations(batch, seed)))
 
     def false_shards(self, step: Step) -> list[str]:
         """Return the owners whose shard of a result is not the mean of the contributions, which must be fetched."""

@@ -308,7 +308,7 @@ class JobAgent:
             await asyncio.wait((working, timer), return_when=asyncio.FIRST_COMPLETED)
             if working.done():
                 return working.result()
-            raise UnsuitableJobError("it ran out of time" + (f" after {errors[-1]}" if errors else ""))
+            raise UnsuitableJobError("the window was too short" + (f", after {errors[-1]}" if errors else ""))
         finally:
             working.cancel()
             timer.cancel()

@@ -22,6 +22,7 @@ import msgspec
 from hydra_node.p2p.errors import BlockUnavailableError, MalformedFrameError, PeerBusyError, PeerError, RemoteError
 from hydra_node.p2p.exchange.banlist import BanList
 from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
@@ -105,6 +106,7 @@ class BlockExchange:
         self._provided: Counter[Cid] = Counter()
         self._locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
         self._rotation = itertools.count()
+        self._serving = HandlerThreads(PROTOCOL, threads=8, per_peer=4)
         node.handle(PROTOCOL, self._serve)
 
     async def provide(self, cid: Cid) -> None:
@@ -320,8 +322,8 @@ class BlockExchange:
             wanted = [Cid.from_bytes(data) for data in _want.decode(message.body).cids]
         except (msgspec.DecodeError, RecursionError, InvalidCidError) as error:
             raise MalformedFrameError(f"malformed want list: {error}") from error
-        await self.uploads.acquire(peer, await asyncio.to_thread(_size, self._store, wanted))
-        return await asyncio.to_thread(_build_response, self._store, wanted)
+        await self.uploads.acquire(peer, await self._serving.run(peer, _size, self._store, wanted))
+        return await self._serving.run(peer, _build_response, self._store, wanted)
 
 
 def provider_key(cid: Cid) -> str:

@@ -24,6 +24,7 @@ from hydra_node.p2p.exchange.blocks import BlockExchange
 from hydra_node.p2p.exchange.inventory import SEGMENT, Inventory, Segment
 from hydra_node.p2p.exchange.piece_picker import PiecePicker, Request
 from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.storage.blockstore.fetching import first_error
@@ -91,7 +92,9 @@ class Downloads:
         self._store = store
         self._exchange = exchange
         self._stall_timeout = stall_timeout
-        self._inventory = Inventory(store)
+        # An inventory has one lock, and peers choose which roots to list.
+        self._inventory, self._served = Inventory(store), Inventory(store)
+        self._serving = HandlerThreads(JOIN, threads=1)
         self._running: dict[tuple[Cid, int], _Download] = {}
         self._locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
         node.handle(JOIN, self._on_join)
@@ -141,7 +144,7 @@ class Downloads:
             count, held = len(download.segment), download.held
         else:
             try:
-                count, held = await asyncio.to_thread(self._stored, root, join.segment)
+                count, held = await self._serving.run(peer, self._stored, root, join.segment)
             except StorageError as error:
                 log.debug("peer %s requested unavailable content: %s", peer, error)
                 return Message(_encode(JoinResponse(known=False)))
@@ -152,8 +155,8 @@ class Downloads:
         return Message(_encode(JoinResponse(known=True)), inventory.to_bitmap(held, count))
 
     def _stored(self, root: Cid, number: int) -> tuple[int, set[int]]:
-        segment = self._inventory.segment(root, number)
-        return len(segment), self._inventory.held(segment)
+        segment = self._served.segment(root, number)
+        return len(segment), self._served.held(segment)
 
     async def _on_have(self, peer: PeerId, message: Message) -> None:
         try:

@@ -2,7 +2,7 @@
 
 A frame is a 16-byte prefix (version, kind, zero, length, stream; big-endian) and `length` bytes. A message is a HEAD
 frame (msgpack) followed by its payload, if any, in DATA frames on the same stream, so large payloads can interleave.
-RESET aborts a message. Every length is checked against its limit before memory is allocated.
+RESET aborts a message. Every length is checked against its limit, and memory is allocated only as data arrives.
 """
 
 import struct
@@ -27,6 +27,7 @@ MAX_HEADER = 64 * 1024
 CHUNK = 256 * 1024
 MAX_DATA = 1024 * 1024
 MiB = 1024 * 1024
+_GROWTH = 4  # of a payload's buffer
 
 Buffer = bytes | bytearray | memoryview
 
@@ -150,6 +151,11 @@ class FrameReader:
         self._open: dict[int, _Assembly] = {}
         self._open_bytes = 0
 
+    @property
+    def buffered(self) -> int:
+        """The bytes allocated for incomplete messages."""
+        return sum(len(assembly.payload) for assembly in self._open.values())
+
     def buffer(self) -> memoryview:
         """Return a non-empty buffer for the next read."""
         if self._direct is not None:
@@ -224,15 +230,19 @@ class FrameReader:
             return
         if len(self._open) >= self.limits.open_streams or self._open_bytes + size > self.limits.open_bytes:
             raise TooManyStreamsError("too many open streams or buffered bytes")
-        self._open[stream] = _Assembly(head, bytearray(size))
+        self._open[stream] = _Assembly(head, bytearray())
         self._open_bytes += size
 
     def _data(self, stream: int, length: int) -> Iterator[Event]:
         assembly = self._open.get(stream)
         if assembly is None:
             raise UnexpectedFrameError(f"data for stream {stream}, which is not open")
-        if not 0 < length <= len(assembly.payload) - assembly.filled:
+        if not 0 < length <= (size := assembly.head.payload_size) - assembly.filled:
             raise UnexpectedFrameError(f"DATA frame of {length} bytes does not fit the remaining payload")
+        if assembly.filled + length > len(assembly.payload):
+            # A new buffer, because the transport may still hold a view of the old one.
+            old, assembly.payload = assembly.payload, bytearray(min(size, _GROWTH * (assembly.filled + length)))
+            assembly.payload[: len(old)] = old
         self._start += PREFIX.size
         here = min(length, self._end - self._start)
         assembly.payload[assembly.filled : assembly.filled + here] = memoryview(self._scratch)[
@@ -248,7 +258,7 @@ class FrameReader:
         yield from self._complete(stream, assembly)
 
     def _complete(self, stream: int, assembly: _Assembly) -> Iterator[Event]:
-        if assembly.filled == len(assembly.payload):
+        if assembly.filled == assembly.head.payload_size:
             self._close(stream)
             yield MessageReceived(stream, assembly.head, assembly.payload)
 
@@ -260,4 +270,4 @@ class FrameReader:
     def _close(self, stream: int) -> None:
         assembly = self._open.pop(stream, None)
         if assembly is not None:
-            self._open_bytes -= len(assembly.payload)
+            self._open_bytes -= assembly.head.payload_size

@@ -71,6 +71,12 @@ class Link(asyncio.BufferedProtocol):
     def connected(self) -> bool:
         return self._transport is not None and not self.closed.done()
 
+    @property
+    def buffered(self) -> int:
+        """The bytes that this link holds for incomplete and unsent messages."""
+        unwritten = 0 if self._transport is None or self.closing else self._transport.get_write_buffer_size()
+        return self._reader.buffered + self._send_queue.buffered + unwritten
+
     def set_limits(self, limits: Limits) -> None:
         self._reader.limits = limits
 

@@ -51,6 +51,7 @@ class TransportOptions:
 
     An idle peer is pinged every `keepalive` and dropped after `idle_timeout`. `connect` limits the TCP connect to each
     address, and `handshake` the whole dial. `admit`, if set, gates inbound connections by peer ID.
+    Connections are dropped while together they buffer more than `max_buffered` bytes, checked every `keepalive`.
     """
 
     connect: float = 3.0
@@ -59,6 +60,7 @@ class TransportOptions:
     idle_timeout: float = 10.0
     max_pending: int = 128
     max_peers: int = 1024
+    max_buffered: int = 2 << 30
     connection: ConnectionOptions = field(default_factory=ConnectionOptions)
     admit: Callable[[PeerId], bool] | None = None
 
@@ -172,11 +174,25 @@ class Transport:
         while True:
             due = loop.time() + self._options.keepalive
             await asyncio.sleep(self._options.keepalive)
+            self._limit_memory()
             if loop.time() - due > self._options.keepalive:
                 # This process was suspended or starved, so data from live peers may still be unread.
                 continue
             for connection in list(self._connections.values()):
                 self._check_alive(connection.link, loop.time())
+
+    def _limit_memory(self) -> None:
+        """Drop the largest consumers of the subnet that buffers most, since peer IDs are free to create."""
+        held = {each.link: each.link.buffered for each in self._connections.values() if not each.link.closing}
+        if sum(held.values()) <= self._options.max_buffered:
+            return
+        subnets, totals = {link: subnet_of(link.remote_host() or "") for link in held}, Counter[str]()
+        for link, size in held.items():
+            totals[subnets[link]] += size
+        while totals.total() > self._options.max_buffered:
+            link = max(held, key=lambda each: (totals[subnets[each]], held[each]))
+            totals[subnets[link]] -= held.pop(link)
+            link.fail(PeerDisconnectedError("too much of its data is buffered"))
 
     def stop_listening(self) -> None:
         self._listener.close()

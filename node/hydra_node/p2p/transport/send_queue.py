@@ -41,6 +41,11 @@ class SendQueue:
     def __bool__(self) -> bool:
         return bool(self._active)
 
+    @property
+    def buffered(self) -> int:
+        """The bytes of the queued messages."""
+        return sum(len(each.head) + len(each.payload) for each in (*self._active, *self._waiting))
+
     def add(self, message: Outgoing) -> None:
         if message.large and self._large >= MAX_LARGE:
             self._waiting.append(message)

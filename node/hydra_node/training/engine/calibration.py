@@ -10,6 +10,7 @@ from hydra_node.errors import HydraError
 from hydra_node.training.config.spec import MAX_TOLERANCE, MIN_TOLERANCE, Tolerance
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.randomness import RandomModelError, forbid_randomness
 from hydra_node.training.engine.verification import REJECT_MARGIN, Array, Reference, relative_error
 
 BATCH_SIZES = (2, 8, 32)  # a larger batch is tried only if the smaller one is ill-conditioned
@@ -128,6 +129,11 @@ def _measure(model: FlatModel, batch: Samples, tolerance: Tolerance) -> tuple[fl
             f"the same samples give a different gradient each time{_layers(model, 'Drop', 'RReLU')}",
             remedy="remove random layers, or use hydra_node.training.models.dropout.Dropout",
         )
+    try:
+        with forbid_randomness():
+            model.backward(batch)
+    except RandomModelError as random:
+        raise UnauditableJobError(random.what, remedy="choose another model") from random
     try:
         reference = Reference(model, batch, b"calibration")
     except (RuntimeError, ValueError) as failure:

@@ -1,6 +1,8 @@
 """Gradient computation on a flat float32 parameter vector."""
 
 import contextlib
+import re
+from collections.abc import Iterator
 from typing import NamedTuple, Self
 
 import numpy as np
@@ -13,6 +15,7 @@ from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.base import Loss, Task, trainable_parameters
 
 MAX_MICRO_BATCH_SIZE = 1024  # larger micro-batches only cost memory
+_LOCAL_FAILURE = re.compile(r"can't allocate|out of memory|bad_alloc|start new thread|CUDA|cuDNN|CUBLAS")
 
 
 class InvalidVectorError(HydraError):
@@ -21,6 +24,21 @@ class InvalidVectorError(HydraError):
 
 class DeviceUnavailableError(HydraError):
     """The requested torch device is not available."""
+
+
+class ModelFailedError(HydraError):
+    """The model cannot process the job's samples."""
+
+
+@contextlib.contextmanager
+def model_errors() -> Iterator[None]:
+    """Raise ModelFailedError for the errors that follow from a model and its samples, and not from this machine."""
+    try:
+        yield
+    except (RuntimeError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, AssertionError) as error:
+        if isinstance(error, RuntimeError) and _LOCAL_FAILURE.search(str(error)):
+            raise
+        raise ModelFailedError(f"the model fails on some of the job's samples: {error}") from error
 
 
 class Gradient(NamedTuple):

@@ -16,7 +16,7 @@ from hydra_node.training.config.spec import TrainingSpec, parameter_count, total
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine import data_parallel
-from hydra_node.training.engine.compute import MAX_MICRO_BATCH_SIZE, FlatModel, single_threaded
+from hydra_node.training.engine.compute import MAX_MICRO_BATCH_SIZE, FlatModel, ModelFailedError, single_threaded
 from hydra_node.training.tasks.base import Task
 
 MEASURE_SECONDS = 0.5
@@ -29,10 +29,6 @@ VECTORS = 12
 
 class InsufficientMemoryError(HydraError):
     """The model and a single sample exceed the memory limit."""
-
-
-class ModelFailedError(HydraError):
-    """The model cannot process the job's samples."""
 
 
 class Profile(NamedTuple):

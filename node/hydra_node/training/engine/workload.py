@@ -23,7 +23,7 @@ from hydra_node.errors import HydraError
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, length
 from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine.compute import Gradient, gradient, single_threaded
+from hydra_node.training.engine.compute import Gradient, gradient, model_errors, single_threaded
 from hydra_node.training.engine.diloco import pseudo_gradient
 from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
 from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
@@ -257,6 +257,7 @@ class TrainingWorkload:
             times.append(time.monotonic())
         self._overhead_seconds = min(after - before for before, after in itertools.pairwise(times))
 
+    @model_errors()
     def _compute(self, ranges: Ranges) -> Gradient:
         samples, training = self._samples.draw(self._sampler, ranges), self.training
         if self.spec.local is not None:

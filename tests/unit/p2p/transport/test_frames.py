@@ -206,3 +206,10 @@ def test_reset_frees_partial_message() -> None:
 def test_oversized_body_is_rejected_before_sending() -> None:
     with pytest.raises(FrameTooLargeError, match="payload"):
         encode_head(1, head(body=bytes(64 * 1024)))
+
+
+def test_memory_follows_the_bytes_that_have_arrived() -> None:
+    reader = FrameReader(Limits())
+    feed(reader, b"".join(encode_head(stream, head(Limits().payload)) for stream in range(4)))
+    feed(reader, data_prefix(1, 100) + bytes(100))
+    assert reader.buffered <= 1000

@@ -253,4 +253,4 @@ def test_an_invalid_sample_blocks_nobodys_pay() -> None:
 
     audits.data = LazySamples(len(DATA), read)
     audits.restart()
-    assert audits.settle().total == 8 * 12 * RATE and audits.verdicts()["inconclusive"] and not audits.facts.banned
+    assert audits.settle().total == 8 * 12 * RATE and audits.verdicts()["unauditable"] and not audits.facts.banned
