@@ -121,19 +121,19 @@ class Auditor:
             else:
                 self.model.load(self.state(step.record.step - self._steps[0].record.step).parameters)
             order = Sampler.after_rollbacks(self._spec.seed, len(self._samples), step.rollbacks)
+            submitted = self._store.vector(claim.source.cid, step.signed[peer])
             try:
+                batch = self._samples.draw(order, step.record.ranges[peer])
                 with compute.model_errors():
-                    found = self._judge(self._samples.draw(order, step.record.ranges[peer]), step, peer)
+                    found = self._judge(batch, submitted, claim.seed + step.digest)
             except (compute.ModelFailedError, InvalidSamplesError, *INVALID_DATA):
                 found = UNAUDITABLE
             self._gradients[key] = found._replace(margin=self._margin(step.record.previous_digest))
         return self._gradients[key]
 
-    def _judge(self, batch: Samples, step: Step, peer: str) -> Recomputed:
-        claim = step.claims[peer]
+    def _judge(self, batch: Samples, submitted: Vector, seed: bytes) -> Recomputed:
         with forbid_randomness():  # calibration tries only a few samples
-            (replayed, loss), seed = self.model.gradient(batch), claim.seed + step.digest
-        submitted = self._store.vector(claim.source.cid, step.signed[peer])
+            replayed, loss = self.model.gradient(batch)
         verdict, error = verification.verify(self.model, batch, submitted, seed, replayed)
         gross = verdict == "contradicted" and error > verification.GROSS_ERROR
         borderline = error > self._spec.tolerance.accept / 2 and not gross

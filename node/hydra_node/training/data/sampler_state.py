@@ -1,6 +1,7 @@
 """Replicated sampler state: every position is trained on exactly once, pending, or recorded as skipped."""
 
 import itertools
+from bisect import bisect_right
 from collections.abc import Collection, Iterable, Mapping
 from typing import Self
 
@@ -11,6 +12,7 @@ from hydra_node.errors import HydraError
 Range = tuple[int, int]
 Ranges = tuple[Range, ...]
 MAX_PLANNED_RETRIES = 256  # per step, which keeps its record within the size limit
+MAX_LISTED = 512  # retries, and skips: every step copies and hashes them, and a leader can create thousands
 
 
 class InvalidPlanError(HydraError):
@@ -26,7 +28,7 @@ class Retry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Skip(msgspec.Struct, frozen=True, array_like=True):
-    """Positions [start, stop) that will never be trained on."""
+    """Positions [start, stop) that will never be trained on. Beyond MAX_LISTED, the first spans the oldest skips."""
 
     start: int
     stop: int
@@ -85,11 +87,11 @@ class SamplerState(msgspec.Struct, frozen=True):
         if length(assigned) > lookahead:
             raise InvalidPlanError(f"a step assigns {length(assigned)} samples", expected=f"at most {lookahead}")
         cursor = max([self.cursor, *(stop for _, stop in assigned)])
-        waiting = [(retry.start, retry.stop) for retry in self.retries]
+        waiting, taken = merged((retry.start, retry.stop) for retry in self.retries), merged(assigned)
         retries = [
             Retry(start, stop, retry.peer)
             for retry in self.retries
-            for start, stop in without([(retry.start, retry.stop)], assigned)
+            for start, stop in _outside([(retry.start, retry.stop)], taken)
         ]
         retries += [Retry(start, stop, "") for start, stop in without([(self.cursor, cursor)], assigned)]
         skipped, credited = list(self.skipped), dict(self.credited)
@@ -97,10 +99,16 @@ class SamplerState(msgspec.Struct, frozen=True):
             if peer in contributors:
                 credited[peer] = credited.get(peer, 0) + length(parts)
                 continue
-            retries += [Retry(start, stop, peer) for start, stop in without(parts, waiting)]
+            retries += [Retry(start, stop, peer) for start, stop in _outside(merged(parts), waiting)]
             missed = without(parts, [(self.cursor, cursor)])
             skipped += [Skip(start, stop, f"missed twice, the second time by {peer}") for start, stop in missed]
-        return type(self)(cursor, tuple(sorted(retries, key=_start)), tuple(sorted(skipped, key=_start)), credited)
+        retries.sort(key=_start)
+        skipped += [Skip(retry.start, retry.stop, "too many retries") for retry in retries[MAX_LISTED:]]
+        skipped.sort(key=_start)
+        if len(skipped) > MAX_LISTED:
+            oldest = skipped[: 1 - MAX_LISTED]
+            skipped[: len(oldest)] = [Skip(oldest[0].start, max(each.stop for each in oldest), "partly skipped")]
+        return type(self)(cursor, tuple(retries[:MAX_LISTED]), tuple(skipped), credited)
 
     def counted(self) -> Ranges:
         """Return the positions that were trained on."""
@@ -132,16 +140,18 @@ def merged(ranges: Iterable[Range]) -> Ranges:
 
 def without(ranges: Iterable[Range], taken: Iterable[Range]) -> list[Range]:
     """Return the positions of `ranges` that are not in `taken`."""
-    holes = merged(taken)
+    return _outside(merged(ranges), merged(taken))
+
+
+def _outside(ranges: Iterable[Range], holes: Ranges) -> list[Range]:
+    """Like `without`, for arguments that are merged already."""
     result: list[Range] = []
-    for start, stop in merged(ranges):
-        position = start
-        for hole_start, hole_stop in holes:
-            if hole_stop <= position or hole_start >= stop:
-                continue
-            if hole_start > position:
-                result.append((position, hole_start))
-            position = hole_stop
+    for start, stop in ranges:
+        position, index = start, bisect_right(holes, start, key=lambda hole: hole[1])
+        while index < len(holes) and holes[index][0] < stop:
+            if holes[index][0] > position:
+                result.append((position, holes[index][0]))
+            position, index = holes[index][1], index + 1
         if position < stop:
             result.append((position, stop))
     return result

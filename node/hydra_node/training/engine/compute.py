@@ -35,7 +35,9 @@ def model_errors() -> Iterator[None]:
     """Raise ModelFailedError for the errors that follow from a model and its samples, and not from this machine."""
     try:
         yield
-    except (RuntimeError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, AssertionError) as error:
+    except (HydraError, OSError, MemoryError):
+        raise
+    except Exception as error:
         if isinstance(error, RuntimeError) and _LOCAL_FAILURE.search(str(error)):
             raise
         raise ModelFailedError(f"the model fails on some of the job's samples: {error}") from error

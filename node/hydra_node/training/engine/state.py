@@ -41,6 +41,10 @@ class TrainState:
     def apply(self, gradient: Vector, sampler_state: SamplerState) -> None:
         """Take one optimizer step with the aggregated `gradient`."""
         self.optimizer.update(self.step, self.parameters, gradient)
+        # IEEE 754 leaves the bits of a NaN to the processor, and a differing digest would count as a false state.
+        for vector in self._vectors().values():
+            if np.isnan(vector.max()):
+                vector[np.isnan(vector)] = np.nan
         self.sampler_state = sampler_state
         self.step += 1
 

@@ -3,13 +3,16 @@
 from collections.abc import Iterator
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from hydra_node.collective.protocol import messages as msg
+from hydra_node.training.data.sampler_state import MAX_LISTED, SamplerState
 from hydra_node.training.journal import journal
 from hydra_validator.audit import certified_log
 from tests.support.validator.audit_rounds import DAY, Audits
 from tests.support.validator.hostile_view import LOCAL_BATCH, HostileView
+from tests.support.validator.training_round import Swarm, identities, samples, spec
 
 ATTESTED = 20
 
@@ -113,3 +116,21 @@ def test_a_branch_that_only_trainers_accept_does_not_forfeit_attested_pay(view: 
         view.post_journal(attest_later(audits), ATTESTED)
         audits.settle(40 * DAY)
         assert audits[view.victim].samples_paid == ATTESTED * LOCAL_BATCH
+
+
+@pytest.mark.filterwarnings("ignore::RuntimeWarning")
+def test_the_bits_of_a_nan_do_not_reach_the_state_digest() -> None:
+    digests = set()
+    for bits in (0x7FC00000, 0xFFC00000, 0x7FC00001):  # what ARM and x86 generate, and one with a payload
+        state = Swarm(spec(), samples(), identities(1)).state
+        state.apply(np.full(len(state.parameters), bits, np.uint32).view(np.float32), state.sampler_state)
+        digests.add(state.digest())
+    assert len(digests) == 1
+
+
+def test_fragmented_plans_do_not_grow_the_state() -> None:
+    state = SamplerState()
+    for _ in range(5):
+        fragments = tuple((start, start + 1) for start in range(state.cursor + 1, state.cursor + 1024, 2))
+        state = state.after({"leader": fragments}, (), 1024)
+    assert len(state.retries) == len(state.skipped) == MAX_LISTED and not state.counted()
