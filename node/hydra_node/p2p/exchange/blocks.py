@@ -106,7 +106,7 @@ class BlockExchange:
         self._provided: Counter[Cid] = Counter()
         self._locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
         self._rotation = itertools.count()
-        self._serving = HandlerThreads(PROTOCOL, threads=8, per_peer=4)
+        self._serving = HandlerThreads(PROTOCOL, node.subnet, threads=8, share=4)
         node.handle(PROTOCOL, self._serve)
 
     async def provide(self, cid: Cid) -> None:
@@ -360,17 +360,16 @@ def _build_response(store: BlockStore, wanted: Sequence[Cid]) -> Message:
     payload = bytearray()
     for cid in wanted:
         try:
-            block = store.get(cid) if store.has(cid) else None
+            if not store.has(cid):
+                sizes.append(ABSENT)
+            elif payload and len(payload) + store.size(cid) > MAX_RESPONSE:  # before reading, which hashes the block
+                sizes.append(NOT_SENT)
+            else:
+                payload += (block := store.get(cid))
+                sizes.append(len(block))
         except StorageError as error:
             log.warning("block %s cannot be served: %s", cid, error)
-            block = None
-        if block is None:
             sizes.append(ABSENT)
-        elif payload and len(payload) + len(block) > MAX_RESPONSE:
-            sizes.append(NOT_SENT)
-        else:
-            sizes.append(len(block))
-            payload += block
     return Message(_encode(BlockSizes(sizes)), payload)
 
 

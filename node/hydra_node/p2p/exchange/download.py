@@ -94,7 +94,7 @@ class Downloads:
         self._stall_timeout = stall_timeout
         # An inventory has one lock, and peers choose which roots to list.
         self._inventory, self._served = Inventory(store), Inventory(store)
-        self._serving = HandlerThreads(JOIN, threads=1)
+        self._serving = HandlerThreads(JOIN, node.subnet, threads=1)
         self._running: dict[tuple[Cid, int], _Download] = {}
         self._locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
         node.handle(JOIN, self._on_join)

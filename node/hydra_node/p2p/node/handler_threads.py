@@ -12,15 +12,22 @@ T = TypeVar("T")
 
 
 class HandlerThreads:
-    """A pool for one protocol, in which each peer has at most `per_peer` calls running or queued."""
+    """A pool for one protocol, in which subnets take turns, and so do the peers within each. Peer IDs are free.
 
-    def __init__(self, protocol: str, threads: int, per_peer: int = 1) -> None:
+    Args:
+        subnet: Returns the subnet of a peer.
+        share: The most calls that one peer, and one subnet, may have running or queued for a thread.
+    """
+
+    def __init__(self, protocol: str, subnet: Callable[[PeerId], str], *, threads: int, share: int = 1) -> None:
         self._pool = ThreadPoolExecutor(threads, protocol)
-        self._per_peer = per_peer
-        self._turns: weakref.WeakValueDictionary[PeerId, asyncio.Semaphore] = weakref.WeakValueDictionary()
+        self._subnet, self._share = subnet, share
+        self._turns: weakref.WeakValueDictionary[str, asyncio.Semaphore] = weakref.WeakValueDictionary()
 
     async def run(self, peer: PeerId, function: Callable[..., T], *args: Any) -> T:
         """Return the result of a blocking call on behalf of `peer`."""
-        turn = self._turns.setdefault(peer, asyncio.Semaphore(self._per_peer))
-        async with turn:
+        own, shared = (
+            self._turns.setdefault(key, asyncio.Semaphore(self._share)) for key in (peer, self._subnet(peer))
+        )
+        async with own, shared:
             return await asyncio.get_running_loop().run_in_executor(self._pool, function, *args)

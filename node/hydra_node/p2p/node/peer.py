@@ -33,6 +33,7 @@ from hydra_node.p2p.transport.peerstore import (
     read_json,
     try_write_json,
 )
+from hydra_node.p2p.transport.rate_limit import subnet_of
 from hydra_node.p2p.transport.relay import Relay
 
 log = logging.getLogger(__name__)
@@ -193,6 +194,11 @@ class PeerNode:
         if host is None:
             raise PeerUnreachableError(f"peer {peer_id} is reachable only through a relay")
         return host
+
+    def subnet(self, peer_id: PeerId) -> str:
+        """Return the subnet of a peer's direct connection; empty for private addresses and all other peers."""
+        connection = self._transport.connection(peer_id)
+        return subnet_of((connection and connection.link.remote_host()) or "")
 
     def handle(self, protocol: str, handler: Handler) -> Callable[[], None]:
         """Register a request handler. Handlers run concurrently and in no guaranteed order.

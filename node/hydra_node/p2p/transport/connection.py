@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -37,7 +38,7 @@ MAX_ERROR_TEXT = 1024
 
 @dataclass(frozen=True, slots=True)
 class ConnectionOptions:
-    """Per-connection limits on inbound messages and concurrent handlers."""
+    """Per-connection limits on inbound messages and on the concurrent handlers of each protocol."""
 
     limits: Limits = field(default_factory=Limits)
     max_handlers: int = 256
@@ -80,6 +81,13 @@ class Connection:
         self._pending: dict[int, asyncio.Future[Message]] = {}
         self._sending: set[asyncio.Future[None]] = set()
         self._handling: dict[int, asyncio.Task[None]] = {}
+        self._active = Counter[str]()  # handlers, by protocol
+        self._held = 0  # bytes of their requests
+
+    @property
+    def buffered(self) -> int:
+        """The bytes of incomplete, unhandled and unsent messages."""
+        return self._held + self.link.buffered
 
     async def request(self, protocol: str, message: Message, timeout: float) -> Message:
         """Send a request and wait up to `timeout` seconds for the response. Do not modify the payload meanwhile.
@@ -205,14 +213,24 @@ class Connection:
     def _serve(self, event: MessageReceived) -> None:
         if event.stream in self._handling:
             raise UnexpectedFrameError(f"duplicate request on stream {event.stream}")
-        if len(self._handling) >= self._options.max_handlers:
+        # Per protocol, or circuits that a third party has opened could block the other requests of this peer.
+        protocol = event.head.protocol if event.head.protocol in self._handlers else ""
+        if self._active[protocol] >= self._options.max_handlers:
             if event.head.type == MessageType.ONE_WAY:
                 raise TooManyStreamsError("too many concurrent one-way messages")
             self._respond_error(event, PeerBusyError("too many concurrent requests", remedy="retry later"))
             return
-        task = self._spawn(self._handle(event))
-        self._handling[event.stream] = task
-        task.add_done_callback(lambda _: self._handling.pop(event.stream, None))
+        stream, size = event.stream, len(event.head.body) + len(event.payload)
+
+        def finished(_: object) -> None:
+            del self._handling[stream]
+            self._active[protocol] -= 1
+            self._held -= size
+
+        self._handling[stream] = task = self._spawn(self._handle(event))
+        self._active[protocol] += 1
+        self._held += size
+        task.add_done_callback(finished)
 
     async def _handle(self, event: MessageReceived) -> None:
         protocol = event.head.protocol

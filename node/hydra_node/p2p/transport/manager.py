@@ -183,7 +183,7 @@ class Transport:
 
     def _limit_memory(self) -> None:
         """Drop the largest consumers of the subnet that buffers most, since peer IDs are free to create."""
-        held = {each.link: each.link.buffered for each in self._connections.values() if not each.link.closing}
+        held = {each.link: each.buffered for each in self._connections.values() if not each.link.closing}
         if sum(held.values()) <= self._options.max_buffered:
             return
         subnets, totals = {link: subnet_of(link.remote_host() or "") for link in held}, Counter[str]()
