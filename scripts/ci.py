@@ -96,9 +96,9 @@ def verify(root: Path, seed: int) -> int:
     """Run every tier and return the exit status. A run that passes on an unmodified commit is recorded."""
     commit = _clean_commit(root)
     stages = (
+        ("test",),
         ("demo", "CHAIN=embedded"),
         ("demo", "CHAIN=ganache"),
-        ("test",),
         ("test-long", f"SCHEDULES={FULL_SCHEDULES}", f"SUITES={' '.join(sorted(ALL))}"),
     )
     print(f"verify: seed {seed}", flush=True)

@@ -52,6 +52,7 @@ ACTIVE, SETTLED = job(State.ACTIVE), job(State.SETTLED)
 REVEALED: FakeEvent = ("Revealed", {"submissionId": 7, "cid": str(PAYLOAD), "itemsRoot": ROOT})
 COPY: FakeEvent = ("Revealed", {"submissionId": 6, "cid": str(PAYLOAD), "itemsRoot": bytes(32)})
 JURY: FakeEvent = ("VoteOpened", {"vote": SimpleNamespace(snapshot=5)})
+SEATS: list[FakeEvent] = [("SeatChanged", {"operator": each}) for each in (JUROR, STRANGER)]
 
 
 def fake_find(*events: FakeEvent) -> Any:
@@ -88,7 +89,7 @@ def fake_find(*events: FakeEvent) -> Any:
 )
 def test_access_follows_the_chain(events: list[FakeEvent], wallet: str, access: Access) -> None:
     client: Any = SimpleNamespace(
-        history=SimpleNamespace(find=fake_find(ACTIVE, drawn(1, 1, 17), *events)),
+        history=SimpleNamespace(find=fake_find(ACTIVE, drawn(1, 1, 17), *SEATS, *events)),
         stakes=SimpleNamespace(validators_at=lambda _time: ([STRANGER, JUROR], [1, 300], 301)),
     )
     assert get_access(client, 1, wallet) is access
@@ -141,7 +142,7 @@ async def test_revocation_watcher_survives_a_corrupt_key_file(tmp_path: Path, mo
     loop = asyncio.get_running_loop()
     host: Any = SimpleNamespace(
         directory=tmp_path,
-        node=SimpleNamespace(handle=lambda *_: None),
+        node=SimpleNamespace(handle=lambda *_: None, subnet=str),
         ipfs=SimpleNamespace(unpin=lambda _cid: loop.call_soon_threadsafe(unpinned.set)),
     )
     refreshed = asyncio.Semaphore(0)
