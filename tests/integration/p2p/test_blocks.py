@@ -3,6 +3,7 @@
 import asyncio
 import io
 import os
+import time
 from pathlib import Path
 
 import msgspec
@@ -231,3 +232,19 @@ async def test_wanted_content_is_pinned_once_available(tmp_path: Path) -> None:
             await until(lambda: b.store.wanted() == [])
             assert file in b.store.pins()
             assert content(b.store, file) == FILE
+
+
+async def test_a_timeout_that_coincides_with_the_end_of_a_lookup_ends_the_fetch(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delays = iter([0.5])
+
+    async def lookup(_cid: Cid) -> list[PeerId]:
+        time.sleep(next(delays, 0))  # noqa: ASYNC251  a busy event loop, which then sees both at once
+        return []
+
+    async with peer() as node:
+        exchange = BlockExchange(node, BlockStore(tmp_path))
+        monkeypatch.setattr(exchange, "providers", lookup)
+        with pytest.raises(ContentNotFoundError):
+            await asyncio.wait_for(exchange.fetch(unixfs.cid_of(b"absent"), timeout=0.4), 20)

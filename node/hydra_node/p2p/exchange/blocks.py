@@ -167,7 +167,9 @@ class BlockExchange:
             yield self._rotated(parent_holders)
         announced: list[PeerId] = []
         with contextlib.suppress(TimeoutError):  # Sybils can prolong a lookup
-            announced = fresh(await asyncio.wait_for(self.providers(cid), LOOKUP_SECONDS))
+            # Not `wait_for`, which before Python 3.12 drops a cancellation that coincides with the result.
+            async with asyncio.timeout(LOOKUP_SECONDS):
+                announced = fresh(await self.providers(cid))
         if announced:
             yield self._rotated(announced)
         connected = self._node.peers
