@@ -71,10 +71,8 @@ class KeyExchange:
         self._client = client
         self._history = client.history
         self.ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
-        self._serving, self._refreshing = (
-            HandlerThreads(PROTOCOL, host.node.subnet, threads=4, share=2),
-            threading.Lock(),
-        )
+        self._serving = HandlerThreads(PROTOCOL, host.node.subnet, threads=4, share=2)
+        self._refreshing = threading.Lock()
         self._now, self._refresh_at = 0, 0.0
         host.node.handle(PROTOCOL, self._handle_request)
 

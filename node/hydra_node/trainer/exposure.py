@@ -30,7 +30,7 @@ class Exposure:
         if excess > self._written_off + UNCREDITED_STEPS * self._spec.global_batch:
             text = (
                 f"job {monitor.job_id}: the swarm omitted {computed - credited:,} of {computed:,} computed samples, so"
-                f" this trainer pauses for {self._pause_seconds // 60} min; check its connection, or choose another job"
+                f" this trainer pauses for {self._pause_seconds // 60} min; check its link and disk"
             )
             monitor.report("work_omitted", text, {"job": monitor.job_id, "computed": computed, "credited": credited})
             self._written_off, self._resume_at = excess, monitor.now + self._pause_seconds

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable
 from itertools import takewhile
@@ -165,7 +166,7 @@ class Findings:
         return step.record.step == first.steps[-1] or (step.record.step + 1) % self.spec.round_steps == 0
 
     def _is_degenerate(self, margin: float) -> bool:
-        self.borderline |= abs(margin) < BORDERLINE_BITS
+        self.borderline |= abs(margin) < BORDERLINE_BITS or margin == -math.inf  # the error may have been local
         return margin < 0
 
     def judge_voided(self, auditor: Auditor, checkpoint: str, progress: Callable[[int], None]) -> None:

@@ -106,7 +106,7 @@ class Judge(ABC):
             UnsuitableJobError: The job is invalid, or the most work that it admits exceeds its window or this machine.
         """
 
-    def release(self) -> None:  # noqa: B027  optional
+    def release(self) -> None:  # noqa: B027  not abstract: a campaign's judge keeps its inputs on disk
         """Free the memory that `assess` has filled, because this validator has not joined the committee."""
 
     @abstractmethod

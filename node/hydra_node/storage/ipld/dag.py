@@ -60,7 +60,7 @@ def _check_bounds(data: bytes, max_values: int, allow_links: bool) -> None:
         if (max_values := max_values - (parent[1] != _TAG)) < 0:
             raise MalformedNodeError("dag-cbor holds too many values")
         if kind == _TEXT:
-            str(data[at : at + size], "utf-8")
+            str(data[at : at + size], "utf-8")  # raises for invalid text
         if kind in {_BYTES, _TEXT}:
             at += size
         elif kind in {_LIST, _MAP, _TAG}:

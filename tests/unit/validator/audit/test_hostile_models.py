@@ -1,6 +1,7 @@
 """A sponsor's model that misbehaves on rare samples costs trainers neither stake nor pay."""
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 import pytest
@@ -11,6 +12,7 @@ from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.calibration import UnauditableJobError, check_calibration
 from hydra_node.training.engine.compute import model_errors
+from hydra_node.training.engine.randomness import forbid_randomness
 from tests.support.training.custom_model import model_of
 from tests.support.validator.audit_rounds import RATE, Audits
 from tests.support.validator.training_round import Swarm, identities, samples, spec
@@ -62,3 +64,19 @@ def test_attention_without_dropout_is_not_random() -> None:
 def test_a_lack_of_memory_is_not_blamed_on_the_model() -> None:
     with pytest.raises(RuntimeError, match="allocate"), model_errors():
         torch.empty(2**60, dtype=torch.uint8)
+
+
+@pytest.mark.parametrize("draw", [lambda: np.random.rand(), lambda: torch.rand(())])  # noqa: PLW0108  as models do
+def test_a_random_model_in_another_thread_does_not_affect_an_audit(draw: Callable[[], object]) -> None:
+    with ThreadPoolExecutor(1) as other_job, forbid_randomness():
+        other_job.submit(draw).result()
+
+
+def test_a_probe_that_fails_is_borderline() -> None:
+    """The error may be this machine's, so it must not let a jury find the validator at fault."""
+    swarm = Swarm(spec(), samples(), identities(1))
+    swarm.train(4)
+    audits = Audits.of(swarm).post_all(swarm, 0, 3)
+    audits.auditor.model.module.register_forward_pre_hook(lambda _, inputs: failing(inputs[0]))
+    found = audits.audit().found
+    assert found.cause and found.borderline
