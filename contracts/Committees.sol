@@ -27,7 +27,7 @@ struct Committee {
 struct Seat {
     uint96 weight;
     uint96 allocation;
-    uint40 acceptedAt;
+    bool accepted;
     bool declined;
 }
 
@@ -77,7 +77,7 @@ contract Committees is Controlled {
         Seat storage seat_ = _unanswered(jobId, draw, job);
         Committee storage committee_ = _committees[jobId];
         seat_.allocation = requiredStake(jobId, msg.sender);
-        seat_.acceptedAt = uint40(block.timestamp);
+        seat_.accepted = true;
         committee_.accepted += seat_.weight;
         _members[jobId].push(msg.sender);
         emit Accepted(jobId, msg.sender, draw, seat_.weight, seat_.allocation);
@@ -99,7 +99,7 @@ contract Committees is Controlled {
     /// @param posts Bit i stands for the job's post number `first` + i, counted from zero in chain order.
     /// @param blockHash Of the block with the last of these posts, so that a reorganization voids the statement.
     function attest(uint256 jobId, uint256 first, uint256 posts, bytes32 blockHash) external {
-        if (_seatOf(jobId, msg.sender).acceptedAt == 0) revert NotMember(jobId, msg.sender);
+        if (!_seatOf(jobId, msg.sender).accepted) revert NotMember(jobId, msg.sender);
         emit Attested(jobId, msg.sender, first, posts, blockHash);
     }
 
@@ -126,15 +126,10 @@ contract Committees is Controlled {
         return true;
     }
 
-    /// @notice Slash a percentage of a member's allocation and transfer it to the caller.
-    function slash(uint256 jobId, address validator, uint256 percent)
-        external
-        onlyRole(CONTROLLER_ROLE)
-        returns (uint96 amount)
-    {
+    /// @notice Slash a member's allocation and transfer it to the caller.
+    function slash(uint256 jobId, address validator) external onlyRole(CONTROLLER_ROLE) returns (uint96 amount) {
         Seat storage seat_ = _seatOf(jobId, validator);
-        amount = uint96(seat_.allocation * percent / 100);
-        seat_.allocation -= amount;
+        (amount, seat_.allocation) = (seat_.allocation, 0);
         stakes.slash(Role.Validator, validator, jobId, amount, msg.sender);
     }
 
@@ -164,7 +159,7 @@ contract Committees is Controlled {
     /// @notice A validator's voting weight; zero unless it accepted.
     function weightOf(uint256 jobId, address validator) external view returns (uint96) {
         Seat storage seat_ = _seatOf(jobId, validator);
-        return seat_.acceptedAt == 0 ? 0 : seat_.weight;
+        return seat_.accepted ? seat_.weight : 0;
     }
 
     function committee(uint256 jobId) external view returns (Committee memory) {
@@ -218,7 +213,7 @@ contract Committees is Controlled {
         }
         seat_ = _seatOf(jobId, msg.sender);
         if (seat_.weight == 0) revert NotDrawn(jobId, msg.sender);
-        if (seat_.acceptedAt != 0 || seat_.declined) revert AlreadyResponded(jobId, msg.sender);
+        if (seat_.accepted || seat_.declined) revert AlreadyResponded(jobId, msg.sender);
     }
 
     function _seatOf(uint256 jobId, address validator) private view returns (Seat storage) {

@@ -53,7 +53,6 @@ contract Settlements {
 
     /// @notice An appeal costs this multiple of the job's validator fee.
     uint96 public constant APPEAL_FEE_MULTIPLE = 2;
-    uint256 public constant MISSED_VOTE_PERCENT = 5;
     uint8 private constant JURY_ATTEMPTS = 2;
     uint8 private constant CLOSING_ATTEMPTS = 5;
 
@@ -210,7 +209,6 @@ contract Settlements {
             if (!decided) _review(jobId, Review.Undecided);
             round_.stage = Stage.Appealable;
         } else if (decided) {
-            if (round_.review == Review.None) _slashAbsent(jobId);
             _finalize(jobId, job, round_.voteId);
         } else {
             round_.stage = Stage.Idle;
@@ -238,25 +236,12 @@ contract Settlements {
         (address[] memory backers,) = voting.backers(round_.committeeVoteId);
         uint256 slashed = 0;
         for (uint256 i = 0; i < backers.length; ++i) {
-            slashed += committees.slash(jobId, backers[i], 100);
+            slashed += committees.slash(jobId, backers[i]);
         }
         // The backers may be the challenger, so most of their stake is burned.
         uint256 reward = Math.min(slashed / 2, 2 * uint256(round_.juryFee));
         _pay(jobId, round_.challenger, reward);
         _pay(jobId, address(0), slashed - reward);
-    }
-
-    /// @dev The jury's result shows that the committee's duty could be met.
-    function _slashAbsent(uint256 jobId) private {
-        uint64 voteId = _rounds[jobId].committeeVoteId;
-        if (voteId == 0) return;
-        address[] memory members = committees.members(jobId);
-        uint256 slashed = 0;
-        for (uint256 i = 0; i < members.length; ++i) {
-            if (voting.missed(voteId, members[i])) slashed += committees.slash(jobId, members[i], MISSED_VOTE_PERCENT);
-        }
-        if (slashed != 0) _rounds[jobId].escalated = true;
-        _pay(jobId, address(0), slashed);
     }
 
     function _finalize(uint256 jobId, Job memory job, uint64 voteId) private {

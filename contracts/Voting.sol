@@ -34,7 +34,6 @@ struct Ballot {
 /// @notice A vote. Each phase begins when the previous one ends; the counts are sums of weights.
 /// @param snapshot The time at which a jury's weights are read; zero for a committee.
 /// @param fullWindows Whether phases keep their length after a quorum has acted.
-/// @param shortened Whether the commit phase was cut short for voters that had not acted.
 /// @param contested The hash of the result under appeal, if any.
 /// @param winner The hash of the result with a quorum, if any.
 struct Vote {
@@ -46,7 +45,6 @@ struct Vote {
     uint40 revealEnd;
     uint40 snapshot;
     bool fullWindows;
-    bool shortened;
     uint96 total;
     uint96 quorum;
     uint96 reported;
@@ -149,9 +147,7 @@ contract Voting is Controlled {
         vote_.committed += voter_.weight;
         emit BallotCommitted(voteId, msg.sender, commitment);
         uint40 end = _phaseEnd(vote_, vote_.reportEnd, vote_.committed == _eligible(vote_), vote_.committed);
-        if (end >= vote_.commitEnd) return;
-        vote_.shortened = true;
-        _reschedule(voteId, vote_.reportEnd, end, end + vote_.window);
+        if (end < vote_.commitEnd) _reschedule(voteId, vote_.reportEnd, end, end + vote_.window);
     }
 
     function reveal(uint256 voteId, Ballot calldata ballot, bytes32 salt) external {
@@ -199,13 +195,6 @@ contract Voting is Controlled {
         for (uint256 i = 0; i < accounts.length; ++i) {
             if (_disagreeing(voters, voters[i].witness) < _votes[voteId].quorum) weights[i] = voters[i].weight;
         }
-    }
-
-    /// @notice Whether a committee member had the full time to vote and revealed nothing.
-    function missed(uint256 voteId, address validator) external view returns (bool) {
-        (Vote storage vote_, Voter storage voter_) = (_votes[voteId], _voters[voteId][validator]);
-        if (voter_.committed) return !voter_.revealed && vote_.winner == 0;
-        return !vote_.shortened && committees.seat(vote_.jobId, validator).acceptedAt < vote_.openedAt;
     }
 
     function vote(uint256 voteId) external view returns (Vote memory) {

@@ -275,7 +275,7 @@ contract AttacksTest is Coalition {
         _begin(Kind.Campaign, EVE, 7);
         next(id);
         _slowVote(ALL);
-        require(_judge() <= -int96(REWARD * 7 / 12 / 20));
+        require(_judge() <= -int96(FEE / 18));
     }
 
     function test_offline_validator_collects_a_fee() public {

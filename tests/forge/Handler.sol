@@ -367,6 +367,8 @@ contract Handler is Coalition {
         if (staked(EVE) < cheat) ++seen["slashed trainers"];
         uint256 slashed = held - balance(address(stakes));
         require(slashed == 0 || round.stage == Stage.Appealable || round.attempt != 0, "I1: slashed before appeals");
+        bool faulted = round.voteId != 0 && voting.vote(round.voteId).faulted >= voting.vote(round.voteId).quorum;
+        require(slashed == cheat - staked(EVE) || faulted, "I1: validator slashed without fault");
         if (job.hasWork) _price(id, round, escrow.ledger(id).feeSpent - spent);
         if (job.endedAt != 0) _close(id);
     }

@@ -119,16 +119,16 @@ contract SettlementsTest is World {
         require(roundOf(id).stage == Stage.Idle && roundOf(id).review == Review.None);
     }
 
-    function test_silence_in_a_failed_vote_costs_five_percent() public {
+    function test_silence_in_a_failed_vote_costs_no_stake() public {
         next(id);
         decide(id, 3, abstention());
         decide(id, 6, _correct());
         _ended(State.Settled, REWARD);
-        require(staked(validator(2)) == STAKE && staked(validator(3)) == STAKE - REWARD / 4 / 20);
-        require(roundOf(id).escalated && _fees(0) == FEE / 6);
+        require(staked(validator(2)) == STAKE && staked(validator(3)) == STAKE);
+        require(!roundOf(id).escalated && _fees(0) == FEE / 6);
     }
 
-    function test_a_member_that_accepts_during_a_vote_has_not_missed_it() public {
+    function test_a_member_that_accepts_during_a_vote_raises_the_fee_of_the_jury() public {
         id = open(Kind.Training, SPONSOR);
         draw(id, SALT);
         accept(id, 0, 4);
@@ -137,7 +137,6 @@ contract SettlementsTest is World {
         accept(id, 4, 5);
         next(id);
         decide(id, 6, _correct());
-        eq(staked(validator(4)), STAKE);
         eq(_fees(5), FEE / 8 * 12 / 18 / 6); // four of the 15 accepted tickets can block
     }
 

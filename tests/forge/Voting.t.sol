@@ -24,7 +24,6 @@ contract VotingTest is World {
         eq(voteOf(ID).commitEnd, block.timestamp + 6 hours);
         reveal(ID, 0, 4, _ballot());
         eq(voteOf(ID).revealEnd, block.timestamp + 6 hours);
-        require(!voting.missed(ID, validator(4)) && !voting.missed(ID, validator(5)), "their time was cut short");
         reveal(ID, 4, 5, _ballot());
         require(voting.isOver(ID) && voting.voter(ID, validator(4)).content == voteOf(ID).winner);
     }
@@ -33,7 +32,6 @@ contract VotingTest is World {
         commit(ID, 0, 6, abstention());
         reveal(ID, 0, 5, abstention());
         require(voteOf(ID).winner == 0 && voteOf(ID).revealEnd == block.timestamp + 2 days);
-        require(!voting.missed(ID, validator(4)) && voting.missed(ID, validator(5)));
     }
 
     function test_half_a_jury_is_no_quorum_and_its_repetition_has_full_double_windows() public {

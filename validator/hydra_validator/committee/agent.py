@@ -365,9 +365,7 @@ class JobAgent:
         for event in self._find("RoundFailed"):
             self._announce("round_failed", "ended without a result", event)
         for event in self._find("Slashed", role=Role.VALIDATOR, operator=self._me):
-            faulted = self._find("AppealDecided", review=Review.FAULTED)
-            cause = "backing a false result" if faulted else "missing a vote that failed; stay online until jobs end"
-            self._announce("slashed", f"lost {format_hydra(event.args['amount'])} of stake for {cause}")
+            self._announce("slashed", f"lost {format_hydra(event.args['amount'])} of stake for backing a false result")
 
     def _announce(self, kind: str, text: str, about: Event | None = None, **fields: object) -> None:
         """Report something once."""

@@ -113,16 +113,8 @@ class Committees(Contract):
     def seat(self, job_id: int, validator: str, *, at: int | None = None) -> structs.Seat:
         return cast("structs.Seat", self._view("seat(uint256,address)", job_id, validator, at=at))
 
-    def slash(
-        self,
-        job_id: int,
-        validator: str,
-        percent: int,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("slash(uint256,address,uint256)", job_id, validator, percent, key=key, timeout=timeout)
+    def slash(self, job_id: int, validator: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
+        return self._send("slash(uint256,address)", job_id, validator, key=key, timeout=timeout)
 
     def stakes(self, *, at: int | None = None) -> str:
         return cast(str, self._view("stakes()", at=at))

@@ -15,9 +15,6 @@ class Settlements(Contract):
     def appeal_fee_multiple(self, *, at: int | None = None) -> int:
         return cast(int, self._view("APPEAL_FEE_MULTIPLE()", at=at))
 
-    def missed_vote_percent(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MISSED_VOTE_PERCENT()", at=at))
-
     def advance(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         return self._send("advance(uint256)", job_id, key=key, timeout=timeout)
 

@@ -128,7 +128,7 @@ class Round:
 class Seat:
     weight: int
     allocation: int
-    accepted_at: int
+    accepted: bool
     declined: bool
 
 
@@ -184,7 +184,6 @@ class Vote:
     reveal_end: int
     snapshot: int
     full_windows: bool
-    shortened: bool
     total: int
     quorum: int
     reported: int

@@ -77,9 +77,6 @@ class Voting(Contract):
     def is_over(self, vote_id: int, *, at: int | None = None) -> bool:
         return cast(bool, self._view("isOver(uint256)", vote_id, at=at))
 
-    def missed(self, vote_id: int, validator: str, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("missed(uint256,address)", vote_id, validator, at=at))
-
     def open(
         self,
         job_id: int,
