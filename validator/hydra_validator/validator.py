@@ -16,7 +16,7 @@ from hydra_node.errors import HydraError
 from hydra_node.jobs import rendezvous
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.campaign.judge import CampaignJudge
-from hydra_validator.committee import resources
+from hydra_validator.committee import resources, retention
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Check, Judge, Services
 from hydra_validator.committee.policy import Policy
@@ -68,6 +68,7 @@ class Validator:
             async with asyncio.TaskGroup() as group:
                 for service in (watch.run, self.services.keys.follow_revocations, self._keep_seat):
                     group.create_task(service(), name=service.__qualname__)
+                group.create_task(retention.delete_expired(self.services), name="retention")
                 while True:
                     await watch.next_update()
                     for job_id in {event.args["jobId"] for event in watch.find("JobOpened", final=True)} - seen:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from hydra_node.campaigns.policy import MIN_ITEMS, ItemSchema
 from hydra_node.campaigns.terms import InvalidTermsError
+from hydra_node.chain.ceilings import check_job
 from hydra_node.datasets import items
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES
 
@@ -76,6 +77,10 @@ class Capacity:
                 expected=f"at least {self.window} s",
                 remedy=f"raise --window, or {_SMALLER}",
             )
+
+    def check_ceilings(self, chain_id: int) -> None:
+        """Raise JobTooLargeError if a full campaign would exceed the protocol's ceilings."""
+        check_job(chain_id, _SMALLER, memory=self.memory_bytes, disk=self.disk_bytes)
 
 
 def default_max_items(schema: ItemSchema, reference_items: int, max_submissions: int, window: int | None) -> int:

@@ -179,6 +179,7 @@ def create(
     offer = Offer(wei, fee, commit_seconds + reveal_seconds, window or default_window(client, capacity.window))
     terms = CampaignTerms(reveal_seconds, max_items, max_submissions, bond_wei)
     capacity.check(offer.window)
+    capacity.check_ceilings(client.deployment.chain_id)
     require_tokens(client, wei + (opening_fee := client.escrow.opening_fee(wei)))
     # Sponsor repeats this check; running it here makes the command fail before the prompt.
     check_campaign(client, offer, terms)

@@ -177,6 +177,7 @@ def create(
         provisional.add(plan.spec.weights)
         offer, needs = payment.schedule(client, plan.spec, terms, plan.samples_per_s, plan.input_bytes)
         _show_plan(output, client, plan, offer, terms, needs)
+        _check_acceptable(output, client, plan, offer.window)
         if dry_run:
             return
         confirm(f"Escrow {format_hydra(offer.reward)} for {pluralize(terms.steps, 'step')}?", yes=yes, as_json=as_json)
@@ -336,6 +337,16 @@ def _auditors(client: ChainClient) -> int:
 
     weights = client.stakes.validators_at(chain_time(client.rpc)).weights
     return min(sum(weight > 0 for weight in weights), client.committees.tickets())
+
+
+def _check_acceptable(output: Output, client: ChainClient, plan: Plan, window: int) -> None:
+    """Refuse a job that all validators would decline and warn of one that they may, since opening it burns a fee."""
+    from hydra_node.jobs.planning.estimate import audit_window, check_ceilings
+
+    check_ceilings(client.deployment.chain_id, plan.spec, plan.input_bytes, plan.activation_bytes)
+    if window < (needed := audit_window(plan.spec, plan.samples_per_s)):
+        text = f"validators as fast as this machine will decline a window below {needed:,} s"
+        output.event("short_window", f"{text}, and the opening fee is then lost: raise --window", needed_seconds=needed)
 
 
 def _show_plan(

@@ -10,6 +10,7 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
 from hydra_node.errors import HydraError
+from hydra_node.storage.blockstore import tags
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import Kind as FileKind
 from hydra_node.storage.kubo.client import IpfsClient
@@ -57,25 +58,32 @@ class StoredFile:
         return self.ipfs.cat(self.cid, self.size)
 
 
-def load(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Job:
+def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> Job:
     """Fetch a job's spec, initial weights and dataset by their CIDs, verifying every hash. Blocking.
 
-    All are pinned and served to peers, so the job does not depend on its sponsor staying online.
+    All are pinned and served to peers, so the job does not depend on its sponsor staying online. See `pin_inputs`
+    for `tag`.
+
     Raises InvalidJobError, InvalidSpecError, InvalidSamplesError, and chain or storage errors.
     """
     spec, terms = load_spec(client, ipfs, job_id)
     task = open_task(ipfs, spec)
     samples = open_samples(ipfs, task)
-    pin_inputs(ipfs, spec)
+    pin_inputs(ipfs, spec, tag)
     return Job(job_id, task, terms, *samples.split(spec))
 
 
-def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec) -> None:
-    """Download and pin a job's dataset and initial weights. Blocking; raises StorageError."""
+def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
+    """Download and pin a job's dataset and initial weights. Blocking; raises StorageError.
+
+    With a `tag`, they are kept by the tags `{tag}/dataset` and `{tag}/weights`, whose removal leaves other pins intact.
+    """
     # A campaign's dataset also links to rejected items and earlier versions.
     limit = 2 * input_bytes(ipfs, spec) + (1 << 30)
-    for cid in filter(None, (spec.dataset, spec.weights)):
-        ipfs.pin(Cid.parse(cid), max_bytes=limit)
+    for name, text in (("dataset", spec.dataset), ("weights", spec.weights)):
+        if text:
+            cid = Cid.parse(text)
+            ipfs.pin(ipfs.put_node(tags.node(f"{tag}/{name}", cid), pin=False) if tag else cid, max_bytes=limit)
 
 
 def model_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:

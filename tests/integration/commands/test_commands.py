@@ -268,6 +268,14 @@ def test_spec_dataset_mismatch_fails_before_prompt(
     )
 
 
+@pytest.mark.slow
+def test_a_window_that_validators_decline_is_reported_before_the_escrow(home: Path, hydra: Command) -> None:
+    dataset = stored_digits(home / "nodes" / "me", scale=16)
+    job = ("job", "create", "--dataset", dataset, "--steps", "100000", "--rate", "0.00001 HYDRA", "--dry-run")
+    assert "raise --window" in hydra(*job, "--window", "1", "--post-seconds", "1").stdout
+    assert "raise --window" not in (done := hydra(*job)).stdout and done.returncode == 0
+
+
 BAD_CAMPAIGNS = {
     "window overflows uint32": ["--commit-seconds", "4294967296"],
     "windows of centuries": ["--commit-seconds", "4000000000"],

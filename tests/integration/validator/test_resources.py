@@ -6,6 +6,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from hydra_node.chain import ceilings
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Role
 from hydra_node.host import Host
@@ -22,7 +23,8 @@ from tests.support.validator.validators import HYDRA, World, quiet, running_worl
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
-    monkeypatch.setattr(resources, "LOCAL_CHAINS", frozenset())
+    for module in (ceilings, resources):
+        monkeypatch.setattr(module, "LOCAL_CHAINS", frozenset())
     yield from running_world(tmp_path, block_time=0)
 
 
@@ -37,7 +39,7 @@ async def test_jobs_above_a_ceiling_are_declined_by_a_machine_that_fits_them(
             # The last ceiling leaves no room for activations.
             for name, limit in (("DISK", 1), ("MEMORY", 1), ("MEMORY", state_bytes(job.job.spec))):
                 with monkeypatch.context() as patch:
-                    patch.setattr(resources, f"MAX_JOB_{name}_BYTES", limit)
+                    patch.setattr(ceilings, f"MAX_JOB_{name}_BYTES", limit)
                     with pytest.raises(UnsuitableJobError, match=f"{name.lower()}.*ceiling"):
                         await judge.assess()
         assert await TrainingJudge(services, job.job.job_id).assess() > 0

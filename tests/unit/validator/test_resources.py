@@ -2,11 +2,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from hydra_node.chain import ceilings
 from hydra_node.jobs.planning.estimate import estimate
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.training.engine.profiler import state_bytes
 from hydra_validator.committee import resources
-from hydra_validator.committee.judge import UnsuitableJobError
 from tests.support.validator.training_round import spec
 
 PUBLIC, DEVNET = 1, 1337
@@ -16,14 +16,14 @@ def test_the_ceilings_admit_a_full_fine_tune_of_135m_parameters():
     job = spec(model={"family": "mlp", "hidden": (11_620, 11_620)}, steps=1000, round_steps=20, audit_rate=0.1)
     assert state_bytes(job) > 14 * 4 * 135e6
     activations, disk = 10**10, estimate(job, 1.0, 10**10, 0).disk_bytes
-    resources.check_job(PUBLIC, "", memory=state_bytes(job) + activations, disk=disk)
+    ceilings.check_job(PUBLIC, "", memory=state_bytes(job) + activations, disk=disk)
 
 
 @pytest.mark.parametrize("name", ["memory", "disk"])
 def test_only_development_chains_admit_larger_jobs(name):
-    resources.check_job(DEVNET, "", **{name: 10**13})
-    with pytest.raises(UnsuitableJobError, match=name):
-        resources.check_job(PUBLIC, "", **{name: 10**13})
+    ceilings.check_job(DEVNET, "", **{name: 10**13})
+    with pytest.raises(ceilings.JobTooLargeError, match=name):
+        ceilings.check_job(PUBLIC, "", **{name: 10**13})
 
 
 @pytest.mark.parametrize(

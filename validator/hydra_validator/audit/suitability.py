@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import time
 from collections.abc import Iterator
 from concurrent.futures import Executor
@@ -17,16 +16,16 @@ from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
 from hydra_node.jobs.job import Job, input_bytes, load, load_spec, open_samples
 from hydra_node.jobs.planning import estimate
+from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.evidence import Store
-from hydra_validator.committee import resources
 from hydra_validator.committee.judge import Services, UnsuitableJobError
+from hydra_validator.committee.retention import input_tag
 
 if TYPE_CHECKING:
     from hydra_validator.audit.replay import Auditor
 
-_SMALLER = "choose a smaller model, --lora, shorter samples or fewer steps"
 _SLICE_SECONDS = 5
 
 
@@ -59,9 +58,10 @@ def fetch_job(services: Services, job_id: int) -> Job:
 
     spec, ipfs = checked_spec(services, job_id), services.host.ipfs
     check_memory(spec, None)
-    if {spec.dataset, spec.weights} - {"", *map(str, ipfs.pins())}:
+    store = services.host.store
+    if {spec.dataset, spec.weights} - {"", *(str(tags.read(store, pin)[1]) for pin in store.pins())}:
         estimate.check_disk(spec, 2 * input_bytes(ipfs, spec), services.host.directory)
-    return load(services.watch.client, ipfs, job_id)
+    return load(services.watch.client, ipfs, job_id, tag=input_tag(job_id))
 
 
 def build_auditor(services: Services, job: Job, store: Store) -> Auditor:
@@ -88,11 +88,8 @@ async def assess(services: Services, job_id: int, store: Store, thread: Executor
 
 
 def _check_size(services: Services, job_id: int) -> None:
-    from hydra_node.training.engine.profiler import state_bytes
-
     spec = checked_spec(services, job_id)
-    disk = estimate.estimate(spec, math.inf, 2 * input_bytes(services.host.ipfs, spec), 0).disk_bytes
-    resources.check_job(services.watch.client.deployment.chain_id, _SMALLER, memory=state_bytes(spec), disk=disk)
+    estimate.check_ceilings(services.watch.client.deployment.chain_id, spec, input_bytes(services.host.ipfs, spec))
 
 
 async def _check_samples(services: Services, job: Job) -> None:
@@ -111,13 +108,13 @@ async def _check_samples(services: Services, job: Job) -> None:
 
 
 def _measure(services: Services, job: Job, store: Store, window: int | None) -> tuple[Auditor, float]:
-    from hydra_node.training.engine.profiler import activation_bytes, measure, state_bytes
+    from hydra_node.training.engine.profiler import activation_bytes, measure
 
     auditor, chain_id = build_auditor(services, job, store), services.watch.client.deployment.chain_id
     speed = measure(auditor.model, job.spec, job.samples).samples_per_s
     if window is not None:
-        activations = 2 * activation_bytes(auditor.model, job.task.largest(job.samples.draw_first(job.spec, 1)))
-        resources.check_job(chain_id, _SMALLER, memory=state_bytes(job.spec) + activations)
+        activations = activation_bytes(auditor.model, job.task.largest(job.samples.draw_first(job.spec, 1)))
+        estimate.check_ceilings(chain_id, job.spec, activation_bytes=activations)
         if (needed := estimate.audit_window(job.spec, speed)) > window:
             raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {window:,} s")
     return auditor, estimate.audit_seconds(job.spec, speed)

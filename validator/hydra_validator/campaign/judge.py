@@ -15,6 +15,7 @@ from hydra_node.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.campaigns.scores import submission_bit
 from hydra_node.campaigns.terms import InvalidTermsError
+from hydra_node.chain import ceilings
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
 from hydra_node.chain.contracts import lifecycle
@@ -28,6 +29,7 @@ from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_chunks, read_file
 from hydra_validator.committee import resources
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services, UnsuitableJobError, reimburse
+from hydra_validator.committee.retention import input_tag
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.scoring import report
 from hydra_validator.scoring.pieces import using
@@ -93,8 +95,7 @@ class CampaignJudge(Judge):
             capacity = Capacity(schema, campaign.reference_items, terms.max_submissions, max_items)
             capacity.check(self._job.window)
             if not self._job.started_at:  # a juror tries even a job that it would have declined
-                chain_id = self._client.deployment.chain_id
-                resources.check_job(chain_id, _SMALLER, memory=capacity.memory_bytes, disk=capacity.disk_bytes)
+                capacity.check_ceilings(self._client.deployment.chain_id)
             await asyncio.to_thread(self._check_machine, capacity)
             if not self._job.started_at:
                 await self._require_keys()
@@ -102,7 +103,7 @@ class CampaignJudge(Judge):
         except ContentNotFoundError as error:
             remedy = "keep the sponsor's node online until the committee has formed"
             raise UnsuitableJobError("the policy or reference set is unavailable", remedy=remedy) from error
-        except (*_UNUSABLE, InvalidTermsError) as error:
+        except (*_UNUSABLE, InvalidTermsError, ceilings.JobTooLargeError) as error:
             raise UnsuitableJobError(str(error)) from error
         return capacity.compute_seconds
 
@@ -197,8 +198,10 @@ class CampaignJudge(Judge):
                     pass  # stored on disk only, since anyone can open campaigns
                 trial = not self._job.started_at
                 count = await self.services.workers.run(lambda: len(self._reference(policy)), trial=trial)
-                for cid in (terms.spec_cid, policy.reference):
-                    await asyncio.to_thread(host.store.pin, Cid.parse(cid))
+                for name, cid in (("policy", terms.spec_cid), ("reference", policy.reference)):
+                    tag = tags.node(f"{input_tag(self.job_id)}/{name}", Cid.parse(cid))
+                    # Pinning through the client would fetch links without a limit.
+                    await asyncio.to_thread(host.store.pin, await asyncio.to_thread(host.ipfs.put_node, tag, pin=False))
                 self._loaded = _Campaign(policy, count, Payloads(host, self.services.keys, self.job_id, policy, stall))
             return self._loaded
 

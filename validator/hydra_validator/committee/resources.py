@@ -1,36 +1,18 @@
-"""Protocol-wide ceilings on a job's size, and the machine that they require. Development chains have neither.
-
-If each validator went by its own machine, a sponsor could size a job so that its own stake completes the quorum, obtain
-the work, abstain, and be refunded.
-"""
+"""The machine that a validator needs in order to judge a job at the protocol's ceilings."""
 
 import shutil
 
 import psutil
 
+from hydra_node.chain.ceilings import MAX_JOB_DISK_BYTES, MAX_JOB_MEMORY_BYTES
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.errors import HydraError
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_validator.committee.judge import UnsuitableJobError
 from hydra_validator.committee.workers import MEMORY_SHARE
-
-MAX_JOB_MEMORY_BYTES = 18 * 10**9
-MAX_JOB_DISK_BYTES = 10**12
 
 
 class MachineTooSmallError(HydraError):
     """This machine could not judge the largest job that the protocol admits."""
-
-
-def check_job(chain_id: int, remedy: str, *, memory: int = 0, disk: int = 0) -> None:
-    """Raise UnsuitableJobError if a job's estimated bytes of memory or disk exceed the ceilings."""
-    for name, needed, limit in (("memory", memory, MAX_JOB_MEMORY_BYTES), ("disk", disk, MAX_JOB_DISK_BYTES)):
-        if needed > limit and chain_id not in LOCAL_CHAINS:
-            raise UnsuitableJobError(
-                f"the job needs {needed / 1e9:,.1f} GB of {name}",
-                expected=f"at most the protocol's ceiling of {limit / 1e9:,.0f} GB",
-                remedy=remedy,
-            )
 
 
 def check_machine(chain_id: int, store: BlockStore) -> None:

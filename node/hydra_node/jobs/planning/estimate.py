@@ -5,6 +5,7 @@ import shutil
 from pathlib import Path
 from typing import NamedTuple
 
+from hydra_node.chain.ceilings import check_job
 from hydra_node.errors import HydraError
 from hydra_node.training.config.deterrence import PERIOD_DRAWS
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
@@ -80,6 +81,21 @@ def with_margin(seconds: int, limit: int) -> int:
 def check_disk(spec: TrainingSpec, input_bytes: int, folder: Path) -> None:
     """Raise InsufficientDiskError unless `folder` has room for a trainer's files."""
     require_space(folder, estimate(spec, math.inf, input_bytes, 0).disk_bytes)
+
+
+def check_ceilings(chain_id: int, spec: TrainingSpec, input_bytes: int = 0, activation_bytes: int = 0) -> None:
+    """Raise JobTooLargeError if auditing a job exceeds the ceilings.
+
+    Args:
+        chain_id: The chain on which the job runs.
+        spec: The job.
+        input_bytes: Size of its weights and dataset.
+        activation_bytes: Memory that the forward pass of its largest sample retains.
+    """
+    from hydra_node.training.engine.profiler import state_bytes  # imports torch
+
+    memory, disk = state_bytes(spec) + 2 * activation_bytes, estimate(spec, math.inf, 2 * input_bytes, 0).disk_bytes
+    check_job(chain_id, "choose a smaller model, --lora, shorter samples or fewer steps", memory=memory, disk=disk)
 
 
 def require_space(folder: Path, needed: int) -> None:

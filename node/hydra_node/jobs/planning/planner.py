@@ -44,6 +44,7 @@ class Plan(NamedTuple):
         examples: A few training samples.
         samples_per_s: Throughput of one core of this machine.
         input_bytes: Size of the initial weights and the dataset.
+        activation_bytes: Memory that the forward pass of the largest sample retains.
     """
 
     spec: TrainingSpec
@@ -52,6 +53,7 @@ class Plan(NamedTuple):
     examples: Samples
     samples_per_s: float
     input_bytes: int
+    activation_bytes: int
 
 
 def draft(
@@ -143,7 +145,9 @@ def finalize(ipfs: IpfsClient, spec: TrainingSpec) -> Plan:
     }
     spec = spec.model_copy(update=measured)
     speed = profiler.measure(model, spec, train).samples_per_s
-    return Plan(spec, len(train), len(validation), train.draw_first(spec, 32), speed, input_bytes(ipfs, spec))
+    activations = profiler.activation_bytes(model, task.largest(train.draw_first(spec, 1)))
+    examples = train.draw_first(spec, 32)
+    return Plan(spec, len(train), len(validation), examples, speed, input_bytes(ipfs, spec), activations)
 
 
 def _store_plugin_weights(ipfs: IpfsClient, spec: TrainingSpec) -> TrainingSpec:
