@@ -31,12 +31,14 @@ class ItemSchema(BaseModel):
 
     modality: Literal["tabular", "image", "text"] = Field(default="tabular", description="how validators compare items")
     dtype: Literal["u1", "f4"]
-    shape: tuple[int, ...] = Field(min_length=1, max_length=4)
+    shape: tuple[int, ...] = Field(min_length=1, max_length=4, fail_fast=True)
     scale: float = Field(
         gt=0, allow_inf_nan=False, description="features are divided by this before training and scoring"
     )
     classes: int = Field(ge=2, le=100_000)
-    columns: tuple[dict[str, Any], ...] = Field(default=(), description="the named columns that items encode")
+    columns: tuple[dict[str, Any], ...] = Field(
+        default=(), fail_fast=True, description="the named columns that items encode"
+    )
 
     def typed_columns(self) -> tuple[Column, ...]:
         """Return the input columns and the label column with its class names."""
@@ -63,7 +65,7 @@ class CampaignPolicy(BaseModel):
     title: str = Field(min_length=1, max_length=200)
     item_schema: ItemSchema
     reference: str = Field(description="CID of the sponsor's clean reference set, packed like a submission")
-    licences: tuple[str, ...] = Field(min_length=1, max_length=64, description="accepted data licenses")
+    licences: tuple[str, ...] = Field(min_length=1, max_length=64, fail_fast=True, description="accepted data licenses")
     consent: str = Field(min_length=1, max_length=2000, description="consent statement for contributors")
     max_items: int = Field(ge=MIN_ITEMS, le=100_000)
     max_items_each: int | None = Field(

@@ -50,8 +50,10 @@ class Scores(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
     rule: str = Field(max_length=64)
-    reasons: tuple[Annotated[str, Field(max_length=100)], ...] = Field(default=(), max_length=MAX_REASONS)
-    submissions: tuple[ScoredSubmission, ...] = Field(max_length=MAX_SUBMISSIONS)
+    reasons: tuple[Annotated[str, Field(max_length=100)], ...] = Field(
+        default=(), max_length=MAX_REASONS, fail_fast=True
+    )
+    submissions: tuple[ScoredSubmission, ...] = Field(max_length=MAX_SUBMISSIONS, fail_fast=True)
 
     def explain(self, entry: ScoredSubmission) -> str:
         """Return the submission's fault, or else its rejected item counts by reason."""

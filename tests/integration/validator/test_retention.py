@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
@@ -11,6 +10,7 @@ import pytest
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Role
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.host import Host
 from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.audit.judge import TrainingJudge
@@ -62,7 +62,7 @@ async def test_inputs_of_a_job_without_a_result_are_deleted_unless_the_operator_
             assert store.has(policy)
 
 
-async def test_a_training_set_and_abandoned_downloads_expire(world: World) -> None:
+async def test_a_training_set_expires_after_its_job(world: World) -> None:
     async with audited_job(world, {}, "val", "a", "b") as job, validator(job) as services:
         store, dataset, member = services.host.store, Cid.parse(job.job.spec.dataset), world.client("val")
         await TrainingJudge(services, job.job.job_id).assess()
@@ -76,10 +76,9 @@ async def test_a_training_set_and_abandoned_downloads_expire(world: World) -> No
         skip_time(member, 60)
         lifecycle.advance(member, job.job.job_id)
         await job.event("JobEnded")
-        old, recent = [await asyncio.to_thread(services.host.ipfs.add, data, pin=False) for data in (b"old", b"new")]
-        os.utime(store._path(old.digest), (0, 0))
         skip_time(member, retention.DATASET_SECONDS - retention.DAY_SECONDS)
-        await eventually(lambda: not store.has(old), "the deletion of the abandoned download")
-        assert store.has(dataset) and store.has(recent)
+        await services.watch.until_time(chain_time(member.rpc))
+        assert not retention._has_expired(services, f"{retention.input_tag(job.job.job_id)}/dataset")
+        assert store.has(dataset)
         skip_time(member, 2 * retention.DAY_SECONDS)
         await eventually(lambda: not store.has(dataset), "the deletion of the dataset")

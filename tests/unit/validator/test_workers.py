@@ -57,3 +57,16 @@ async def test_memory_stays_reserved_until_the_thread_of_canceled_work_ends(stuc
     assert len(stuck.started) <= 1
     stuck.finish.set()
     await second
+
+
+async def test_a_trial_that_waits_for_memory_does_not_hold_up_smaller_ones(
+    stuck: Stuck, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(workers, "TURN_SECONDS", 0.01)
+    pool = Workers()
+    large = [asyncio.create_task(pool.run(stuck, memory=pool.memory * 2 // 3, trial=True)) for _ in range(3)]
+    async with asyncio.timeout(30):
+        await asyncio.create_task(pool.run(lambda: None, memory=1, trial=True))
+    assert len(stuck.started) <= 1
+    stuck.finish.set()
+    await asyncio.gather(*large)

@@ -10,8 +10,6 @@ from hydra_validator.committee.judge import Services
 DAY_SECONDS = 86_400
 DATASET_SECONDS = 30 * DAY_SECONDS
 """How long a training set stays available after its job, for the metrics of `job export`."""
-PARTIAL_SECONDS = 2 * DAY_SECONDS
-"""How long an interrupted download can be resumed. No window is longer."""
 
 _PREFIX = "inputs/"
 
@@ -22,19 +20,15 @@ def input_tag(job_id: int) -> str:
 
 
 async def delete_expired(services: Services) -> None:
-    """Delete expired inputs whenever a job ends, and abandoned downloads daily, until canceled."""
-    watch, store = services.watch, services.host.store
-    ended, day = -1, -1
+    """Delete expired inputs daily and whenever a job ends, until canceled."""
+    watch, checked = services.watch, (-1, -1)
     while True:
         await watch.next_update()
-        before, (ended, day) = (ended, day), (len(watch.find("JobEnded", final=True)), watch.now // DAY_SECONDS)
-        try:
-            if (ended, day) != before:
-                await asyncio.to_thread(tags.discard, store, partial(_has_expired, services))
-            if day != before[1]:
-                await asyncio.to_thread(store.gc, grace_seconds=PARTIAL_SECONDS)
-        except (OSError, StorageError) as error:
-            services.report("cleanup_failed", f"cannot delete expired inputs; retrying tomorrow: {error}", {})
+        if checked != (checked := (len(watch.find("JobEnded", final=True)), watch.now // DAY_SECONDS)):
+            try:
+                await asyncio.to_thread(tags.discard, services.host.store, partial(_has_expired, services))
+            except (OSError, StorageError) as error:
+                services.report("cleanup_failed", f"cannot delete expired inputs; retrying tomorrow: {error}", {})
 
 
 def _has_expired(services: Services, tag: str) -> bool:

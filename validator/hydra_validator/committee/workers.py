@@ -1,6 +1,7 @@
 """Threads and memory for the judges' computations. Anyone can open jobs, so no job may exhaust what others need."""
 
 import asyncio
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
@@ -25,6 +26,7 @@ class Workers:
         self._reserved = 0
         self._released = asyncio.Event()
         self._turn = asyncio.Lock()
+        self._turn_ends = 0.0
         self._trial: asyncio.Future[Any] | None = None
 
     async def run(self, work: Callable[[], T], *, memory: int = 0, trial: bool = False) -> T:
@@ -33,22 +35,33 @@ class Workers:
         Canceling the call drops work that has not started. Other work keeps its memory until its thread ends.
         """
         if not trial:
-            return await asyncio.shield(await self._start(work, memory))
-        async with self._turn:
-            if self._trial is not None:
-                await asyncio.wait([self._trial], timeout=TURN_SECONDS)
-            self._trial = running = await self._start(work, memory)
+            await self._until_free(memory)
+            return await asyncio.shield(self._start(work, memory))
+        while True:
+            await self._until_free(memory)  # outside the queue, or it would hold up smaller trials
+            async with self._turn:
+                if self._trial is not None:
+                    await asyncio.wait([self._trial], timeout=max(0, self._turn_ends - time.monotonic()))
+                if self._is_free(memory):
+                    self._trial = running = self._start(work, memory)
+                    self._turn_ends = time.monotonic() + TURN_SECONDS
+                    break
         running.add_done_callback(self._forget)
         return await asyncio.shield(running)
 
-    async def _start(self, work: Callable[[], T], memory: int) -> asyncio.Future[T]:
+    def _is_free(self, memory: int) -> bool:
+        return not self._reserved or self._reserved + memory <= self.memory
+
+    async def _until_free(self, memory: int) -> None:
+        while not self._is_free(memory):
+            self._released.clear()
+            await self._released.wait()
+
+    def _start(self, work: Callable[[], T], memory: int) -> asyncio.Future[T]:
         def release(_: object) -> None:
             self._reserved -= memory
             self._released.set()
 
-        while self._reserved and self._reserved + memory > self.memory:
-            self._released.clear()
-            await self._released.wait()
         self._reserved += memory
         thread = ThreadPoolExecutor(1, "judge")
         running = asyncio.get_running_loop().run_in_executor(thread, work)

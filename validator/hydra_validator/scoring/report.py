@@ -127,10 +127,11 @@ class Report(BaseModel):
     challenger: str = Field(pattern="^(0x[0-9a-f]{40})?$")
     seed: bytes = Field(min_length=32, max_length=32)
     reference: str = Field(max_length=128)
-    reasons: tuple[str, ...]
-    submissions: tuple[Entry, ...] = Field(max_length=4096)
-    groups: tuple[Group, ...] = Field(max_length=MAX_CLASSES)
-    leaves: tuple[_Leaf, ...] = Field(max_length=4097)
+    # Without `fail_fast`, the errors of a hostile sequence take thousands of times its size in memory.
+    reasons: tuple[str, ...] = Field(fail_fast=True)
+    submissions: tuple[Entry, ...] = Field(max_length=4096, fail_fast=True)
+    groups: tuple[Group, ...] = Field(max_length=MAX_CLASSES, fail_fast=True)
+    leaves: tuple[_Leaf, ...] = Field(max_length=4097, fail_fast=True)
     total: str = Field(pattern="^(0|[1-9][0-9]{0,38})$")
 
 

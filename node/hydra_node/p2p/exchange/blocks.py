@@ -38,6 +38,7 @@ from hydra_node.storage.errors import (
 )
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.storage.ipld.links import decode_links
+from hydra_node.storage.threads import to_store_thread
 
 log = logging.getLogger(__name__)
 
@@ -197,14 +198,14 @@ class BlockExchange:
             response = await self._node.request(peer, PROTOCOL, want, timeout=self._options.request_timeout)
             sent = zip(cids, _blocks(response, len(cids)), strict=True)
             blocks = {cid: block for cid, block in sent if block is not None}
-            await asyncio.to_thread(_verify, blocks)
+            await to_store_thread(_verify, blocks)
         except RemoteError as error:
             if error.name == PeerBusyError.__name__:
                 raise PeerBusyError(f"peer {peer} is busy", remedy="retry later") from error
             raise
         except (CorruptBlockError, MalformedFrameError) as error:
             log.warning("banning peer %s for sending an invalid block: %s", peer, error)
-            await asyncio.to_thread(self.banlist.add, peer)
+            await to_store_thread(self.banlist.add, peer)
             raise
         self.received += sum(map(len, blocks.values()))
         return blocks
@@ -226,7 +227,7 @@ class BlockExchange:
         return [cid for cid in cids if cid not in fetched]
 
     async def _fetch_with_retry(self, cid: Cid) -> None:
-        if await asyncio.to_thread(self._store.has, cid):
+        if await to_store_thread(self._store.has, cid):
             return
         delay = self._options.retry
         while not await self._search(cid):
@@ -301,7 +302,7 @@ class BlockExchange:
         return {}
 
     async def _save(self, blocks: Mapping[Cid, bytes], source: PeerId, providers: Sequence[PeerId]) -> None:
-        children = await asyncio.to_thread(_store_blocks, self._store, blocks)
+        children = await to_store_thread(_store_blocks, self._store, blocks)
         self._recent[source] = None
         self._recent.move_to_end(source)
         while len(self._recent) > 16:

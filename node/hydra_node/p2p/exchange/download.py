@@ -31,6 +31,7 @@ from hydra_node.storage.blockstore.fetching import first_error
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.errors import ContentNotFoundError, CorruptBlockError, InvalidCidError, StorageError
 from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.threads import to_store_thread
 
 log = logging.getLogger(__name__)
 
@@ -105,8 +106,8 @@ class Downloads:
         lock = self._locks.setdefault(root, asyncio.Lock())
         async with lock, self._announced(root):
             for number in range(inventory.MAX_SEGMENTS):
-                segment = await asyncio.to_thread(self._inventory.segment, root, number)
-                held = await asyncio.to_thread(self._inventory.held, segment)
+                segment = await to_store_thread(self._inventory.segment, root, number)
+                held = await to_store_thread(self._inventory.held, segment)
                 if len(held) < len(segment):
                     await self._run(segment, held)
                 if len(segment) < SEGMENT:
@@ -291,7 +292,7 @@ class _Download:
                 await asyncio.sleep(FLUSH_DELAY)
                 self._arrived.clear()
                 written = dict(self._unwritten)
-                await asyncio.to_thread(self._store_all, written)
+                await to_store_thread(self._store_all, written)
                 for block in written:
                     del self._unwritten[block]
                 self.held |= written.keys()

@@ -8,6 +8,7 @@ from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.pins import PinMode
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.storage.threads import to_store_thread
 
 POLL_SECONDS = 0.2
 
@@ -34,11 +35,11 @@ class PinProvider:
         if changed == self._seen:
             return
         # Directly pinned raw blocks need no record: peers request them from the holders of their parent.
-        kept = await asyncio.to_thread(self._store.pins)
+        kept = await to_store_thread(self._store.pins)
         pins = {cid for cid, mode in kept.items() if mode is PinMode.RECURSIVE or cid.codec is not Codec.RAW}
         for pin in self._announced.keys() - pins:
             self._exchange.withdraw(self._announced.pop(pin))
         for pin in pins - self._announced.keys():
-            _, self._announced[pin] = await asyncio.to_thread(tags.read, self._store, pin)
+            _, self._announced[pin] = await to_store_thread(tags.read, self._store, pin)
             await self._exchange.provide(self._announced[pin])
         self._seen = changed

@@ -1,6 +1,5 @@
 """Read-through access to the block store that fetches missing blocks from peers."""
 
-import asyncio
 from collections.abc import AsyncIterator, Sequence
 from typing import Protocol
 
@@ -9,6 +8,7 @@ from hydra_node.storage.errors import BlockNotFoundError, ContentNotFoundError, 
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
 from hydra_node.storage.ipld.links import decode_links
+from hydra_node.storage.threads import to_store_thread
 
 READ_AHEAD = 16
 """Number of blocks requested at a time."""
@@ -43,7 +43,7 @@ class FetchingReader:
     async def get(self, cid: Cid) -> bytes:
         """Return a verified block. Raises ContentNotFoundError and propagates errors from `fetch`."""
         try:
-            return await asyncio.to_thread(self._store.get, cid)
+            return await to_store_thread(self._store.get, cid)
         except BlockNotFoundError as error:
             if self._fetch is None:
                 raise ContentNotFoundError(f"block {cid} not found") from error
@@ -52,21 +52,21 @@ class FetchingReader:
                 raise
         await self._fetch(cid)
         try:
-            return await asyncio.to_thread(self._store.get, cid)
+            return await to_store_thread(self._store.get, cid)
         except BlockNotFoundError as error:
             raise ContentNotFoundError(f"block {cid} not found: no peer delivered it") from error
 
     async def prefetch(self, cids: Sequence[Cid]) -> None:
         if self._fetch is None:
             return
-        missing = await asyncio.to_thread(self._missing, cids)
+        missing = await to_store_thread(self._missing, cids)
         while missing:
             try:
                 await self._fetch(*missing)
                 return
             except ContentNotFoundError:
                 # A slow link may deliver only some of the blocks before the others time out.
-                before, missing = missing, await asyncio.to_thread(self._missing, missing)
+                before, missing = missing, await to_store_thread(self._missing, missing)
                 if missing == before:
                     raise
 
@@ -105,7 +105,7 @@ class FetchingReader:
             part, frontier = frontier[-READ_AHEAD:], frontier[:-READ_AHEAD]
             await self.prefetch(part)
             for cid in part:
-                if cid.codec is Codec.RAW and await asyncio.to_thread(self._store.has, cid):
+                if cid.codec is Codec.RAW and await to_store_thread(self._store.has, cid):
                     continue
                 for link in decode_links(cid, await self.get(cid)):
                     if (link.codec, link.digest) not in seen:

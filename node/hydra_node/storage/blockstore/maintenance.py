@@ -7,6 +7,7 @@ from hydra_node.errors import HydraError
 from hydra_node.storage.blockstore.fetching import FetchingReader
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.threads import to_store_thread
 
 POLL_SECONDS = 0.5
 INITIAL_BACKOFF = 2.0
@@ -46,7 +47,7 @@ class Maintenance:
 
     async def _run_gc(self) -> None:
         try:
-            removed = await asyncio.to_thread(self._store.gc, grace_seconds=GC_GRACE_SECONDS)
+            removed = await to_store_thread(self._store.gc, grace_seconds=GC_GRACE_SECONDS)
         except (HydraError, OSError) as error:
             _log.warning("garbage collection failed: %s", error)
         else:
@@ -54,7 +55,7 @@ class Maintenance:
 
     async def _fetch_missing(self) -> int:
         """Try once to fetch every wanted or incomplete DAG and return the number still missing."""
-        wanted, incomplete = await asyncio.to_thread(lambda: (self._store.wanted(), self._store.incomplete_pins()))
+        wanted, incomplete = await to_store_thread(lambda: (self._store.wanted(), self._store.incomplete_pins()))
         fetched = [await self._fetch(root) for root in dict.fromkeys((*wanted, *incomplete))]
         return fetched.count(False)
 
@@ -62,8 +63,8 @@ class Maintenance:
         try:
             async with asyncio.timeout(FETCH_TIMEOUT):
                 await self._reader.fetch_dag(root)
-                if root in await asyncio.to_thread(self._store.wanted):  # it may have been removed during the fetch
-                    await asyncio.to_thread(self._store.pin, root)
+                if root in await to_store_thread(self._store.wanted):  # it may have been removed during the fetch
+                    await to_store_thread(self._store.pin, root)
         except (HydraError, OSError) as error:  # OSError covers timeouts and a full disk
             _log.warning("%s is not complete yet: %s", root, str(error) or "timed out")
             return False

@@ -38,6 +38,7 @@ from hydra_node.storage.kubo.arguments import (
     parse_uint,
     read_block,
 )
+from hydra_node.storage.threads import to_store_thread
 
 VERSION = "0.8.0-hydra"
 """Identifies the server to clients as implementing the Kubo 0.8 API."""
@@ -219,7 +220,7 @@ class KuboRpcServer:
         return web.json_response({"TotalIn": traffic.received, "TotalOut": traffic.sent, "RateIn": 0, "RateOut": 0})
 
     async def _repo_stat(self, _request: web.Request) -> web.StreamResponse:
-        usage = await asyncio.to_thread(self._store.usage)
+        usage = await to_store_thread(self._store.usage)
         return web.json_response(
             {
                 "NumObjects": usage.blocks,
@@ -231,7 +232,7 @@ class KuboRpcServer:
         )
 
     async def _repo_gc(self, _request: web.Request) -> web.StreamResponse:
-        removed = await asyncio.to_thread(self._store.gc)
+        removed = await to_store_thread(self._store.gc)
         return json_lines([{"Key": {"/": str(Cid(Codec.RAW, bytes.fromhex(digest)))}} for digest in removed])
 
     # Files
@@ -336,10 +337,10 @@ class KuboRpcServer:
 
     async def _put(self, cid: Cid, block: bytes, *, pin: bool) -> None:
         if cid.codec is Codec.DAG_CBOR:
-            await asyncio.to_thread(dag.decode, block)  # reject undecodable nodes
+            await to_store_thread(dag.decode, block)  # reject undecodable nodes
         elif cid.codec is Codec.DAG_PB:
             dagpb.decode(block)
-        await asyncio.to_thread(self._store.put, cid, block)
+        await to_store_thread(self._store.put, cid, block)
         if pin:
             await self._pin(cid, recursive=True)
 
@@ -348,7 +349,7 @@ class KuboRpcServer:
         block = await self._reader.get(cid)
         if request.query.get("output-codec", "dag-json") in ("raw", "dag-cbor", "dag-pb"):
             return web.Response(body=block)
-        return web.json_response(await asyncio.to_thread(_to_dag_json, cid, block))
+        return web.json_response(await to_store_thread(_to_dag_json, cid, block))
 
     # Pins
 
@@ -360,7 +361,7 @@ class KuboRpcServer:
         limit = parse_uint(request, "max-bytes", 0)
 
         async def count_blocks() -> int:
-            sizes = await asyncio.to_thread(self._store.present_sizes, cids)
+            sizes = await to_store_thread(self._store.present_sizes, cids)
             if limit and sum(sizes) > limit:
                 raise TooLargeError(f"{cids[0]} is larger than declared", expected=f"at most {limit:,} bytes")
             return len(sizes)
@@ -395,17 +396,17 @@ class KuboRpcServer:
 
     async def _pin(self, cid: Cid, *, recursive: bool) -> None:
         await (self._reader.fetch_dag(cid) if recursive else self._reader.get(cid))
-        await asyncio.to_thread(lambda: self._store.pin(cid, recursive=recursive))
+        await to_store_thread(lambda: self._store.pin(cid, recursive=recursive))
 
     async def _pin_rm(self, request: web.Request) -> web.StreamResponse:
         cids = [await self._reader.resolve(path) for path in arguments(request)]
         for cid in cids:
-            await asyncio.to_thread(self._store.unpin, cid)
+            await to_store_thread(self._store.unpin, cid)
         return web.json_response({"Pins": [str(cid) for cid in cids]})
 
     async def _pin_ls(self, request: web.Request) -> web.StreamResponse:
         wanted = [await self._reader.resolve(path) for path in request.query.getall("arg", [])]
-        kinds = await asyncio.to_thread(self._pin_kinds, request.query.get("type", "all"))
+        kinds = await to_store_thread(self._pin_kinds, request.query.get("type", "all"))
         for cid in wanted:
             if cid not in kinds:
                 raise NotPinnedError(f"path '{cid}' is not pinned")

@@ -1,6 +1,5 @@
 """The `add` endpoint, which imports a multipart upload as UnixFS in a single batch."""
 
-import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -17,6 +16,7 @@ from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import Entry
 from hydra_node.storage.kubo.arguments import next_chunk, next_file
+from hydra_node.storage.threads import to_store_thread
 
 MAX_ENTRIES = 100_000
 MAX_NAME_DEPTH = 64
@@ -48,13 +48,13 @@ class Added:
 async def async_batch(store: BlockStore) -> AsyncIterator[Batch]:
     """Wrap `store.batch()` so that its disk I/O runs in threads."""
     batch = store.batch()
-    await asyncio.to_thread(batch.__enter__)
+    await to_store_thread(batch.__enter__)
     try:
         yield batch
     except BaseException as error:
-        await asyncio.to_thread(batch.__exit__, type(error), error, error.__traceback__)
+        await to_store_thread(batch.__exit__, type(error), error, error.__traceback__)
         raise
-    await asyncio.to_thread(batch.__exit__, None, None, None)
+    await to_store_thread(batch.__exit__, None, None, None)
 
 
 async def add(store: BlockStore, reader: MultipartReader, options: AddOptions, max_bytes: int) -> list[Added]:
@@ -89,7 +89,7 @@ class _Upload:
             if count > MAX_ENTRIES:
                 raise TooLargeError("the upload has too many files", expected=f"at most {MAX_ENTRIES}")
             await self._part(part)
-        await asyncio.to_thread(self._directories)
+        await to_store_thread(self._directories)
         return self._added
 
     async def _part(self, part: BodyPartReader) -> None:
@@ -117,10 +117,10 @@ class _Upload:
                 raise TooLargeError("the upload is too large", expected=f"at most {self._max_bytes} bytes")
             pending += chunk
             if len(pending) >= _WRITE_BYTES:
-                await asyncio.to_thread(writer.write, bytes(pending))
+                await to_store_thread(writer.write, bytes(pending))
                 pending.clear()
-        await asyncio.to_thread(writer.write, bytes(pending))
-        return await asyncio.to_thread(writer.finish)
+        await to_store_thread(writer.write, bytes(pending))
+        return await to_store_thread(writer.finish)
 
     def _insert(self, path: str, value: "Entry | _Tree") -> None:
         parts = path.split("/")

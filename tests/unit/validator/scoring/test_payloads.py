@@ -8,6 +8,7 @@ import hashlib
 import io
 import tarfile
 import zipfile
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,8 +16,10 @@ from typing import Any
 
 import numpy as np
 import pytest
+from pydantic import ValidationError
 
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.campaigns.scores import Scores
 from hydra_node.datasets import items
 from hydra_node.host import Host
 from hydra_node.storage.errors import QuotaExceededError
@@ -162,3 +165,24 @@ async def test_dead_cids_delay_an_honest_one_by_their_start_intervals(tmp_path: 
         reveals, found = [replace(revealed(GOOD), cid=str(cid)) for cid in cids], payloads(host, 15)
         await asyncio.wait_for(found.fetch(reveals), 90)
     assert found.held == {reveals[-1]}
+
+
+async def test_invalid_payloads_cannot_deadlock_the_threads_of_a_node(tmp_path: Path) -> None:
+    """Each is recorded by a blocking call to the node's own store, which must not need the same threads."""
+    async with Host.start(tmp_path / "source") as source:
+        junk = [await asyncio.to_thread(source.ipfs.add, b"junk %d" % number) for number in range(4)]
+        async with Host.start(tmp_path / "validator", bootstrap=[str(source.address)]) as host, asyncio.timeout(30):
+            asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+            found, reveals = payloads(host), [replace(revealed(GOOD), cid=str(cid)) for cid in junk]
+            await found.fetch(reveals)
+            assert found.held == set(reveals)
+            remote = await asyncio.to_thread(source.ipfs.add, bytes(3 * unixfs.CHUNK_BYTES + 1))
+            await asyncio.to_thread(host.ipfs.pin, remote)
+
+
+@pytest.mark.parametrize("field", ["submissions", "groups", "leaves", "reasons"])
+def test_a_malformed_report_yields_few_errors(field: str) -> None:
+    for model in (report.Report, Scores):
+        with pytest.raises(ValidationError) as caught:
+            model.model_validate({field: [{}] * 1000})
+        assert caught.value.error_count() < 50
