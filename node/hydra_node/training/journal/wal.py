@@ -74,7 +74,8 @@ def recover(path: Path) -> Iterator[tuple[int, bytes | None]]:
     end = 0
     with path.open("rb") as file:
         marker = file.read(_MARKER_BYTES)
-        offset = 0 if len(set(marker)) > 1 else -1  # a zeroed marker would match everywhere
+        erased = marker == marker[:1] * _MARKER_BYTES  # such a marker would match everywhere
+        offset = -1 if erased else 0
         while offset >= 0:
             payload = _read(file, offset, marker)
             if payload is not None:
@@ -85,7 +86,7 @@ def recover(path: Path) -> Iterator[tuple[int, bytes | None]]:
             if following >= 0 or not _is_torn(file, offset, marker):
                 yield offset, None
             offset = following
-        readable = end > 0 or _is_torn(file, 0, marker)
+        readable = end > 0 or (not erased and _is_torn(file, 0, marker))
     if readable:
         os.truncate(path, end)
     else:

@@ -164,7 +164,7 @@ def test_payload_cannot_forge_a_frame(tmp_path: Path) -> None:
 def test_unreadable_journal_is_quarantined(tmp_path: Path, caplog: pytest.LogCaptureFixture, lost: int) -> None:
     filled(tmp_path / "journal", 3)
     data = (tmp_path / "journal").read_bytes()
-    damaged = bytes(byte ^ 0xFF for byte in data[:lost]) + data[lost:]
+    damaged = bytes([data[0] ^ 1]) * len(data[:lost]) + data[lost:]
     (tmp_path / "journal").write_bytes(damaged)
     with Journal(tmp_path / "journal") as journal:
         assert journal.last == -1
