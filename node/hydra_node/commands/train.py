@@ -52,6 +52,15 @@ def stake_and_train(
         bool, typer.Option("--on-battery/--not-on-battery", help="Keep training on battery power.")
     ] = False,
     claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim rewards as rounds are settled.")] = True,
+    self_audit: Annotated[
+        bool | None,
+        typer.Option(
+            "--self-audit/--no-self-audit",
+            help="Check each gradient before signing it, so that crafted weights cannot get you slashed. Takes two to"
+            " three times the computation. Default: on, except on devnets.",
+            show_default=False,
+        ),
+    ] = None,
     adversary: Annotated[
         str, typer.Option("--adversary", hidden=True, help="Simulate an attack, such as sign-flip@75 (devnets only).")
     ] = "",
@@ -81,6 +90,7 @@ def stake_and_train(
         run_worker(device)
         return
     from hydra_node.chain.enums import Kind, Role
+    from hydra_node.chain.finality import LOCAL_CHAINS
     from hydra_node.console.training_screen import TrainingScreen
     from hydra_node.jobs.registration import require_open
 
@@ -117,6 +127,7 @@ def stake_and_train(
             device=device,
             memory_limit=None if memory_limit is None else int(memory_limit * 1e6),
             adversary=session.load_adversary("trainer", adversary) if adversary else None,
+            self_audit=client.deployment.chain_id not in LOCAL_CHAINS if self_audit is None else self_audit,
         ),
         availability=Availability(TimeRange.parse(hours) if hours else None, on_battery),
         claim=claim,

@@ -41,6 +41,7 @@ from hydra_node.training.data.samples import InvalidSamplesError
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.calibration import check_calibration
 from hydra_node.training.engine.compute import ModelFailedError, single_threaded
+from hydra_node.training.engine.self_audit import SELF_AUDIT_PASSES
 from hydra_node.training.engine.workload import StepReport, WorkerOptions
 from hydra_node.training.journal.journal import Journal
 
@@ -236,7 +237,9 @@ class Trainer:
             worker = self._options.worker
             model = profiler.build_model_within_memory(job.task, job.samples, worker.device, worker.memory_limit)
             check_calibration(model, job.samples)
-            return profiler.measure(model, job.spec, job.samples)
+            speed = profiler.measure(model, job.spec, job.samples)
+            passes = SELF_AUDIT_PASSES if worker.self_audit and job.spec.audit_rate else 1
+            return speed._replace(samples_per_s=speed.samples_per_s / passes)
 
         speed = await asyncio.to_thread(measure)
         release_freed_memory()

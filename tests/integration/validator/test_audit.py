@@ -13,6 +13,7 @@ import pytest
 
 from hydra_node import settlements
 from hydra_node.host import Host
+from hydra_node.jobs.attestations import Attestations
 from hydra_node.jobs.final_checkpoint import final_checkpoint
 from hydra_node.storage import errors
 from hydra_node.storage.blockstore.store import BlockStore
@@ -22,9 +23,9 @@ from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_validator.audit.evidence import encode_report
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.committee.judge import Check, Proposal, Services, UnsuitableJobError
-from hydra_validator.committee.votes import proposal_of
+from hydra_validator.committee.votes import ABSTENTION, proposal_of
 from hydra_validator.watch import Watch
-from tests.support.chain.committee import skip_time
+from tests.support.chain.committee import decide, form_committee, skip_time
 from tests.support.chain.projection_check import assert_projection_matches_contracts
 from tests.support.validator.audited_job import FEE, RATE, audited_job
 from tests.support.validator.validators import World, eventually, quiet, running_world
@@ -116,6 +117,25 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
             ballot = await judge.ballot(proposal.inputs, censored)
             document = await asyncio.to_thread(settlements.fetch, host.ipfs, job.job.job_id, ballot.result)
             assert not ballot.fault and document.rewards()[censored.challenger] == 48 * RATE
+
+
+async def test_attested_work_is_paid_after_the_committee_and_the_jury_have_failed(world: World) -> None:
+    async with audited_job(world, {}, "val", "ann", "eve", round_steps=4) as job:
+        member, job_id = world.client("val"), job.job.job_id
+        await asyncio.to_thread(form_committee, member, job_id)
+        swarm = await job.anchor("ann", "eve")
+        swarm.spoil = lambda _step, peer, vector: -vector if peer == swarm.peers[1] else vector
+        for _ in range(2):
+            await asyncio.to_thread(swarm.train, 4)
+            await job.post(swarm)
+        member.history.refresh()
+        for attestation in Attestations(member.history.all()).missing(member.address, range(2)):
+            member.committees.attest(job_id, *attestation)
+        skip_time(member, member.escrow.job(job_id).duration)
+        for _ in range(2):
+            await asyncio.to_thread(decide, member, job_id, ABSTENTION.result)
+        world.validator("val", str(job.host.address))
+        assert await job.profit("ann") == 24 * RATE and await job.profit("eve") == 0
 
 
 async def test_a_job_with_an_invalid_sample_is_declined(world: World) -> None:

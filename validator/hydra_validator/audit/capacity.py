@@ -1,5 +1,6 @@
 """Estimate how much computation the gradients of a model need (decision 0081). Imports torch."""
 
+import contextlib
 import hashlib
 import math
 from dataclasses import replace
@@ -9,10 +10,12 @@ import torch
 
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.jobs.planning.estimate import PROBE_SAMPLES
+from hydra_node.training.config.spec import MAX_TOLERANCE
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import IGNORE_INDEX, InvalidSamplesError, SampleSource
+from hydra_node.training.data.samples import IGNORE_INDEX, InvalidSamplesError, Samples, SampleSource
 from hydra_node.training.engine.compute import FlatModel, ModelFailedError, model_errors
 from hydra_node.training.engine.randomness import forbid_randomness
+from hydra_node.training.engine.verification import PERTURBATION, REJECT_MARGIN, probe
 
 BLOCK_ROWS, SKETCH_COLUMNS = 32, 48
 MAX_NOISE = 0.04  # at the reject threshold of bf16, the capacity of honest models would fluctuate too much
@@ -26,10 +29,10 @@ def margin(model: FlatModel, samples: SampleSource, seed: bytes, floor: float) -
     A probe on which the model fails counts as below, since that may be due to its state. NaN if all are invalid.
     """
     margins = []
-    for probe in range(MAX_PROBES):
+    for number in range(MAX_PROBES):
         try:
             with model_errors():
-                margins.append(measure(model, samples, seed + bytes(probe)) - floor)
+                margins.append(measure(model, samples, seed + bytes(number)) - floor)
         except ModelFailedError:
             margins.append(-math.inf)
         if margins[-1] >= 0:
@@ -43,19 +46,43 @@ def measure(model: FlatModel, samples: SampleSource, seed: bytes) -> float:
     The probe batch has random labels, so that a converged model keeps its capacity. NaN if its samples are invalid.
     """
     spec = model.task.spec
-    order = Sampler(int.from_bytes(hashlib.sha256(seed).digest()[:7]), len(samples))
-    try:
-        batch = samples.draw(order, [(0, min(spec.global_batch, PROBE_SAMPLES))])
-    except (InvalidSamplesError, *INVALID_DATA):
+    if (batch := _probe_batch(model, samples, seed, 0)) is None:
         return math.nan
-    labels = (order.keys(0, batch.labels.size) % np.uint64(spec.classes)).astype(np.int64).reshape(batch.labels.shape)
     with forbid_randomness():
-        model.backward(replace(batch, labels=np.where(batch.labels == IGNORE_INDEX, IGNORE_INDEX, labels)))
+        model.backward(batch)
     gradients = [each.grad for each in model.trainable.values() if each.grad is not None]
     norm = math.hypot(*(float(each.norm()) for each in gradients))
     noise = min(spec.tolerance.reject, MAX_NOISE) * norm / math.sqrt(model.size)
     matrices = [each.flatten(1) for each in gradients if each.dim() > 1 and 0 < norm < math.inf]
     return math.log2(OVERHEAD + sum(_rank(each, noise, seed) * _rank(each.T, noise, seed) for each in matrices))
+
+
+def is_ill_conditioned(model: FlatModel, samples: SampleSource, seed: bytes, size: int) -> bool:
+    """Return whether the model has become so sensitive to rounding that calibration would refuse it.
+
+    The thresholds would then admit almost any vector. This must hold for MAX_PROBES batches of at least `size` samples.
+    """
+    spec = model.task.spec
+    for each in (seed + bytes(number) for number in range(MAX_PROBES)):
+        if (batch := _probe_batch(model, samples, each, size)) is None:
+            continue
+        with contextlib.suppress(ModelFailedError), model_errors(), forbid_randomness():  # as in `margin`
+            changes = probe(model, batch, model.gradient(batch).vector, each, PERTURBATION[spec.precision])
+            if spec.tolerance.reject + REJECT_MARGIN * max(next(changes), next(changes)) <= MAX_TOLERANCE:
+                return False
+    return True
+
+
+def _probe_batch(model: FlatModel, samples: SampleSource, seed: bytes, size: int) -> Samples | None:
+    """Draw at least `size` samples and give them random labels. Returns None if they are invalid."""
+    spec = model.task.spec
+    order = Sampler(int.from_bytes(hashlib.sha256(seed).digest()[:7]), len(samples))
+    try:
+        batch = samples.draw(order, [(0, min(spec.global_batch, max(size, PROBE_SAMPLES)))])
+    except (InvalidSamplesError, *INVALID_DATA):
+        return None
+    labels = (order.keys(0, batch.labels.size) % np.uint64(spec.classes)).astype(np.int64).reshape(batch.labels.shape)
+    return replace(batch, labels=np.where(batch.labels == IGNORE_INDEX, IGNORE_INDEX, labels))
 
 
 def _rank(matrix: torch.Tensor, noise: float, seed: bytes) -> float:

@@ -90,7 +90,7 @@ class Account(Struct):
         lost: Forfeited samples, by a key of `settlements.REASONS`.
         claimed: The step after the latest one that it claimed.
         applied: The same, counting only claims from the recorded state.
-        strikes: Drawn sums that it left unclaimed, and drawn gradients from a wrong state.
+        strikes: Drawn sums that it left unclaimed or owned a false shard of, and drawn gradients from a wrong state.
         redrawn: Whether it posted a step that was then replaced, after which all its work is audited.
         left_out: How often each leader excluded its assigned work. This exposes censorship.
     """

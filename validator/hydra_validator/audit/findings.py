@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -28,7 +27,6 @@ MAX_INCONCLUSIVE = 3  # inconclusive contributions that a trainer is paid for in
 MAX_SAMPLES = 2**32  # of a void step, whose plan is unchecked; the carryover holds 64-bit counts
 MAX_CLEARINGS = 256  # void branches that one round replays, in equal shares; each may be as long as the log
 MIN_CLEARINGS = 4  # the smallest share of a trainer
-BORDERLINE_BITS = 0.02  # from the capacity floor, within which another machine might decide otherwise
 MAX_STRIKES = 8  # beyond which a trainer is ejected; a power failure can cause a few
 _PAID = frozenset({"verified", "undrawn", "inconclusive", "unauditable"})
 
@@ -57,10 +55,12 @@ class Findings:
         rollback: The same, once an earlier result has halted attestations, so that no attested step is voided.
         attestable: The posts that lie on the verified log and were computed from its states. Set by `judge`.
         collapsed: Whether `judge` stopped at a segment in which the model became degenerate.
-        borderline: Whether another machine might disagree about that.
+        runs_model: Whether `judge` recomputes gradients. Otherwise every one that is shown is unauditable.
+        probed: Whether `judge` measured the model's capacity at the end of a segment.
     """
 
-    collapsed = borderline = False
+    collapsed = probed = False
+    runs_model = True
 
     def __init__(
         self,
@@ -130,6 +130,13 @@ class Findings:
     def account(self, peer: str) -> Account:
         return self.carry.accounts.setdefault(peer, Account())
 
+    def claims(self) -> Iterator[tuple[bytes, str, Claim]]:
+        """Yield the record digest, the trainer and the claim of each contribution that awaits `judge`."""
+        for step in self.carry.open:
+            yield from ((step.digest, peer, claim) for peer, claim in step.claims.items() if peer in step.owed)
+        for each in self._voided:
+            yield from ((digest, each.peer, claim) for digest, claim in each.claims.items())
+
     def waiting(self) -> set[str]:
         """Return the trainers that may still be given work."""
         excluded = {peer for peer, account in self.carry.accounts.items() if account.offence or account.ejected}
@@ -152,7 +159,8 @@ class Findings:
             self._check_sum(auditor, step)
             if index >= healthy and self.spec.audit_rate:
                 margins, ends = [each.margin for _, each in self.recomputed[judged:]], self._ends_segment(step)
-                if any(map(self._is_degenerate, (*margins, auditor.capacity_margin(index)) if ends else margins)):
+                self.probed |= ends
+                if any(margin < 0 for margin in margins) or (ends and auditor.capacity_margin(index) < 0):
                     self.collapsed = True
                     return healthy
                 healthy = index + 1 if ends else healthy
@@ -164,10 +172,6 @@ class Findings:
     def _ends_segment(self, step: Step) -> bool:
         first, _ = next(iter(self._posted[step.digest].values()))
         return step.record.step == first.steps[-1] or (step.record.step + 1) % self.spec.round_steps == 0
-
-    def _is_degenerate(self, margin: float) -> bool:
-        self.borderline |= abs(margin) < BORDERLINE_BITS or margin == -math.inf  # the error may have been local
-        return margin < 0
 
     def judge_voided(self, auditor: Auditor, checkpoint: str, progress: Callable[[int], None]) -> None:
         """Charge for voided draws as for withheld ones, unless they are correct on their branch from `checkpoint`."""
@@ -187,7 +191,7 @@ class Findings:
             if claim := claims.pop(step.digest, None):
                 step.claims[peer] = claim
                 shown = self.evidence.has(claim.source, step.signed[peer])
-                if shown and self.collapsed and self._is_degenerate(auditor.recompute(step, peer).margin):
+                if shown and self.collapsed and auditor.recompute(step, peer).margin < 0:
                     return True  # as for a false state
                 if not shown or self._recompute(auditor, step, peer) not in _PAID:
                     return False
@@ -439,9 +443,11 @@ class Findings:
         cid, digest = step.parameters
         if cid and not self.evidence.has(Source("", cid), digest):
             return ""
+        if not self.runs_model:
+            return "unauditable"
         self.recomputed.append((peer, found := auditor.recompute(step, peer)))
         misled = found.verdict == "contradicted" and step.claims[peer].state not in {b"", step.state}
-        cheap = found.verdict != "contradicted" and self._is_degenerate(found.margin)
+        cheap = found.verdict != "contradicted" and found.margin < 0
         return "diverged" if misled or cheap else found.verdict
 
     def _check_sum(self, auditor: Auditor, step: Step) -> None:
@@ -451,6 +457,7 @@ class Findings:
         if step.sum_drawn and complete and has(step.result, made.result_digest):
             for owner in auditor.false_shards(step):
                 count(self.account(owner).verdicts, "false sum")
+                self.account(owner).strikes += 1  # even without its vote, or it could go on without limit
                 if owner in step.accountable:
                     self._convict_voter(owner, made.members, f"signed a false sum in step {made.step}")
 

@@ -24,11 +24,14 @@ from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_validator.audit import suitability
+from hydra_validator.audit.carryover import Source
 from hydra_validator.audit.downloads import Downloads
 from hydra_validator.audit.evidence import Fetch, File, decode_report, encode_report
+from hydra_validator.audit.findings import Findings
 from hydra_validator.audit.rounds import Post, facts_at
 from hydra_validator.audit.settlement import Round, Settlement
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services, reimburse
+from hydra_validator.committee.votes import inputs_of
 from hydra_validator.watch import DeadlinePassedError
 
 if TYPE_CHECKING:
@@ -143,8 +146,9 @@ class TrainingJudge(Judge):
 
     async def holdings(self, opened: Event, deadline: int) -> bytes:
         # Without the previous result's files this raises, so every report implies that they are held.
-        round_, (_, downloads) = await self._round(opened), await self._load()
+        round_, (_, downloads), history = await self._round(opened), await self._load(), self._watch.client.history
         wanted: dict[File, int] = {}
+        last_resort = any(inputs_of(history, each.args["voteId"]).last_resort for each in self._find("VoteOpened")[-1:])
 
         async def fetch(files: Mapping[File, int]) -> Collection[File]:
             wanted.update(files)
@@ -154,24 +158,39 @@ class TrainingJudge(Judge):
             wanted.update(files)
             return [file for file in files if downloads.finished.get(file)]
 
+        def prepare(fetch: Fetch) -> Findings:
+            found = round_.prepare(fetch)
+            if last_resort:
+                round_.prepare(fetch, limit=found.attested)  # the draws change with the cut
+            return found
+
         async def collect() -> None:
-            found = await self._in_thread(self._drawing, round_.prepare, fetch)
+            found = await self._in_thread(self._drawing, prepare, fetch)
             facts, spec, since = round_.facts, round_.spec, found.carry.progress_at
             overdue = found.steps == spec.steps and facts.time > facts.final_deadline(spec, since)
             if facts.closing or overdue or found.was_halted:
                 # What is missing now is forfeited, so ask again. An invalid step would also change the draws.
                 downloads.retry_offline()
-                await self._audit(round_, fetch)
+                try:
+                    await self._audit(round_, fetch)
+                except Exception as error:
+                    if not last_resort:
+                        raise
+                    self._report("audit_failed", f"could not recompute all drawn contributions: {error}")
 
         with self._voting():
             await self._unless(collect, lambda: self._watch.now >= deadline)
             # A slow file may have kept `collect` from reaching others that are already stored.
-            await self._in_thread(self._drawing, round_.prepare, stored)
-        return encode_report(bit for file, bit in wanted.items() if downloads.finished.get(file))
+            await self._in_thread(self._drawing, prepare, stored)
+            rejected = set[Source]()
+            if last_resort and self._auditor is not None:
+                rejected = await self._in_thread(self._drawing, partial(round_.rejected, auditor=self._auditor), stored)
+        held = (file for file in wanted if downloads.finished.get(file) and (file.peer, file.cid) not in rejected)
+        return encode_report(wanted[file] for file in held)
 
     async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
         with self._voting():
-            round_, fault = await self._round(inputs.opened), False
+            round_, fault = await self._round(inputs.opened, last_resort=inputs.last_resort), False
             settlement = await self._audit(round_, self._included(inputs))
             if contested is not None:
                 try:
@@ -190,13 +209,14 @@ class TrainingJudge(Judge):
 
     async def check(self, proposal: Proposal, deadline: int) -> Check:
         async def work() -> Check:
-            round_, (_, downloads) = await self._round(proposal.inputs.opened), await self._load()
+            round_ = await self._round(proposal.inputs.opened, last_resort=proposal.inputs.last_resort)
+            _, downloads = await self._load()
             try:
                 theirs = await self._audit(round_, self._included(proposal.inputs))
             except ContentNotFoundError:
                 return Check.WITHHELD
             self._report_audit(theirs)
-            # A borderline verdict excuses the backers, but must not shield a forged carryover from an appeal.
+            # Rounding may excuse the backers, but must not shield a forged carryover from an appeal.
             check = Check.HOLDS if await self._publish(theirs) == proposal.result else Check.FALSE
             by_jury = proposal.challenger and not self._find("ResultProposed", voteId=proposal.inputs.vote_id)
             if check is Check.FALSE and by_jury and proposal.result.total == sum(theirs.rewards.values()):
@@ -211,15 +231,17 @@ class TrainingJudge(Judge):
             return await self._unless(work, lambda: self._watch.now > deadline) or Check.UNKNOWN
 
     async def _compare(self, own: Settlement, result: Result) -> Check:
-        """Compare a result with its recomputation, excusing what borderline verdicts could explain."""
+        """Compare a result with its recomputation, excusing whatever another machine's arithmetic could explain.
+
+        Crafted weights can make any gradient or capacity depend on rounding, so no margin makes a verdict certain.
+        """
         if (expected := await self._publish(own)) == result:
             return Check.HOLDS
-        facts = own.found.facts
-        doubtful = {facts.wallets[peer] for peer, each in own.found.recomputed if each.borderline}
-        accused = {f"0x{number:040x}" for number in set(expected.penalties) ^ set(result.penalties)}
-        if own.found.borderline and not accused:
+        if own.found.collapsed:  # other machines may have gone on to steps that this one has not judged
             return Check.UNKNOWN
-        if not doubtful or accused - doubtful:
+        judged = {own.found.facts.wallets[peer] for peer, _ in (*own.found.recomputed, *own.ahead.recomputed)}
+        accused = {f"0x{number:040x}" for number in set(result.penalties) - set(expected.penalties)}
+        if accused - judged or not (judged or own.ahead.probed):
             return Check.FALSE
         try:
             document = await asyncio.to_thread(settlements.fetch, self._ipfs, self.job_id, result)
@@ -227,10 +249,9 @@ class TrainingJudge(Judge):
             return Check.WITHHELD
         except settlements.InvalidSettlementError:
             return Check.FALSE
-        most = {each.account: each.samples * facts.terms.rate_per_sample for each in own.statements}
-        differing = document.rewards().items() ^ own.rewards.items()
-        excused = all(who in doubtful and wei <= max(most[who], own.rewards.get(who, 0)) for who, wei in differing)
-        return Check.UNKNOWN if excused and document.steps == own.found.steps else Check.FALSE
+        rate, rewards = own.found.facts.terms.rate_per_sample, Counter(own.rewards)
+        most = rewards + Counter({each.account: sum(each.unpaid.values()) * rate for each in own.statements})
+        return Check.FALSE if Counter(document.rewards()) - most else Check.UNKNOWN
 
     def _included(self, inputs: Inputs, within: Inputs | None = None) -> AsyncFetch:
         """Return a fetcher of exactly the files that a vote included, all of which `within` must also include."""
@@ -253,7 +274,7 @@ class TrainingJudge(Judge):
             self._loaded = self._loaded or (spec, Downloads(self._ipfs, self._tag, width, spec.min_link_speed, report))
         return self._loaded
 
-    async def _round(self, moment: Event | int) -> Round:
+    async def _round(self, moment: Event | int, *, last_resort: bool = False) -> Round:
         """Return a round with the files of the previous result. Raises ContentNotFoundError."""
         spec, downloads = await self._load()
         facts = await asyncio.to_thread(facts_at, self._watch.client, self.job_id, moment)
@@ -264,7 +285,7 @@ class TrainingJudge(Judge):
             for cid in filter(None, (previous.carryover, previous.checkpoint)):
                 if not await downloads.require(File("", facts.previous.args["round"], cid, limit)):
                     raise settlements.InvalidSettlementError(f"the previous result names the invalid file {cid}")
-        return Round(spec, facts, previous, downloads)
+        return Round(spec, facts, previous, downloads, last_resort)
 
     async def _audit(self, round_: Round, fetch: AsyncFetch) -> Settlement:
         reported = time.monotonic()
@@ -280,7 +301,14 @@ class TrainingJudge(Judge):
             if self._auditor is None:
                 job = suitability.fetch_job(self.services, self.job_id)
                 self._auditor = suitability.build_auditor(self.services, job, round_.store)
-            return round_.settle(fetch, self._auditor, partial(progress, fetch))
+            from hydra_node.training.engine.compute import cancellation_check  # imports torch
+
+            # One step of very long samples must not keep this thread from the next vote.
+            token = cancellation_check.set(partial(fetch, {}))
+            try:
+                return round_.settle(fetch, self._auditor, partial(progress, fetch))
+            finally:
+                cancellation_check.reset(token)
 
         return await self._in_thread(self._compute, work, fetch)
 

@@ -32,15 +32,15 @@ WITNESS_DRIFT = {"fp32": 2e-3, "bf16": 0.1}  # the relative change of activation
 
 
 class Recomputed(NamedTuple):
-    """The verdict on a gradient, whether another machine might reach another one, and values for the witness."""
+    """The verdict on a gradient, its relative error, and values for the witness."""
 
     verdict: str
-    borderline: bool
+    error: float
     features: tuple[float, ...]
     margin: float = math.nan  # of the state's capacity over the floor, in bits
 
 
-UNAUDITABLE = Recomputed("unauditable", True, ())
+UNAUDITABLE = Recomputed("unauditable", 0.0, ())
 """The sponsor's samples are invalid, or make its model fail or draw random numbers. That must cost no trainer."""
 
 
@@ -128,16 +128,23 @@ class Auditor:
                     found = self._judge(batch, submitted, claim.seed + step.digest)
             except (compute.ModelFailedError, InvalidSamplesError, *INVALID_DATA):
                 found = UNAUDITABLE
-            self._gradients[key] = found._replace(margin=self._margin(step.record.previous_digest))
+            margin = self._margin(step.record.previous_digest)
+            excused = found.verdict != "contradicted" and found.error > self._spec.tolerance.reject
+            if excused and capacity.is_ill_conditioned(self.model, self._samples, claim.seed, step.samples(peer)):
+                margin = -math.inf
+            self._gradients[key] = found._replace(margin=margin)
         return self._gradients[key]
+
+    def has_rejected(self, digest: bytes, peer: str, seed: bytes) -> bool:
+        """Return whether `recompute` has found that a contribution must not be paid. Thread-safe."""
+        found = self._gradients.get((digest, peer, seed), UNAUDITABLE)
+        return found.verdict == "contradicted" or found.margin < 0
 
     def _judge(self, batch: Samples, submitted: Vector, seed: bytes) -> Recomputed:
         with forbid_randomness():  # calibration tries only a few samples
             replayed, loss = self.model.gradient(batch)
         verdict, error = verification.verify(self.model, batch, submitted, seed, replayed)
-        gross = verdict == "contradicted" and error > verification.GROSS_ERROR
-        borderline = error > self._spec.tolerance.accept / 2 and not gross
-        return Recomputed(verdict, borderline, (math.log1p(abs(loss)), *self._activations(batch, seed)))
+        return Recomputed(verdict, error, (math.log1p(abs(loss)), *self._activations(batch, seed)))
 
     def false_shards(self, step: Step) -> list[str]:
         """Return the owners whose shard of a result is not the mean of the contributions, which must be fetched."""

@@ -34,28 +34,42 @@ COMPENSATION_PERCENT = 50
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """A round to audit. `store` holds the carryover and checkpoint of `previous`. All methods block."""
+    """A round to audit. `store` holds the carryover and checkpoint of `previous`. All methods block.
+
+    A `last_resort` round never runs the model, so that no weights or samples can keep validators from agreeing. It pays
+    the attested steps, and voters veto the contributions that they have `rejected` by reporting them as unavailable.
+    """
 
     spec: TrainingSpec
     facts: Facts
     previous: SettlementDocument
     store: Store
+    last_resort: bool = False
 
     def prepare(self, fetch: Fetch, invalid: int | None = None, *, limit: int | None = None) -> Findings:
         """Draw and fetch the evidence, without computing anything."""
         cid = self.previous.carryover
         carry = msgspec.msgpack.decode(self.store.read(cid), type=Carryover) if cid else Carryover()
         evidence = Evidence(self.spec, self.facts, carry, self.store, fetch)
-        return Findings(self.spec, self.facts, carry, evidence, invalid, limit=limit)
+        found = Findings(self.spec, self.facts, carry, evidence, invalid, limit=limit)
+        found.runs_model = not self.last_resort
+        return found
+
+    def rejected(self, fetch: Fetch, auditor: Auditor) -> set[Source]:
+        """Return the contribution files of the trainers for which `auditor` has rejected a drawn contribution."""
+        claims = list(self.prepare(fetch).claims())
+        peers = {peer for digest, peer, claim in claims if auditor.has_rejected(digest, peer, claim.seed)}
+        return {claim.source for _, peer, claim in claims if peer in peers}
 
     def settle(self, fetch: Fetch, auditor: Auditor, progress: Callable[[int], None] = lambda step: None) -> Settlement:
         """Return the round's result. It settles only attested steps, since a rival of others may yet be attested."""
+        if self.last_resort:
+            return self.audit(fetch, auditor, progress, limit=self.prepare(fetch).attested)
         found = (whole := self.audit(fetch, auditor, progress)).found
         if found.cause or found.was_halted or self.facts.closing or found.attested == len(found.new):
             return whole
         settlement = self.audit(fetch, auditor, progress, limit=found.attested)
         settlement.ahead = found
-        settlement.found.borderline |= found.borderline  # another machine may have found a cause for a halt
         return settlement
 
     def attestable(self, fetch: Fetch, found: Findings) -> list[Post]:
@@ -90,8 +104,8 @@ class Round:
             invalid = found.judge(auditor, progress)
             while invalid is not None:  # the draws change with the cut, and may then find an earlier collapse
                 step, plan_holds = found.new[invalid], auditor.state_digest(invalid) is not None
-                collapsed, borderline, found = found.collapsed, found.borderline, self.prepare(fetch, invalid)
-                found.borderline = borderline
+                collapsed, probed, found = found.collapsed, found.probed, self.prepare(fetch, invalid)
+                found.probed = probed
                 auditor.select(self.previous.checkpoint, found.new)
                 invalid = found.judge(auditor, progress)
                 if invalid is None and collapsed:

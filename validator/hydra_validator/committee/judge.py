@@ -43,12 +43,15 @@ class Inputs:
     Attributes:
         opened: The `RoundOpened` event. Only earlier events count.
         reports: The weight and untrusted holdings of each voter that could check.
+        last_resort: Whether the committee and the jury have both failed to decide a job's last round. The result may
+            then differ from that of earlier votes.
     """
 
     opened: Event
     vote_id: int
     quorum: int
     reports: tuple[tuple[int, bytes], ...]
+    last_resort: bool = False
 
     def exclusion(self, decode: Callable[[bytes], H | None]) -> Callable[[Callable[[H], bool]], bool]:
         """Return `excluded(lacks)`: whether a quorum lacks an input. `decode` returns None for a malformed report."""

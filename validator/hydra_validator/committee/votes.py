@@ -51,7 +51,9 @@ def inputs_of(history: EventStore, vote_id: int) -> Inputs:
     (vote,) = history.find("VoteOpened", voteId=vote_id)
     (opened,) = history.find("RoundOpened", jobId=vote.args["jobId"], round=vote.args["round"])
     reports = ((event.args["weight"], event.args["holdings"]) for event in history.find("Reported", voteId=vote_id))
-    return Inputs(opened, vote_id, vote.args["vote"].quorum, tuple(each for each in reports if each[1]))
+    terms: Vote = vote.args["vote"]
+    last_resort = opened.args["closing"] and terms.full_windows and not any(terms.contested)
+    return Inputs(opened, vote_id, terms.quorum, tuple(each for each in reports if each[1]), last_resort)
 
 
 def proposal_of(history: EventStore, event: Event) -> Proposal:

@@ -2,7 +2,9 @@
 
 import contextlib
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import CancelledError
+from contextvars import ContextVar
 from typing import NamedTuple, Self
 
 import numpy as np
@@ -16,6 +18,9 @@ from hydra_node.training.tasks.base import Loss, Task, trainable_parameters
 
 MAX_MICRO_BATCH_SIZE = 1024  # larger micro-batches only cost memory
 _LOCAL_FAILURE = re.compile(r"can't allocate|out of memory|bad_alloc|start new thread|CUDA|cuDNN|CUBLAS")
+
+cancellation_check = ContextVar[Callable[[], object]]("cancellation_check", default=lambda: None)
+"""Called before each micro-batch of this thread. It may raise `concurrent.futures.CancelledError`."""
 
 
 class InvalidVectorError(HydraError):
@@ -35,7 +40,7 @@ def model_errors() -> Iterator[None]:
     """Raise ModelFailedError for the errors that follow from a model and its samples, and not from this machine."""
     try:
         yield
-    except (HydraError, OSError, MemoryError):
+    except (HydraError, OSError, MemoryError, CancelledError):
         raise
     except Exception as error:
         if isinstance(error, RuntimeError) and _LOCAL_FAILURE.search(str(error)):
@@ -104,6 +109,7 @@ class FlatModel:
         self.task.set_training(self.module)
         total = 0.0
         for batch in self.task.micro_batches(samples, self.micro_batch_size):
+            cancellation_check.get()()
             loss = self.loss(batch).total / (len(samples) * self.task.targets_per_sample)
             torch.autograd.backward(loss)
             total += float(loss.detach())

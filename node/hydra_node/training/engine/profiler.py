@@ -1,7 +1,7 @@
 """Profiling of a job on this machine: maximum micro-batch size and throughput."""
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -112,10 +112,13 @@ def _require(spec: TrainingSpec, needed: int, free: int) -> None:
         )
 
 
-class _OperationLimit(TorchFunctionMode):
-    """Raises ModelFailedError after MAX_OPERATIONS calls of torch functions."""
+class _Operations(TorchFunctionMode):
+    """Records the bytes of the largest new tensor, and raises ModelFailedError after MAX_OPERATIONS torch calls."""
 
-    _calls = 0
+    _calls = largest = 0
+
+    def __init__(self, parameters: Collection[int]) -> None:
+        self._parameters = parameters
 
     def __torch_function__(
         self, func: Callable[..., Any], types: object, args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None
@@ -123,12 +126,19 @@ class _OperationLimit(TorchFunctionMode):
         self._calls += 1
         if self._calls > MAX_OPERATIONS:
             raise ModelFailedError(f"the model's forward pass takes more than {MAX_OPERATIONS:,} operations")
-        return func(*args, **(kwargs or {}))
+        result = func(*args, **(kwargs or {}))
+        storage = result.untyped_storage() if torch.is_tensor(result) and result.layout is torch.strided else None
+        if storage is not None and storage.data_ptr() not in self._parameters:
+            self.largest = max(self.largest, storage.nbytes())
+        return result
 
 
 @bounded_allocations()
 def activation_bytes(model: FlatModel, samples: Samples) -> int:
-    """Return the activation memory saved for the backward pass, in bytes, without holding on to it."""
+    """Return the activation memory of a forward pass in bytes, without holding on to it.
+
+    It is the larger of what the backward pass needs and the temporaries of one layer, which frozen layers have too.
+    """
     parameters = {parameter.untyped_storage().data_ptr() for parameter in model.module.parameters()}
     saved: dict[StorageWeakRef, int] = {}
 
@@ -138,9 +148,10 @@ def activation_bytes(model: FlatModel, samples: Samples) -> int:
             saved[StorageWeakRef(storage)] = storage.nbytes()  # type: ignore[no-untyped-call]
 
     model.task.set_training(model.module)
-    with torch.autograd.graph.saved_tensors_hooks(count, lambda packed: packed), _OperationLimit():
+    operations = _Operations(parameters)
+    with torch.autograd.graph.saved_tensors_hooks(count, lambda packed: packed), operations:
         model.loss(samples)
-    return sum(saved.values())
+    return max(sum(saved.values()), 2 * operations.largest)
 
 
 def measure(model: FlatModel, spec: TrainingSpec, samples: SampleSource) -> Profile:

@@ -31,6 +31,7 @@ PROBES = 8  # a pair misses a ReLU flip with a probability of a few percent, so 
 ACCEPT_MARGIN, REJECT_MARGIN = 2, 4  # multiples of the sensitivity that are added to the thresholds
 GROSS_ERROR = 0.25  # larger relative errors are first tested with fewer, larger perturbations
 GROSS_PROBES, GROSS_SCALE = 4, 32
+CONFIRMING_PROBES = 32  # of a contradiction; an effect that they all miss rarely survives a trainer's self-audit
 _MIN_NORM = 1e-25  # smaller gradients underflow in float32
 _BLOCK = 1 << 16
 
@@ -64,12 +65,17 @@ def verify(
     error = relative_error(submitted, replayed)
     if error <= spec.tolerance.accept / 2:
         return Comparison("verified", error)
-    if error > GROSS_ERROR:
-        changes = probe(model, batch, replayed, seed, GROSS_SCALE * PERTURBATION[spec.precision])
-        bounds = (spec.tolerance.reject + REJECT_MARGIN * change for change in changes)
-        if all(error > 2 * bound for bound in itertools.islice(bounds, GROSS_PROBES)):
-            return Comparison("contradicted", error)
-    return Reference(model, batch, seed).compare(submitted, replayed, spec.tolerance)
+    size = PERTURBATION[spec.precision]
+    changes = probe(model, batch, replayed, seed, GROSS_SCALE * size)
+    bounds = (spec.tolerance.reject + REJECT_MARGIN * change for change in itertools.islice(changes, GROSS_PROBES))
+    if error > GROSS_ERROR and all(error > 2 * bound for bound in bounds):
+        found = Comparison("contradicted", error)
+    else:
+        found = Reference(model, batch, seed).compare(submitted, replayed, spec.tolerance)
+    changes = itertools.islice(probe(model, batch, replayed, seed + b"confirm", size), CONFIRMING_PROBES)
+    if found.verdict == "contradicted" and not all(2 * change < error for change in changes):
+        return Comparison("inconclusive", found.error)
+    return found
 
 
 class Reference:
@@ -126,11 +132,16 @@ def probe(model: FlatModel, batch: Samples, gradient: Array, seed: bytes, size: 
 
     Each perturbation is applied with both signs, so that one of the two crosses a nearby discontinuity.
     """
+    return (relative_error(each, gradient) for each in perturbed_gradients(model, batch, seed, size))
+
+
+def perturbed_gradients(model: FlatModel, batch: Samples, seed: bytes, size: float) -> Iterator[Array]:
+    """Yield the gradients of `probe`. Each is valid until the model computes another."""
     for pair in itertools.count():
         for sign in (1, -1):
             with _perturbed(model.module, seed + bytes([pair]), sign * size):
-                change = relative_error(_gradient(model, batch, sign), gradient)
-            yield change
+                gradient = _gradient(model, batch, sign)
+            yield gradient
 
 
 @contextlib.contextmanager

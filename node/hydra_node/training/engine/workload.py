@@ -28,6 +28,7 @@ from hydra_node.training.engine.diloco import pseudo_gradient
 from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
 from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
 from hydra_node.training.engine.profiler import build_model_within_memory
+from hydra_node.training.engine.self_audit import SelfAudit
 from hydra_node.training.engine.state import InvalidStateError, TrainState
 from hydra_node.training.journal.journal import InvalidJournalError, Journal, JournalEntry, JournalView
 from hydra_node.training.optim.optimizers import Vector
@@ -91,12 +92,14 @@ class WorkerOptions:
         adversary: Injects faults. For tests and development networks only.
         device: Torch device that computes gradients, or "auto".
         memory_limit: Maximum resident memory of the process in bytes; enforced by reducing the micro-batch size.
+        self_audit: Whether to check each gradient against crafted weights, for two to three times the computation.
     """
 
     cpu_limit: float = 1.0
     adversary: FaultInjector | None = None
     device: str = "cpu"
     memory_limit: int | None = None
+    self_audit: bool = False
 
     def __post_init__(self) -> None:
         if not 0.0 < self.cpu_limit <= 1.0:
@@ -139,6 +142,7 @@ class TrainingWorkload:
         self._sampler = Sampler.after_rollbacks(spec.seed, len(samples), rollbacks)
         self._planner = Planner(spec.shares, spec.global_batch)
         self._model = build_model_within_memory(task, samples, self._options.device, self._options.memory_limit)
+        self._self_audit = SelfAudit(self._model)
         self.training = TrainState.start(spec, self._model)
         self.computed = 0
         self._digest = b""
@@ -267,7 +271,10 @@ class TrainingWorkload:
         if self._options.adversary is not None:
             compute, reject = partial(gradient, self._model), self.spec.tolerance.reject
             return self._options.adversary.gradient(training.step, training.parameters, samples, compute, reject)
-        return gradient(self._model, training.parameters, samples)
+        computed = gradient(self._model, training.parameters, samples)
+        if self._options.self_audit:
+            return computed._replace(vector=self._self_audit.confirm(samples, computed.vector))
+        return computed
 
     def _save_contribution(self, step: int, vector: Vector) -> None:
         """Keep a contribution, because the swarm may commit it after this trainer is killed or disconnected."""

@@ -173,18 +173,6 @@ def test_a_second_collapse_ends_the_job() -> None:
     assert audits.document.model and audits.document.ejected == (wallet_of(again.peer),)
 
 
-@pytest.mark.parametrize("margin", [-1e-4, 1e-4])
-def test_a_capacity_near_the_floor_is_borderline_on_either_side(margin: float, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise a jury would slash a committee whose processors round the other way."""
-    swarm = Swarm(job(), DATA, identities(1))
-    swarm.train(SEGMENT)
-    audits = Audits.of(swarm).post_all(swarm, 0, SEGMENT - 1)
-    audits.attested_only = True
-    monkeypatch.setattr(audits.auditor, "capacity_margin", lambda _: margin)
-    found = audits.audit().found
-    assert found.borderline and bool(found.cause) == (margin < 0)
-
-
 def test_a_long_post_is_probed_like_several(monkeypatch: pytest.MonkeyPatch) -> None:
     swarm = Swarm(job(), DATA, identities(1))
     swarm.train(STEPS)

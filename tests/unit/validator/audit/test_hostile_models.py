@@ -72,11 +72,11 @@ def test_a_random_model_in_another_thread_does_not_affect_an_audit(draw: Callabl
         other_job.submit(draw).result()
 
 
-def test_a_probe_that_fails_is_borderline() -> None:
+def test_a_probe_that_fails_counts_as_a_collapse() -> None:
     """The error may be this machine's, so it must not let a jury find the validator at fault."""
     swarm = Swarm(spec(), samples(), identities(1))
     swarm.train(4)
     audits = Audits.of(swarm).post_all(swarm, 0, 3)
     audits.auditor.model.module.register_forward_pre_hook(lambda _, inputs: failing(inputs[0]))
     found = audits.audit().found
-    assert found.cause and found.borderline
+    assert found.cause and found.collapsed

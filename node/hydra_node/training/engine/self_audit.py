@@ -1,0 +1,56 @@
+"""A trainer's check of its own gradients before it signs them (decision 0083).
+
+Crafted weights can turn one machine's rounding errors into a different gradient, which auditors would take for
+cheating. Only that machine can notice: a secret perturbation of the weights removes the dependence on its rounding.
+"""
+
+import secrets
+
+from hydra_node.training.data.samples import Samples
+from hydra_node.training.engine.compute import FlatModel, ModelFailedError
+from hydra_node.training.engine.verification import PERTURBATION, perturbed_gradients, relative_error
+from hydra_node.training.optim.optimizers import Vector
+
+SELF_AUDIT_PASSES = 3  # the most gradients that one contribution takes
+GRADIENTS_PER_OUTLIER = 500  # both probes can fall on the same side of a ReLU, an estimated once in 2,500 gradients
+
+
+class IrreproducibleGradientError(ModelFailedError):
+    """The job's gradients depend on this machine's rounding too often."""
+
+
+class SelfAudit:
+    """Checks the gradients of `model`, for one or two more gradients each."""
+
+    def __init__(self, model: FlatModel) -> None:
+        self._model = model
+        self._gradients = self._outliers = 0
+
+    def confirm(self, batch: Samples, gradient: Vector) -> Vector:
+        """Return a gradient that a second computation agrees with.
+
+        Args:
+            batch: The samples that `gradient` was computed on, at the model's current parameters.
+            gradient: Of shape (model.size,). Returned unless it is an outlier, which a probe then replaces.
+
+        Raises:
+            IrreproducibleGradientError: There are more outliers than rounding explains in an ordinary model.
+        """
+        spec = self._model.task.spec
+        if not (spec.audit_rate and len(batch)):
+            return gradient
+        self._gradients += 1
+        probes = perturbed_gradients(self._model, batch, secrets.token_bytes(16), PERTURBATION[spec.precision])
+        if (error := relative_error(gradient, first := next(probes))) <= spec.tolerance.accept:
+            return gradient
+        # Opposite perturbations enclose an ordinary gradient, even one at the kink of a ReLU.
+        first, second = first.astype(gradient.dtype), next(probes)
+        if min(error, relative_error(gradient, second)) <= spec.tolerance.accept + relative_error(first, second):
+            return gradient
+        self._outliers += 1
+        if self._outliers > 1 + self._gradients // GRADIENTS_PER_OUTLIER:
+            raise IrreproducibleGradientError(
+                f"{self._outliers} of {self._gradients} gradients depend on this machine's rounding",
+                remedy="the job's weights may be crafted against trainers; choose another job",
+            )
+        return first
