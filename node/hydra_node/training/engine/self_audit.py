@@ -8,7 +8,7 @@ import secrets
 
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import FlatModel, ModelFailedError
-from hydra_node.training.engine.verification import PERTURBATION, perturbed_gradients, relative_error
+from hydra_node.training.engine.verification import ACCEPT_MARGIN, PERTURBATION, perturbed_gradients, relative_error
 from hydra_node.training.optim.optimizers import Vector
 
 SELF_AUDIT_PASSES = 3  # the most gradients that one contribution takes
@@ -45,7 +45,8 @@ class SelfAudit:
             return gradient
         # Opposite perturbations enclose an ordinary gradient, even one at the kink of a ReLU.
         first, second = first.astype(gradient.dtype), next(probes)
-        if min(error, relative_error(gradient, second)) <= spec.tolerance.accept + relative_error(first, second):
+        bound = spec.tolerance.accept + ACCEPT_MARGIN * relative_error(first, second)
+        if min(error, relative_error(gradient, second)) <= bound:
             return gradient
         self._outliers += 1
         if self._outliers > 1 + self._gradients // GRADIENTS_PER_OUTLIER:
