@@ -227,7 +227,7 @@ class Round:
             return None
         signed = [held[0] for held in arrived.values()]
         samples = tuple(received.samples for received in signed)
-        norms = [math.sqrt(sum(received.squared_norm for received in held)) for held in arrived.values()]
+        norms = tuple(received.norm for received in signed)
         return StepRecord(
             swarm=context.swarm,
             height=log.height,
@@ -241,6 +241,7 @@ class Round:
             codec=context.options.codec,
             contributors=tuple(arrived),
             samples=samples,
+            norms=norms,
             clip_factors=vectors.clip_factors(norms, samples, context.options.clip_slack),
             contribution_digests=tuple(received.digest for received in signed),
             contribution_signatures=tuple(received.signature for received in signed),
@@ -263,8 +264,10 @@ class Round:
                 rejected[peer] = faults[0][:64]
             elif len({received.digest for received in held}) > 1:
                 rejected[peer] = "equivocation: two different contributions"
-            elif held and not math.isfinite(sum(received.squared_norm for received in held)):
+            elif not math.isfinite(norm := math.sqrt(sum(received.squared_norm for received in held))):
                 rejected[peer] = "values are not finite"
+            elif held and not norm / vectors.NORM_SLACK <= held[0].norm < math.inf:
+                rejected[peer] = "the norm is larger than declared"
             elif len(held) == len(owners):
                 arrived[peer] = held
         return arrived, rejected
@@ -277,7 +280,7 @@ def sign_contribution(context: Context, done: Contributed, waited: float) -> Sig
     bare = Commitment(
         context.swarm, step, context.me, context.incarnation, ranges, work.samples, len(vector), vector.digests
     )
-    bare = msgspec.structs.replace(bare, state=context.state_digest)
+    bare = msgspec.structs.replace(bare, state=context.state_digest, norm=math.sqrt(sum(vector.norms)))
     commitment = msgspec.structs.replace(bare, signature=context.keys.sign(bare.message()))
     return SignedContribution(step, ranges, commitment, vector, telemetry)
 

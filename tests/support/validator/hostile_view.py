@@ -139,6 +139,7 @@ class HostileView:
             contributors=tuple(each.peer for each in signed), samples=tuple(each.samples for each in signed),
             clip_factors=(1.0,) * len(signed), contribution_digests=tuple(each.digest for each in signed),
             contribution_signatures=tuple(each.signature for each in signed), rejected={self.leader: note},
+            norms=tuple(each.norm for each in signed),
             owners=(self.leader,), state_digest=state.digest(), result_digest=vectors.vector_digest(result),
         )  # fmt: skip
         state.apply(result, state.sampler_state.after(made.ranges, made.contributors, batch))

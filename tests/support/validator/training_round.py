@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
@@ -169,6 +170,10 @@ class Swarm:
         )
         return Posted(document, files)
 
+    def declare(self, contribution: Vector) -> float:
+        """Return the norm that a trainer signs."""
+        return math.sqrt(vectors.squared_norm(contribution))
+
     def _step(self) -> None:
         here = self.here
         peers = tuple(str(identity.peer_id) for identity in here)
@@ -177,20 +182,21 @@ class Swarm:
         ranges = {peer: ((cuts[i], cuts[i + 1]),) for i, peer in enumerate(peers)}
         parts = [self.spoil(step, peer, self._gradient(peer, ranges[peer])) for peer in peers]
         counts = tuple(cuts[i + 1] - cuts[i] for i in range(len(peers)))
-        factors = vectors.clip_factors([float(np.linalg.norm(part)) for part in parts], counts, self.clip)
+        norms = tuple(self.declare(part) for part in parts) if self.clip else (0.0,) * len(parts)
+        factors = vectors.clip_factors(norms, counts, self.clip)
         result = vectors.weighted_mean(parts, counts, factors)
         for owner, (start, stop) in vectors.shards(len(result), peers).items():
             if self.false_sums.get(owner) == step:
                 result[start:stop] *= np.float32(1.5)
         digests = tuple(vectors.vector_digest(part) for part in parts)
         signed = tuple(
-            self._signature(identity, step, ranges[peer], count, digest)
-            for identity, peer, count, digest in zip(here, peers, counts, digests, strict=True)
+            self._signature(identity, step, ranges[peer], count, digest, norm=norm)
+            for identity, peer, count, digest, norm in zip(here, peers, counts, digests, norms, strict=True)
         )
         made = StepRecord(
             swarm=self.swarm, height=self.height, view=self.view, attempt=0, step=step, members=peers,
             incarnations=(1,) * len(peers), ranges=ranges, size=len(result), contributors=peers, samples=counts,
-            clip_factors=factors, contribution_digests=digests, contribution_signatures=signed,
+            clip_factors=factors, norms=norms, contribution_digests=digests, contribution_signatures=signed,
             rejected={}, owners=peers, state_digest=self.state.digest(), previous_digest=self.head,
             result_digest=vectors.vector_digest(result),
         )  # fmt: skip
@@ -223,9 +229,13 @@ class Swarm:
             )
         return honest(parameters, batch).vector
 
-    def _signature(self, who: Identity, step: int, ranges: record.Ranges, count: int, digest: bytes) -> bytes:
+    def _signature(
+        self, who: Identity, step: int, ranges: record.Ranges, count: int, digest: bytes, *, norm: float = 0.0
+    ) -> bytes:
         peer = str(who.peer_id)
-        message = record.commitment_message(self.swarm, step, peer, 1, ranges, count, digest, self.state.digest())
+        message = record.commitment_message(
+            self.swarm, step, peer, 1, ranges, count, digest, self.state.digest(), norm=norm
+        )
         return bytes(64) if peer == self.unsigned else IdentityKeys(who).sign(message)
 
     def certificate(self, made: Record, voters: list[Identity]) -> bytes:

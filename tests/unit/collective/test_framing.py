@@ -21,6 +21,8 @@ from hydra_node.testing.collective.simulator import Simulator
 LEADER = "peer00"
 TAMPERING: dict[str, Callable[[StepRecord], dict[str, Any]]] = {
     "invalid signatures": lambda made: {"contribution_signatures": (bytes(64),) * len(made.contributors)},
+    "chosen clip factors": lambda made: {"clip_factors": (0.0,) * len(made.contributors)},
+    "inflated norms": lambda made: {"norms": tuple(2 * norm + 1 for norm in made.norms)},
     "padding": lambda made: {"rejected": {LEADER: "x" * 20_000}},
     "repeated contributors": lambda made: {
         name: 2 * getattr(made, name)

@@ -119,7 +119,8 @@ class Slot:
             verified = (held.commitment.message(), held.commitment.signature) if held and not held.fault else None
             return verified == (message, signature) or self.context.keys.verify(peer, message, signature)
 
-        return len(records.validly_signed(record, verify)) == len(record.contributors)
+        signed = len(records.validly_signed(record, verify)) == len(record.contributors)
+        return signed and record.is_clipped_correctly(self.context.options.clip_slack)
 
     def _on_part(self, sender: str, part: msg.Part) -> None:
         """Store and forward a reduced shard. Any member may relay one, since a quorum must vote for the same bytes."""

@@ -184,12 +184,13 @@ class ShardReceipt(msgspec.Struct, frozen=True, array_like=True):
     signature: bytes
     squared_norm: Square
     state: bytes
+    norm: float
     fault: str = ""
 
     @classmethod
     def of(cls, commitment: Commitment, squared_norm: float, fault: str = "") -> Self:
         signed = (commitment.peer, commitment.samples, commitment.size, commitment.digest, commitment.signature)
-        return cls(*signed, squared_norm, commitment.state, fault)
+        return cls(*signed, squared_norm, commitment.state, commitment.norm, fault)
 
 
 class Report(_Fenced, frozen=True, tag=True, kw_only=True):

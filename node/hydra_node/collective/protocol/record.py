@@ -4,12 +4,13 @@ The canonical encoding is msgpack with sorted keys. A record's digest is the SHA
 """
 
 import hashlib
+import math
 from collections.abc import Callable
 
 import msgspec
 
 from hydra_node.collective.errors import InvalidRecordError
-from hydra_node.collective.tensor.vectors import MAX_SIZE, combine
+from hydra_node.collective.tensor.vectors import MAX_SIZE, clip_factors, combine
 
 Range = tuple[int, int]
 Ranges = tuple[Range, ...]
@@ -58,6 +59,7 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     `contributors` is in summation order, as are `samples`, `clip_factors`, `contribution_digests` and
     `contribution_signatures` (see `Commitment`). `ranges` also covers members that did not contribute, and `rejected`
     gives the reason for each rejection. `state_digest` identifies the state before the step (empty if unknown).
+    `norms` holds the signed L2 norm of each contribution, from which the clip factors follow; if empty, all are zero.
     """
 
     swarm: bytes
@@ -80,6 +82,15 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     previous_digest: bytes
     codec: str = "fp32"
     result_digest: bytes = NO_DIGEST
+    norms: tuple[float, ...] = ()
+
+    def norm_of(self, peer: str) -> float:
+        """Return the norm that a contributor declared."""
+        return self.norms[self.contributors.index(peer)] if self.norms else 0.0
+
+    def is_clipped_correctly(self, slack: float) -> bool:
+        """Return whether the clip factors follow from the norms, so that the leader did not choose them."""
+        return self.clip_factors == clip_factors(self.norms or (0.0,) * len(self.samples), self.samples, slack)
 
 
 class ViewRecord(msgspec.Struct, frozen=True, tag="view", kw_only=True):
@@ -175,6 +186,8 @@ def _check_step(record: StepRecord) -> None:
         raise InvalidRecordError(f"invalid vector size {record.size} in step record", expected=f"at most {MAX_SIZE}")
     if any(samples < 0 for samples in record.samples) or any(not 0 <= clip <= 1 for clip in record.clip_factors):
         raise InvalidRecordError("step record has a negative sample count or a clip factor outside [0, 1]")
+    if len(record.norms) not in {0, count} or not all(0 <= norm < math.inf for norm in record.norms):
+        raise InvalidRecordError("a step record needs a finite norm for each contributor")
 
 
 class Commitment(msgspec.Struct, frozen=True, array_like=True):
@@ -182,6 +195,7 @@ class Commitment(msgspec.Struct, frozen=True, array_like=True):
 
     `chunks` holds the chunk digests. `state` is the digest of the state it was computed from (empty if unknown). It is
     signed, so that a correct gradient of a planted or forked state cannot pass for a false gradient of the true one.
+    The L2 `norm` is signed so that nobody else can have the contribution clipped.
     """
 
     swarm: bytes
@@ -194,6 +208,7 @@ class Commitment(msgspec.Struct, frozen=True, array_like=True):
     chunks: tuple[bytes, ...]
     signature: bytes = b""
     state: bytes = b""
+    norm: float = 0.0
 
     @property
     def digest(self) -> bytes:
@@ -202,16 +217,26 @@ class Commitment(msgspec.Struct, frozen=True, array_like=True):
 
     def message(self) -> bytes:
         """Return the signed bytes, which can be reconstructed from the step record."""
-        return commitment_message(
-            self.swarm, self.step, self.peer, self.incarnation, self.ranges, self.samples, self.digest, self.state
-        )
+        fields = (self.swarm, self.step, self.peer, self.incarnation, self.ranges, self.samples, self.digest)
+        return commitment_message(*fields, self.state, norm=self.norm)
 
 
 def commitment_message(  # noqa: PLR0917 - the order is the one in which the fields are signed
-    swarm: bytes, step: int, peer: str, incarnation: int, ranges: Ranges, samples: int, digest: bytes, state: bytes
+    swarm: bytes,
+    step: int,
+    peer: str,
+    incarnation: int,
+    ranges: Ranges,
+    samples: int,
+    digest: bytes,
+    state: bytes,
+    *,
+    norm: float = 0.0,
 ) -> bytes:
     """Return the bytes that `peer` signs to commit to a contribution."""
-    return _encoder.encode(("hydra-contribution/2", swarm, step, peer, incarnation, ranges, samples, digest, state))
+    return _encoder.encode(
+        ("hydra-contribution/3", swarm, step, peer, incarnation, ranges, samples, digest, state, norm)
+    )
 
 
 def validly_signed(record: StepRecord, verify: Callable[[str, bytes, bytes], bool]) -> set[str]:
@@ -222,9 +247,11 @@ def validly_signed(record: StepRecord, verify: Callable[[str, bytes, bytes], boo
     """
     signers = set()
     columns = (record.contributors, record.samples, record.contribution_digests, record.contribution_signatures)
-    for peer, samples, vector, signature in zip(*columns, strict=True):
+    norms = record.norms or (0.0,) * len(record.contributors)
+    for peer, samples, vector, signature, norm in zip(*columns, norms, strict=True):
         incarnation = record.incarnations[record.members.index(peer)]
         fields = (record.swarm, record.step, peer, incarnation, record.ranges.get(peer, ()), samples, vector)
-        if any(verify(peer, commitment_message(*fields, state), signature) for state in (record.state_digest, b"")):
+        messages = (commitment_message(*fields, state, norm=norm) for state in (record.state_digest, b""))
+        if any(verify(peer, message, signature) for message in messages):
             signers.add(peer)
     return signers

@@ -26,6 +26,7 @@ BLOCK = 16 * 1024
 """Elements summed at a time."""
 ROW = 4096
 """Squares accumulated in float32 before switching to float64."""
+NORM_SLACK = 1.01  # far above the factor by which the computed norms of one vector differ between machines
 TINY = 1e-30
 
 
