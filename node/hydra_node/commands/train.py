@@ -56,7 +56,7 @@ def stake_and_train(
         bool | None,
         typer.Option(
             "--self-audit/--no-self-audit",
-            help="Check each gradient before signing it, so that crafted weights cannot get you slashed. Takes two to"
+            help="Check each gradient before signing it, against weights crafted to get you slashed. Takes two to"
             " three times the computation. Default: on, except on devnets.",
             show_default=False,
         ),

@@ -225,5 +225,21 @@ def decode_report(report: bytes) -> int | None:
     return int.from_bytes(bitmap, "little") if stream.eof else None
 
 
+def add_vetoes(report: bytes, trainers: Iterable[str], vetoed: Collection[str]) -> bytes:
+    """Append a bitmap of the `vetoed` among the job's `trainers` to a report, if it fits."""
+    bits = (bit for bit, peer in enumerate(sorted(trainers)[:REPORT_BITS]) if peer in vetoed)
+    return extended if len(extended := report + encode_report(bits)) <= MAX_REPORT_BYTES else report
+
+
+def decode_vetoes(report: bytes) -> int | None:
+    """Return the bitmap of `add_vetoes`, or None if it is missing or malformed."""
+    stream = zlib.decompressobj()
+    try:
+        stream.decompress(report, MAX_REPORT_BYTES)
+    except zlib.error:
+        return None
+    return decode_report(stream.unused_data)
+
+
 def _document(post: Post) -> File:
     return File(post.peer, post.index, post.cid, journal.MAX_SEGMENT)

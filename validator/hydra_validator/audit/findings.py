@@ -55,12 +55,13 @@ class Findings:
         rollback: The same, once an earlier result has halted attestations, so that no attested step is voided.
         attestable: The posts that lie on the verified log and were computed from its states. Set by `judge`.
         collapsed: Whether `judge` stopped at a segment in which the model became degenerate.
-        runs_model: Whether `judge` recomputes gradients. Otherwise every one that is shown is unauditable.
+        vetoed: If set, `judge` recomputes nothing, and only these trainers' drawn contributions fail.
+        claimants: The trainers with contributions to judge.
         probed: Whether `judge` measured the model's capacity at the end of a segment.
     """
 
     collapsed = probed = False
-    runs_model = True
+    vetoed: frozenset[str] | None = None
 
     def __init__(
         self,
@@ -116,6 +117,7 @@ class Findings:
         if facts.posts and (self.new or self.rollback):
             carry.moved_at = facts.posts[-1].block
         evidence.fetch(source for step in carry.open for source in _needed(step))
+        self.claimants = {peer for step in carry.open for peer in step.claims}
 
     @property
     def steps(self) -> int:
@@ -443,8 +445,8 @@ class Findings:
         cid, digest = step.parameters
         if cid and not self.evidence.has(Source("", cid), digest):
             return ""
-        if not self.runs_model:
-            return "unauditable"
+        if self.vetoed is not None:
+            return "diverged" if peer in self.vetoed else "unauditable"
         self.recomputed.append((peer, found := auditor.recompute(step, peer)))
         misled = found.verdict == "contradicted" and step.claims[peer].state not in {b"", step.state}
         cheap = found.verdict != "contradicted" and found.margin < 0

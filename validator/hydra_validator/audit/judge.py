@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import CancelledError, ThreadPoolExecutor, wait
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -24,9 +25,8 @@ from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_validator.audit import suitability
-from hydra_validator.audit.carryover import Source
 from hydra_validator.audit.downloads import Downloads
-from hydra_validator.audit.evidence import Fetch, File, decode_report, encode_report
+from hydra_validator.audit.evidence import Fetch, File, add_vetoes, decode_report, decode_vetoes, encode_report
 from hydra_validator.audit.findings import Findings
 from hydra_validator.audit.rounds import Post, facts_at
 from hydra_validator.audit.settlement import Round, Settlement
@@ -182,15 +182,15 @@ class TrainingJudge(Judge):
             await self._unless(collect, lambda: self._watch.now >= deadline)
             # A slow file may have kept `collect` from reaching others that are already stored.
             await self._in_thread(self._drawing, prepare, stored)
-            rejected = set[Source]()
-            if last_resort and self._auditor is not None:
-                rejected = await self._in_thread(self._drawing, partial(round_.rejected, auditor=self._auditor), stored)
-        held = (file for file in wanted if downloads.finished.get(file) and (file.peer, file.cid) not in rejected)
-        return encode_report(wanted[file] for file in held)
+            report = encode_report(bit for file, bit in wanted.items() if downloads.finished.get(file))
+            if not last_resort or self._auditor is None:
+                return report
+            rejected = await self._in_thread(self._drawing, partial(round_.rejected, auditor=self._auditor), stored)
+            return add_vetoes(report, round_.facts.wallets, rejected)
 
     async def ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
         with self._voting():
-            round_, fault = await self._round(inputs.opened, last_resort=inputs.last_resort), False
+            round_, fault = await self._round_of(inputs), False
             settlement = await self._audit(round_, self._included(inputs))
             if contested is not None:
                 try:
@@ -209,7 +209,7 @@ class TrainingJudge(Judge):
 
     async def check(self, proposal: Proposal, deadline: int) -> Check:
         async def work() -> Check:
-            round_ = await self._round(proposal.inputs.opened, last_resort=proposal.inputs.last_resort)
+            round_ = await self._round_of(proposal.inputs)
             _, downloads = await self._load()
             try:
                 theirs = await self._audit(round_, self._included(proposal.inputs))
@@ -239,9 +239,18 @@ class TrainingJudge(Judge):
             return Check.HOLDS
         if own.found.collapsed:  # other machines may have gone on to steps that this one has not judged
             return Check.UNKNOWN
-        judged = {own.found.facts.wallets[peer] for peer, _ in (*own.found.recomputed, *own.ahead.recomputed)}
+        audited = (own.found, own.ahead)
+        # Another machine's collapse changes the draws, so it may have recomputed any contribution.
+        wallets = own.found.facts.wallets
+        claimants = {wallets[peer] for found in audited for peer in found.claimants}
+        claimants |= {each.account for each in own.statements if each.offence}  # beyond MAX_PENALTIES
         accused = {f"0x{number:040x}" for number in set(result.penalties) - set(expected.penalties)}
-        if accused - judged or not (judged or own.ahead.probed):
+        rate = own.found.facts.terms.rate_per_sample
+        most = Counter(own.rewards) + Counter(
+            {each.account: sum(each.unpaid.values()) * rate for each in own.statements}
+        )
+        ran_model = any(found.recomputed or found.probed for found in audited)
+        if accused - claimants or result.total > most.total() or not ran_model:
             return Check.FALSE
         try:
             document = await asyncio.to_thread(settlements.fetch, self._ipfs, self.job_id, result)
@@ -249,8 +258,6 @@ class TrainingJudge(Judge):
             return Check.WITHHELD
         except settlements.InvalidSettlementError:
             return Check.FALSE
-        rate, rewards = own.found.facts.terms.rate_per_sample, Counter(own.rewards)
-        most = rewards + Counter({each.account: sum(each.unpaid.values()) * rate for each in own.statements})
         return Check.FALSE if Counter(document.rewards()) - most else Check.UNKNOWN
 
     def _included(self, inputs: Inputs, within: Inputs | None = None) -> AsyncFetch:
@@ -274,7 +281,7 @@ class TrainingJudge(Judge):
             self._loaded = self._loaded or (spec, Downloads(self._ipfs, self._tag, width, spec.min_link_speed, report))
         return self._loaded
 
-    async def _round(self, moment: Event | int, *, last_resort: bool = False) -> Round:
+    async def _round(self, moment: Event | int) -> Round:
         """Return a round with the files of the previous result. Raises ContentNotFoundError."""
         spec, downloads = await self._load()
         facts = await asyncio.to_thread(facts_at, self._watch.client, self.job_id, moment)
@@ -285,7 +292,15 @@ class TrainingJudge(Judge):
             for cid in filter(None, (previous.carryover, previous.checkpoint)):
                 if not await downloads.require(File("", facts.previous.args["round"], cid, limit)):
                     raise settlements.InvalidSettlementError(f"the previous result names the invalid file {cid}")
-        return Round(spec, facts, previous, downloads, last_resort)
+        return Round(spec, facts, previous, downloads)
+
+    async def _round_of(self, inputs: Inputs) -> Round:
+        """Return the round of a vote, with its vetoes if the vote is a last resort."""
+        round_ = await self._round(inputs.opened)
+        if not inputs.last_resort:
+            return round_
+        by_quorum, peers = inputs.exclusion(decode_vetoes), enumerate(sorted(round_.facts.wallets))
+        return replace(round_, vetoed=frozenset(peer for bit, peer in peers if by_quorum(partial(_has, bit))))
 
     async def _audit(self, round_: Round, fetch: AsyncFetch) -> Settlement:
         reported = time.monotonic()
@@ -431,8 +446,12 @@ class TrainingJudge(Judge):
             self.services.report(kind, f"job {self.job_id}: {text}", {"job": self.job_id, **fields})
 
 
+def _has(bit: int, bitmap: int) -> bool:
+    return bool(bitmap >> bit & 1)
+
+
 def _lacks(bit: int, bitmap: int) -> bool:
-    return not bitmap >> bit & 1
+    return not _has(bit, bitmap)
 
 
 def _other_than(probe: Callable[[], T], old: object) -> T | None:

@@ -95,7 +95,7 @@ class Auditor:
         return state
 
     def state_digest(self, index: int) -> bytes | None:
-        """Return the digest of the state before a selected step, or None if the step's plan is invalid."""
+        """Return the digest of the state before a selected step, or None if its plan or clip factors are invalid."""
         step = self._steps[index]
         if step.digest not in self._digests:
             state = self.state(index)
@@ -104,7 +104,9 @@ class Auditor:
             except InvalidPlanError:
                 self._digests[step.digest] = None
             else:
-                self._digests[step.digest] = state.digest()
+                self._digests[step.digest] = (
+                    state.digest() if step.record.is_clipped_correctly(self._spec.clip) else None
+                )
         return self._digests[step.digest]
 
     def model_file(self, index: int) -> list[memoryview]:
@@ -126,9 +128,13 @@ class Auditor:
                 batch = self._samples.draw(order, step.record.ranges[peer])
                 with compute.model_errors():
                     found = self._judge(batch, submitted, claim.seed + step.digest)
+            except verification.OutOfRangeError:
+                found = UNAUDITABLE._replace(margin=-math.inf)
             except (compute.ModelFailedError, InvalidSamplesError, *INVALID_DATA):
                 found = UNAUDITABLE
-            margin = self._margin(step.record.previous_digest)
+            if step.record.norm_of(peer) > vectors.NORM_SLACK * math.sqrt(vectors.squared_norm(submitted)):
+                found = found._replace(verdict="contradicted")  # or a swarm could clip all its work to nothing
+            margin = -math.inf if found.margin < 0 else self._margin(step.record.previous_digest)
             excused = found.verdict != "contradicted" and found.error > self._spec.tolerance.reject
             if excused and capacity.is_ill_conditioned(self.model, self._samples, claim.seed, step.samples(peer)):
                 margin = -math.inf
@@ -141,7 +147,7 @@ class Auditor:
         return found.verdict == "contradicted" or found.margin < 0
 
     def _judge(self, batch: Samples, submitted: Vector, seed: bytes) -> Recomputed:
-        with forbid_randomness():  # calibration tries only a few samples
+        with forbid_randomness(), verification.within_range(self.model):  # calibration tries only a few samples
             replayed, loss = self.model.gradient(batch)
         verdict, error = verification.verify(self.model, batch, submitted, seed, replayed)
         return Recomputed(verdict, error, (math.log1p(abs(loss)), *self._activations(batch, seed)))

@@ -36,15 +36,15 @@ COMPENSATION_PERCENT = 50
 class Round:
     """A round to audit. `store` holds the carryover and checkpoint of `previous`. All methods block.
 
-    A `last_resort` round never runs the model, so that no weights or samples can keep validators from agreeing. It pays
-    the attested steps, and voters veto the contributions that they have `rejected` by reporting them as unavailable.
+    `vetoed` is set only in a last resort, to the trainers that a quorum has `rejected`. That round pays the others'
+    attested work without running the model, so that no weights or samples can keep validators from agreeing.
     """
 
     spec: TrainingSpec
     facts: Facts
     previous: SettlementDocument
     store: Store
-    last_resort: bool = False
+    vetoed: frozenset[str] | None = None
 
     def prepare(self, fetch: Fetch, invalid: int | None = None, *, limit: int | None = None) -> Findings:
         """Draw and fetch the evidence, without computing anything."""
@@ -52,18 +52,17 @@ class Round:
         carry = msgspec.msgpack.decode(self.store.read(cid), type=Carryover) if cid else Carryover()
         evidence = Evidence(self.spec, self.facts, carry, self.store, fetch)
         found = Findings(self.spec, self.facts, carry, evidence, invalid, limit=limit)
-        found.runs_model = not self.last_resort
+        found.vetoed = self.vetoed
         return found
 
-    def rejected(self, fetch: Fetch, auditor: Auditor) -> set[Source]:
-        """Return the contribution files of the trainers for which `auditor` has rejected a drawn contribution."""
-        claims = list(self.prepare(fetch).claims())
-        peers = {peer for digest, peer, claim in claims if auditor.has_rejected(digest, peer, claim.seed)}
-        return {claim.source for _, peer, claim in claims if peer in peers}
+    def rejected(self, fetch: Fetch, auditor: Auditor) -> set[str]:
+        """Return the trainers of which `auditor` has so far rejected a contribution to this round."""
+        claims = self.prepare(fetch).claims()
+        return {peer for digest, peer, claim in claims if auditor.has_rejected(digest, peer, claim.seed)}
 
     def settle(self, fetch: Fetch, auditor: Auditor, progress: Callable[[int], None] = lambda step: None) -> Settlement:
         """Return the round's result. It settles only attested steps, since a rival of others may yet be attested."""
-        if self.last_resort:
+        if self.vetoed is not None:
             return self.audit(fetch, auditor, progress, limit=self.prepare(fetch).attested)
         found = (whole := self.audit(fetch, auditor, progress)).found
         if found.cause or found.was_halted or self.facts.closing or found.attested == len(found.new):

@@ -11,7 +11,14 @@ from hydra_node.training.config.spec import MAX_TOLERANCE, MIN_TOLERANCE, Tolera
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.randomness import RandomModelError, forbid_randomness
-from hydra_node.training.engine.verification import REJECT_MARGIN, Array, Reference, relative_error
+from hydra_node.training.engine.verification import (
+    REJECT_MARGIN,
+    Array,
+    OutOfRangeError,
+    Reference,
+    relative_error,
+    within_range,
+)
 
 BATCH_SIZES = (2, 8, 32)  # a larger batch is tried only if the smaller one is ill-conditioned
 SKETCH_SIZE = 16
@@ -130,10 +137,10 @@ def _measure(model: FlatModel, batch: Samples, tolerance: Tolerance) -> tuple[fl
             remedy="remove random layers, or use hydra_node.training.models.dropout.Dropout",
         )
     try:
-        with forbid_randomness():
+        with forbid_randomness(), within_range(model):
             model.backward(batch)
-    except RandomModelError as random:
-        raise UnauditableJobError(random.what, remedy="choose another model") from random
+    except (RandomModelError, OutOfRangeError) as refusal:
+        raise UnauditableJobError(refusal.what, remedy=refusal.remedy or "choose another model") from refusal
     try:
         reference = Reference(model, batch, b"calibration")
     except (RuntimeError, ValueError) as failure:

@@ -1,16 +1,17 @@
 """A trainer's check of its own gradients before it signs them (decision 0083).
 
 Crafted weights can turn one machine's rounding errors into a different gradient, which auditors would take for
-cheating. Only that machine can notice: a secret perturbation of the weights removes the dependence on its rounding.
+cheating. Only that machine can notice: a secret perturbation of the weights removes the known dependencies.
 """
 
 import secrets
 
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine.compute import FlatModel, ModelFailedError
-from hydra_node.training.engine.verification import ACCEPT_MARGIN, PERTURBATION, perturbed_gradients, relative_error
+from hydra_node.training.engine.verification import PERTURBATION, perturbed_gradients, relative_error, within_range
 from hydra_node.training.optim.optimizers import Vector
 
+SPREAD_MARGIN = 1.5  # a probe is within s of the true gradient and the spread within 2s, so this stays within 4s
 SELF_AUDIT_PASSES = 3  # the most gradients that one contribution takes
 GRADIENTS_PER_OUTLIER = 500  # both probes can fall on the same side of a ReLU, an estimated once in 2,500 gradients
 
@@ -35,18 +36,21 @@ class SelfAudit:
 
         Raises:
             IrreproducibleGradientError: There are more outliers than rounding explains in an ordinary model.
+            OutOfRangeError: The model's values could overflow.
         """
         spec = self._model.task.spec
         if not (spec.audit_rate and len(batch)):
             return gradient
         self._gradients += 1
         probes = perturbed_gradients(self._model, batch, secrets.token_bytes(16), PERTURBATION[spec.precision])
-        if (error := relative_error(gradient, first := next(probes))) <= spec.tolerance.accept:
+        with within_range(self._model):  # an overflow would survive the perturbation
+            first = next(probes)
+        if (error := relative_error(gradient, first)) <= spec.tolerance.accept:
             return gradient
         # Opposite perturbations enclose an ordinary gradient, even one at the kink of a ReLU.
         first, second = first.astype(gradient.dtype), next(probes)
-        bound = spec.tolerance.accept + ACCEPT_MARGIN * relative_error(first, second)
-        if min(error, relative_error(gradient, second)) <= bound:
+        spread = min(relative_error(first, second), relative_error(second, first))
+        if min(error, relative_error(gradient, second)) <= spec.tolerance.accept + SPREAD_MARGIN * spread:
             return gradient
         self._outliers += 1
         if self._outliers > 1 + self._gradients // GRADIENTS_PER_OUTLIER:

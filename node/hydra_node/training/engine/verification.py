@@ -21,7 +21,7 @@ from torch.overrides import TorchFunctionMode
 
 from hydra_node.training.config.spec import Tolerance
 from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.compute import FlatModel, ModelFailedError
 from hydra_node.training.engine.profiler import check_reference_memory
 from hydra_node.training.optim.optimizers import Vector
 
@@ -32,10 +32,15 @@ ACCEPT_MARGIN, REJECT_MARGIN = 2, 4  # multiples of the sensitivity that are add
 GROSS_ERROR = 0.25  # larger relative errors are first tested with fewer, larger perturbations
 GROSS_PROBES, GROSS_SCALE = 4, 32
 CONFIRMING_PROBES = 32  # of a contradiction; an effect that they all miss rarely survives a trainer's self-audit
+MAX_MAGNITUDE = 2.0**40  # of weights and activations; no sum of their products overflows in any order
 _MIN_NORM = 1e-25  # smaller gradients underflow in float32
 _BLOCK = 1 << 16
 
 Array = NDArray[np.floating]
+
+
+class OutOfRangeError(ModelFailedError):
+    """The model computes values so large that the order of a sum could decide whether it overflows."""
 
 
 class Comparison(NamedTuple):
@@ -114,6 +119,30 @@ class Reference:
         # If this machine's own honest result fails, the probes have missed a source of error.
         noise = self.sensitivity() if self.accepts(own_error, tolerance) else max(self.sensitivity(), 4 * own_error)
         return Comparison("contradicted" if error > tolerance.reject + REJECT_MARGIN * noise else "inconclusive", error)
+
+
+@contextlib.contextmanager
+def within_range(model: FlatModel) -> Iterator[None]:
+    """Raise OutOfRangeError if a weight, or an input or output of a layer with weights, exceeds MAX_MAGNITUDE."""
+
+    def check(*values: object) -> None:
+        for value in values:
+            if isinstance(value, torch.Tensor) and value.is_floating_point() and value.numel():
+                low, high = torch.aminmax(value.detach())
+                if not -MAX_MAGNITUDE <= float(low) <= float(high) <= MAX_MAGNITUDE:
+                    raise OutOfRangeError(
+                        f"the model's weights or activations exceed {MAX_MAGNITUDE:.0e}",
+                        remedy="normalize the inputs or lower the learning rate",
+                    )
+
+    check(*model.module.parameters())
+    layers = [layer for layer in model.module.modules() if any(True for _ in layer.parameters(recurse=False))]
+    hooks = [layer.register_forward_hook(lambda _, inputs, output: check(*inputs[:1], output)) for layer in layers]
+    try:
+        yield
+    finally:
+        for hook in hooks:
+            hook.remove()
 
 
 def relative_error(vector: Array, reference: Array) -> float:

@@ -115,4 +115,19 @@ async def test_a_borderline_verdict_does_not_shield_a_false_result_from_appeal(m
     judge: Any = TrainingJudge(services, 7)
     judge._loaded, judge._round = (audits.spec, MagicMock()), AsyncMock()
     judge._audit, judge._publish = AsyncMock(return_value=settlement), AsyncMock(return_value=result)
-    assert await judge.check(Proposal(MagicMock(), replace(result, evidence_cid="forged")), 0) is Check.FALSE
+    assert (
+        await judge.check(Proposal(MagicMock(last_resort=False), replace(result, evidence_cid="forged")), 0)
+        is Check.FALSE
+    )
+
+
+def test_a_swarm_that_clips_its_work_to_nothing_is_not_paid(monkeypatch: pytest.MonkeyPatch) -> None:
+    chosen = Swarm(spec(), DATA, identities(3))
+    with monkeypatch.context() as patch:
+        patch.setattr("hydra_node.collective.tensor.vectors.clip_factors", lambda norms, *_: (0.0,) * len(norms))
+        chosen.train(8)
+    assert Audits.of(chosen).post_all(chosen).settle().total == 0
+    overstated = Swarm(spec(), DATA, identities(3), clip=4.0)
+    monkeypatch.setattr(overstated, "declare", lambda _: 1e9)
+    overstated.train(8)
+    assert len(Audits.of(overstated).post_all(overstated).settle().penalties) == 3

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 from unittest.mock import AsyncMock, MagicMock
@@ -15,18 +15,20 @@ from torch import nn
 
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.settlements import SettlementDocument
+from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld import dag
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.self_audit import IrreproducibleGradientError, SelfAudit
-from hydra_node.training.engine.verification import verify
-from hydra_validator.audit.evidence import File, decode_report
+from hydra_node.training.engine.verification import OutOfRangeError, verify
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.settlement import Round, Settlement
-from hydra_validator.committee.judge import Check
+from hydra_validator.committee.judge import Check, Inputs
 from tests.support.training.custom_model import model_of
 from tests.support.validator.audit_rounds import JOB, RATE, Audits
-from tests.support.validator.training_round import Swarm, identities, spec, wallet_of
+from tests.support.validator.training_round import Swarm, identities, samples, spec, wallet_of
 from tests.unit.validator.audit.test_replay import ANN, DATA, EVE, trained
 
 BATCH = DATA.take(np.arange(8))
@@ -58,6 +60,32 @@ def test_a_trainer_never_signs_a_gradient_that_only_its_rounding_produces(monkey
     assert verify(auditor, BATCH, audit.confirm(BATCH, gradient), b"").verdict == "verified"
     with pytest.raises(IrreproducibleGradientError):
         audit.confirm(BATCH, gradient)
+
+
+def test_probes_that_disagree_do_not_excuse_a_larger_outlier() -> None:
+    class Gate(Trap):
+        def forward(self, logits: torch.Tensor) -> torch.Tensor:
+            factor = 0.01 if float(self.get_buffer("weight")) > 1.5 else 1.0
+            return factor * logits + (1 - factor) * logits.detach()
+
+    model = model_of(nn.Linear(6, 3), Gate(bool))
+    outlier = 10 * model.gradient(BATCH).vector
+    for _ in range(20):
+        assert SelfAudit(model).confirm(BATCH, outlier) is not outlier
+
+
+def test_values_that_could_overflow_stop_a_trainer_and_convict_nobody() -> None:
+    data = samples()
+    data.features[Sampler(spec().seed, len(data)).indices(24, 36), 0] = 1e30
+    swarm = Swarm(spec(min_capacity=0.0), Samples(data.features, data.labels), identities(1))
+    swarm.train(2)
+    swarm.spoil = lambda _step, _peer, vector: np.ones_like(vector)  # as if a sum had overflowed on its machine
+    swarm.train(1)
+    audits = Audits.of(swarm).post_all(swarm, 0, 2)
+    assert not audits.settle().penalties and audits.pay(swarm.peers[0]) <= 24 * RATE
+    batch = swarm.data.draw(swarm.sampler, [(24, 36)])
+    with pytest.raises(OutOfRangeError):
+        SelfAudit(swarm.model).confirm(batch, swarm.model.gradient(batch).vector)
 
 
 def test_a_self_audit_changes_no_ordinary_gradient_or_weight() -> None:
@@ -129,6 +157,19 @@ async def test_validators_whose_arithmetic_differs_find_no_fault_in_each_other(
     monkeypatch.setattr("hydra_node.settlements.fetch", lambda *_: inflated)
     assert await judge._compare(own, replace(expected, total=0)) is Check.FALSE
     assert await judge._compare(own, replace(expected, penalties=[1])) is Check.FALSE
+    monkeypatch.setattr("hydra_node.settlements.fetch", MagicMock(side_effect=ContentNotFoundError("withheld")))
+    assert await judge._compare(own, replace(expected, total=expected.total + 1)) is Check.FALSE
+
+
+async def test_accusing_a_trainer_that_only_another_machine_drew_is_no_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+    swarm = trained()
+    audits = Audits.of(swarm).post_all(swarm)
+    own, expected, document = published(audits)
+    own.found.recomputed = [each for each in own.found.recomputed if each[0] != EVE]
+    judge: Any = TrainingJudge(MagicMock(), 7)
+    judge._publish = AsyncMock(return_value=expected)
+    monkeypatch.setattr("hydra_node.settlements.fetch", lambda *_: document)
+    assert await judge._compare(own, replace(expected, penalties=[int(wallet_of(EVE), 16)])) is Check.UNKNOWN
 
 
 async def test_the_last_resort_pays_attested_work_without_the_model_unless_voters_rejected_it(
@@ -156,12 +197,8 @@ async def test_the_last_resort_pays_attested_work_without_the_model_unless_voter
         await judge.holdings(MagicMock(), 0)
 
     monkeypatch.setattr("hydra_validator.audit.judge.inputs_of", lambda *_: MagicMock(last_resort=True))
-    report = decode_report(await judge.holdings(MagicMock(), 0))
-
-    def included(files: Mapping[File, int]) -> list[File]:
-        return [file for file, bit in files.items() if report and report >> bit & 1]
-
-    settlement = replace(round_, last_resort=True).settle(included, audits.auditor)
+    inputs = Inputs(MagicMock(), 1, 1, ((1, await judge.holdings(MagicMock(), 0)),), last_resort=True)
+    settlement = (await judge._round_of(inputs)).settle(audits.fetch, audits.auditor)
     assert settlement.last and not settlement.penalties
     assert settlement.rewards[wallet_of(ANN)] == 4 * 4 * RATE and wallet_of(EVE) not in settlement.rewards
 
