@@ -21,6 +21,7 @@ from hydra_node.training.data.samples import LazySamples, SampleSource
 if TYPE_CHECKING:
     from hydra_node.training.tasks.base import Task
 
+MAX_SPEC_DAG_BYTES = 8 * MAX_SPEC_BYTES
 MAX_MODEL_FILES = 4096
 MODEL_EXTRA_BYTES = 256 << 20
 """Allowance for the tokenizer, config and buffers in a model folder."""
@@ -141,8 +142,8 @@ def load_spec(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[Train
     terms = client.training.terms(job_id)
     cid = Cid.parse(opened[0].args["terms"].spec_cid)
     document = ipfs.cat(cid, MAX_SPEC_BYTES)
-    ipfs.pin(cid)
     spec = parse_published(document, opened[0].args["terms"].spec_hash)
+    ipfs.pin(cid, max_bytes=MAX_SPEC_DAG_BYTES)
     if (spec.steps, spec.round_steps, spec.min_trainers) != (terms.steps, terms.round_steps, terms.min_trainers):
         raise InvalidJobError(
             f"job {job_id}: the spec has {spec.steps} steps in rounds of {spec.round_steps}"

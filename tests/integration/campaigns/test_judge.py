@@ -139,7 +139,7 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
             (honest, ballot.result, Check.HOLDS, False, 0),
             (honest, empty, Check.FALSE, True, 0),
             (inputs(0, 0), empty, Check.CENSORED, False, OFFER.validator_fee),
-            (inputs(0b11, 0b11), empty, Check.WITHHELD, False, OFFER.validator_fee),
+            (inputs(0b11, 0b11), empty, Check.WITHHELD, False, OFFER.validator_fee // 2),
         ):
             proposal = Proposal(claimed, result, CHALLENGER)
             assert await judge.check(proposal, NEVER) is check

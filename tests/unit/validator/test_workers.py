@@ -70,3 +70,17 @@ async def test_a_trial_that_waits_for_memory_does_not_hold_up_smaller_ones(
     assert len(stuck.started) <= 1
     stuck.finish.set()
     await asyncio.gather(*large)
+
+
+async def test_trials_take_no_memory_that_paid_work_is_waiting_for(
+    stuck: Stuck, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(workers, "TURN_SECONDS", 0)
+    pool, order = Workers(), list[str]()
+    first = asyncio.create_task(pool.run(stuck, memory=pool.memory // 3, trial=True))
+    paid = asyncio.create_task(pool.run(lambda: order.append("paid"), memory=pool.memory))
+    second = asyncio.create_task(pool.run(lambda: order.append("trial"), memory=pool.memory // 3, trial=True))
+    await asyncio.create_task(pool.run(lambda: None, trial=True))
+    stuck.finish.set()
+    await asyncio.gather(first, paid, second)
+    assert order == ["paid", "trial"]

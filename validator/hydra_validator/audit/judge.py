@@ -30,7 +30,7 @@ from hydra_validator.audit.evidence import Fetch, File, add_vetoes, decode_repor
 from hydra_validator.audit.findings import Findings
 from hydra_validator.audit.rounds import Post, facts_at
 from hydra_validator.audit.settlement import Round, Settlement
-from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services, reimburse
+from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, Check, Inputs, Judge, Proposal, Services, reimburse
 from hydra_validator.committee.votes import inputs_of
 from hydra_validator.watch import DeadlinePassedError
 
@@ -193,13 +193,13 @@ class TrainingJudge(Judge):
             round_, fault = await self._round_of(inputs), False
             settlement = await self._audit(round_, self._included(inputs))
             if contested is not None:
+                fee = round_.facts.job.validator_fee
                 try:
                     theirs = await self._audit(round_, self._included(contested.inputs, within=inputs))
                 except _InputsLostError:
-                    before = round_.previous.rewards()
+                    before, fee = round_.previous.rewards(), fee // LOST_INPUT_DIVISOR
                 else:
                     before, fault = theirs.rewards, await self._compare(theirs, contested.result) is Check.FALSE
-                fee = round_.facts.job.validator_fee
                 settlement.rewards = reimburse(settlement.rewards, before, contested.challenger, fee)
             result = await self._publish(settlement)
         self._report_audit(settlement)

@@ -28,7 +28,16 @@ from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_chunks, read_file
 from hydra_validator.committee import resources
-from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services, UnsuitableJobError, reimburse
+from hydra_validator.committee.judge import (
+    LOST_INPUT_DIVISOR,
+    Check,
+    Inputs,
+    Judge,
+    Proposal,
+    Services,
+    UnsuitableJobError,
+    reimburse,
+)
 from hydra_validator.committee.retention import input_tag
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.scoring import report
@@ -307,8 +316,10 @@ class CampaignJudge(Judge):
         included, reveals, appeal = self._included(inputs), self._reveals(), None
         if contested and (original := self._included(contested.inputs)) != included:
             # Only the jury's inputs are certain to reach every juror.
-            before = await self._retained(inputs, contested.inputs) if original < included else {}
-            paid = reimburse(await self._earnings(inputs), before, contested.challenger, self._job.validator_fee)
+            complete = original < included
+            before = await self._retained(inputs, contested.inputs) if complete else {}
+            fee = self._job.validator_fee if complete else self._job.validator_fee // LOST_INPUT_DIVISOR
+            paid = reimburse(await self._earnings(inputs), before, contested.challenger, fee)
             appeal = report.Appeal(contested.challenger, paid)
         payloads = {reveal.id: report.Payload(reveal.items_root, reveal.cid) for reveal in reveals}
         score, about = await self._evaluate(inputs.opened, included), await self._round(inputs.opened)

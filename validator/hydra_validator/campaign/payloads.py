@@ -7,6 +7,7 @@ judgment: the blocks, and the keys if it is sealed. So a malformed payload is he
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
@@ -78,21 +79,27 @@ async def read_chunks(
     reader = FetchingReader(host.store, partial(host.exchange.fetch, timeout=stall_seconds))
     walk, max_blocks = unixfs.FileWalk(cid, limit), 2 * (limit // unixfs.CHUNK_BYTES + 1)
     allowance = limit + _BLOCK_OVERHEAD * max_blocks
-    while (wanted := walk.wanted) is not None:
-        if wanted.codec is Codec.DAG_CBOR:  # merely storing such a block can take seconds, to decode its links
-            raise MalformedNodeError(f"{wanted} is not part of a file")
-        if not host.store.has(wanted):
-            try:
-                await reader.prefetch([each for each in walk.upcoming(_READ_AHEAD) if each.codec is not Codec.DAG_CBOR])
-            except ContentNotFoundError:
-                # A validator that relays a malformed file holds nothing beyond the offending block.
-                if not host.store.has(wanted):
-                    raise
-        block = await reader.get(wanted)
-        blocks.append(wanted)
-        if (allowance := allowance - len(block)) < 0 or len(blocks) > max_blocks:
-            raise TooLargeError(f"{cid} is too large", expected=f"at most {limit} bytes in {max_blocks} blocks")
-        yield walk.feed(block)
+    ahead: dict[Cid, asyncio.Task[None]] = {}
+    try:
+        while (wanted := walk.wanted) is not None:
+            if wanted.codec is Codec.DAG_CBOR:  # merely storing such a block can take seconds, to decode its links
+                raise MalformedNodeError(f"{wanted} is not part of a file")
+            # Never wait for a later block: a validator that relays a malformed file has none beyond the fault.
+            for each in walk.upcoming(_READ_AHEAD)[1:]:
+                if each not in ahead and each.codec is not Codec.DAG_CBOR and not host.store.has(each):
+                    ahead[each] = asyncio.create_task(reader.prefetch([each]))
+            if ahead:  # on a slow link, the others may use up the time of the first request
+                with contextlib.suppress(ContentNotFoundError):
+                    await (ahead.pop(wanted, None) or reader.prefetch([wanted]))
+            block = await reader.get(wanted)
+            blocks.append(wanted)
+            if (allowance := allowance - len(block)) < 0 or len(blocks) > max_blocks:
+                raise TooLargeError(f"{cid} is too large", expected=f"at most {limit} bytes in {max_blocks} blocks")
+            yield walk.feed(block)
+    finally:
+        for task in ahead.values():
+            task.cancel()
+        await asyncio.gather(*ahead.values(), return_exceptions=True)
 
 
 def fault_tag(job_id: int) -> str:

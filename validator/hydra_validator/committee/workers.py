@@ -18,12 +18,12 @@ class Workers:
     """Runs each computation in its own thread, once its memory is free.
 
     A *trial* is work for a job that pays this validator nothing yet. Trials start in order of arrival, each when the
-    previous one has ended or has had its turn of TURN_SECONDS.
+    previous one has ended or has had its turn of TURN_SECONDS. They take no memory while paid work is waiting for it.
     """
 
     def __init__(self) -> None:
         self.memory = int(MEMORY_SHARE * psutil.virtual_memory().total)
-        self._reserved = 0
+        self._reserved = self._paid_waiting = 0
         self._released = asyncio.Event()
         self._turn = asyncio.Lock()
         self._turn_ends = 0.0
@@ -35,25 +35,34 @@ class Workers:
         Canceling the call drops work that has not started. Other work keeps its memory until its thread ends.
         """
         if not trial:
-            await self._until_free(memory)
+            self._paid_waiting += 1
+            try:
+                await self._until(lambda: self._fits(memory))
+            finally:
+                self._paid_waiting -= 1
+                self._released.set()
             return await asyncio.shield(self._start(work, memory))
+
+        def may_start() -> bool:
+            return self._fits(memory) and not (memory and self._paid_waiting)
+
         while True:
-            await self._until_free(memory)  # outside the queue, or it would hold up smaller trials
+            await self._until(may_start)  # outside the queue, or it would hold up smaller trials
             async with self._turn:
                 if self._trial is not None:
                     await asyncio.wait([self._trial], timeout=max(0, self._turn_ends - time.monotonic()))
-                if self._is_free(memory):
+                if may_start():
                     self._trial = running = self._start(work, memory)
                     self._turn_ends = time.monotonic() + TURN_SECONDS
                     break
         running.add_done_callback(self._forget)
         return await asyncio.shield(running)
 
-    def _is_free(self, memory: int) -> bool:
+    def _fits(self, memory: int) -> bool:
         return not self._reserved or self._reserved + memory <= self.memory
 
-    async def _until_free(self, memory: int) -> None:
-        while not self._is_free(memory):
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
             self._released.clear()
             await self._released.wait()
 

@@ -25,6 +25,7 @@ MAX_DIRECTORY_BYTES = 256 * 1024
 FULL_RANGE = range(2**63)
 MAX_DEPTH = 16
 """Maximum depth of a file's DAG. 174^7 leaves already exceed any disk."""
+_MAX_OVERHEAD, _SPARE_BYTES = 4, 1 << 16  # bound a file's blocks, or padding would defeat every limit on its size
 
 Put = Callable[[Cid, bytes], object]
 Get = Callable[[Cid], bytes]
@@ -229,6 +230,7 @@ class FileWalk:
         self._stack = [_PendingBlock(cid, None, 0, 0)]
         self._max_bytes = max_bytes
         self._part = part
+        self._allowance = _SPARE_BYTES
 
     @property
     def wanted(self) -> Cid | None:
@@ -247,6 +249,9 @@ class FileWalk:
             raise TooLargeError(f"{pending.cid} has {node.size} bytes", expected=f"at most {self._max_bytes}")
         if pending.size is not None and pending.size != node.size:
             raise MalformedNodeError(f"{pending.cid} has {node.size} bytes", expected=f"{pending.size} per its parent")
+        self._allowance += (_MAX_OVERHEAD * node.size if pending.size is None else 0) - len(block)
+        if self._allowance < 0:
+            raise MalformedNodeError(f"the file's blocks take more than {_MAX_OVERHEAD} times its size")
         if node.links and pending.depth >= MAX_DEPTH:
             raise MalformedNodeError(f"the file's DAG is deeper than {MAX_DEPTH} levels")
         starts = accumulate(node.block_sizes, initial=pending.start + len(node.data))

@@ -22,10 +22,10 @@ from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.campaigns.scores import Scores
 from hydra_node.datasets import items
 from hydra_node.host import Host
-from hydra_node.storage.errors import QuotaExceededError
-from hydra_node.storage.ipld import dag, unixfs
+from hydra_node.storage.errors import MalformedNodeError, QuotaExceededError
+from hydra_node.storage.ipld import dag, dagpb, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
-from hydra_validator.campaign.payloads import Payloads, Reveal
+from hydra_validator.campaign.payloads import Payloads, Reveal, read_file
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
@@ -186,3 +186,29 @@ def test_a_malformed_report_yields_few_errors(field: str) -> None:
         with pytest.raises(ValidationError) as caught:
             model.model_validate({field: [{}] * 1000})
         assert caught.value.error_count() < 50
+
+
+def file_node(store: Any, children: list[Cid], padding: int = 0) -> Cid:
+    """Store a file node that declares one byte for each child."""
+    data = unixfs._UnixFs(Type=2, filesize=len(children), blocksizes=[1] * len(children)).SerializeToString()
+    block = dagpb.encode([dagpb.Link(child, "x" * padding, 1) for child in children], data)
+    store.put(cid := Cid.of(Codec.DAG_PB, block), block)
+    return cid
+
+
+async def test_a_dead_block_beyond_a_fault_does_not_slow_its_relay(tmp_path: Path) -> None:
+    async with Host.start(tmp_path / "a") as source:
+        leaves = [await asyncio.to_thread(source.ipfs.add, data) for data in (b"a", b"wrong size")]
+        root = file_node(source.store, [*(file_node(source.store, [leaf]) for leaf in leaves), unixfs.cid_of(b"dead")])
+        await source.exchange.provide(root)
+        async with Host.start(tmp_path / "b", bootstrap=[str(source.address)]) as host, asyncio.timeout(60):
+            with pytest.raises(MalformedNodeError):
+                await read_file(host, root, 10**7, 3600, [])
+
+
+async def test_a_file_cannot_be_padded_beyond_its_size_limit(tmp_path: Path) -> None:
+    async with Host.start(tmp_path) as host:
+        leaf = await asyncio.to_thread(host.ipfs.add, b"a")
+        root = file_node(host.store, [file_node(host.store, [leaf], 50_000 + number) for number in range(10)])
+        with pytest.raises(MalformedNodeError, match="times its size"):
+            await asyncio.to_thread(host.ipfs.cat, root, 100)
