@@ -104,9 +104,8 @@ class Auditor:
             except InvalidPlanError:
                 self._digests[step.digest] = None
             else:
-                self._digests[step.digest] = (
-                    state.digest() if step.record.is_clipped_correctly(self._spec.clip) else None
-                )
+                valid = step.record.is_clipped_correctly(self._spec.clip)
+                self._digests[step.digest] = state.digest() if valid else None
         return self._digests[step.digest]
 
     def model_file(self, index: int) -> list[memoryview]:

@@ -23,6 +23,7 @@ from hydra_node.training.engine import profiler
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.self_audit import IrreproducibleGradientError, SelfAudit
 from hydra_node.training.engine.verification import OutOfRangeError, verify
+from hydra_node.training.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.settlement import Round, Settlement
 from hydra_validator.committee.judge import Check, Inputs
@@ -60,6 +61,13 @@ def test_a_trainer_never_signs_a_gradient_that_only_its_rounding_produces(monkey
     assert verify(auditor, BATCH, audit.confirm(BATCH, gradient), b"").verdict == "verified"
     with pytest.raises(IrreproducibleGradientError):
         audit.confirm(BATCH, gradient)
+
+
+async def test_a_workload_with_self_audits_stops_instead_of_contributing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("secrets.token_bytes", bytes)
+    task, options = trapped(lambda bits: bits == 0).task, WorkerOptions(self_audit=True)
+    with TrainingWorkload(task, DATA, "me", options=options) as workload, pytest.raises(IrreproducibleGradientError):
+        await workload.contribute(0, ((0, 4),))
 
 
 def test_probes_that_disagree_do_not_excuse_a_larger_outlier() -> None:
