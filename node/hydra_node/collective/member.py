@@ -192,7 +192,9 @@ class Member:
         if sender in self.ignored:
             return
         try:
-            self.detector.observe(sender, now)
+            # A heartbeat for another genesis view shows that its sender has left this one.
+            if not (isinstance(event.message, msg.Status) and self.log and event.message.genesis != self.log.genesis):
+                self.detector.observe(sender, now)
             self._receive(sender, event.message, now)
             self._drain(now)
         except Exception:

@@ -42,6 +42,12 @@ def test_fault_free_swarm_stays_in_its_first_view() -> None:
     assert report.views == 1 and report.seconds < 5
 
 
+@pytest.mark.parametrize("seed", [55543904024, 55543915287])
+def test_a_paused_founder_yields_to_the_view_that_its_members_formed_meanwhile(seed: int) -> None:
+    schedule = Schedule.draw(seed, max_peers=5)
+    assert run(schedule).steps == schedule.steps
+
+
 @pytest.mark.parametrize("peers", [1, 2, 3])
 def test_swarm_progresses_if_all_contributions_are_non_finite(peers: int) -> None:
     report = run(Schedule(seed=1, peers=peers, steps=3, bad=tuple(range(peers))))
