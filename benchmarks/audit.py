@@ -37,7 +37,7 @@ from hydra_node.settlements import SettlementDocument
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_node.training.config.spec import TrainingSpec, vector_format
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.engine import compute
@@ -142,7 +142,7 @@ async def measure(spec: TrainingSpec, data: Samples) -> list[float]:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         trainers = await stack.enter_async_context(Host.start(folder / "trainers"))
         auditor = await stack.enter_async_context(Host.start(folder / "auditor", bootstrap=[str(trainers.address)]))
-        downloads = Downloads(auditor.ipfs, "audit", 4 * parameter_count(spec), 1e6, lambda *_: None)
+        downloads = Downloads(auditor.ipfs, "audit", vector_format(spec), 1e6, lambda *_: None)
         replay, loop = Auditor(load_task(spec), data, downloads), asyncio.get_running_loop()
         state = structs.Job("", Kind.TRAINING, State.ACTIVE, True, 99, 1, 10**18, 0, 0, 99, 0, 1, 99, 0, 0, 99)
         wallets, view = {peer: f"0x{n:040x}" for n, peer in enumerate(job.peers)}, frozenset(job.peers)

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
+CodecName = Literal["fp32", "int8", "int4"]
+
 
 @dataclass(frozen=True, slots=True)
 class Options:
@@ -18,7 +20,7 @@ class Options:
         history_bytes: Bytes of committed results retained for lagging members.
         max_members: Maximum size of a view.
         encrypted: If False on all members, large payloads are sent in plaintext. Disable only on a trusted network.
-        codec: Wire format, identical on all members. `bf16` and `int8` are lossy and send 1/2 and 1/4 of the bytes.
+        codec: Wire format, identical on all members. `int8` and `int4` are lossy and send 1/4 and 1/8 of the bytes.
         grace: Seconds that the slowest acceptable member needs to compute and send one vector. No timeout for a vector
             is shorter, and a connected member may be silent this long, up to twice `failure_timeout`. If it is set, a
             leader that stalls or censors is replaced.
@@ -33,7 +35,7 @@ class Options:
     history_bytes: int = 64 * 1024 * 1024
     max_members: int = 64
     encrypted: bool = True
-    codec: Literal["fp32", "bf16", "int8"] = "fp32"
+    codec: CodecName = "fp32"
     grace: float = 0.0
 
     def straggler_timeout(self, elapsed: float) -> float:

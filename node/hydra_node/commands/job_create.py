@@ -16,6 +16,7 @@ import typer
 
 from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.console import data_options, session
 from hydra_node.console.confirm import confirm
 from hydra_node.console.jobs import SettledTimeout, require_job, serve_until_settled
@@ -54,6 +55,7 @@ _READ_OPTIONS = (*_COLUMN_OPTIONS, "split", "encoding", "scale", "skip_unlabeled
 _MODEL_OPTIONS = ("model", "data", "task", "lora", "head_only", "epochs", "lr", "max_length", "image_size")
 _PRESET_OPTIONS = ("steps", "batch", "round_steps", "seed", "audit_rate", "min_trainers")
 _FIXED_RATE = "0.015 HYDRA"
+_LOCAL_AUDIT_RATE = 0.03  # with the draws of pay periods, auditors then need under 5% of a long job's computation
 _JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
 
 
@@ -91,6 +93,14 @@ def create(
     ] = None,
     seed: Annotated[int, _training("--seed", "Random seed.", min=0, max=2**32)] = 1,
     min_trainers: Annotated[int, _training("--min-trainers", "Trainers required to start.", min=1, max=64)] = 2,
+    links: Annotated[
+        Literal["home", "lan"] | None,
+        _training("--links", "The trainers' network: home or lan. Default: home, except on devnets.", metavar="KIND"),
+    ] = None,
+    local_steps: Annotated[
+        int | None,
+        _training("--local-steps", "Optimizer steps per all-reduce; 1 is synchronous. Default: from --links.", min=1),
+    ] = None,
     label: data_options.LabelColumn = "",
     text: data_options.TextColumn = "",
     image: data_options.ImageColumn = "",
@@ -163,13 +173,17 @@ def create(
 
     async def prepare() -> tuple[Plan, TrainingTerms]:
         from hydra_node.jobs.planning import planner
+        from hydra_node.jobs.planning.links import Links
 
+        network = Links(links or ("lan" if client.deployment.chain_id in LOCAL_CHAINS else "home"), local_steps)
         async with node.host(client) as host:
             drafted = given or await _draft(context, client, host.ipfs, output, provisional)
             provisional.update((drafted.dataset, drafted.weights))
-            drafted, terms = await asyncio.to_thread(payment.apply, client, drafted)
+            await asyncio.to_thread(payment.apply, client, drafted)  # fail before the calibration
             with waiting_for("the dataset and the calibration of the audit"):
-                return await asyncio.to_thread(planner.finalize, host.ipfs, drafted), terms
+                plan = await asyncio.to_thread(planner.finalize, host.ipfs, drafted, None if spec else network)
+            final, terms = await asyncio.to_thread(payment.apply, client, plan.spec)
+            return plan._replace(spec=final), terms
 
     with _provisional_pins(node) as provisional:
         plan, terms = session.run(prepare())
@@ -225,7 +239,8 @@ class _Payment:
             )
         if self.choose_audit_rate:
             needed = deterrence.required_rate(rate * spec.global_batch, self.stake)
-            spec = spec.model_copy(update={"audit_rate": max(spec.audit_rate, math.ceil(100 * needed) / 100)})
+            least = _LOCAL_AUDIT_RATE if spec.local else spec.audit_rate
+            spec = spec.model_copy(update={"audit_rate": max(least, math.ceil(100 * needed) / 100)})
         terms = TrainingTerms(rate, self.stake, spec.steps, spec.round_steps, self.post_seconds, spec.min_trainers)
         self.schedule(client, spec, terms, math.inf, 0)
         deterrence.check(rate, spec.global_batch, self.stake, spec.audit_rate)
@@ -249,7 +264,7 @@ class _Payment:
 def _check_options(context: typer.Context) -> None:
     given, model_only = context.params, (*_MODEL_OPTIONS, *_READ_OPTIONS, "validation_split", "license_name")
     exclusive = {
-        "spec": ("dataset", *_PRESET_OPTIONS, *model_only),
+        "spec": ("dataset", "links", "local_steps", *_PRESET_OPTIONS, *model_only),
         "dataset": model_only,
         "lora": ("head_only",),
         "steps": ("epochs",),
@@ -355,18 +370,21 @@ def _show_plan(
     from rich.filesize import decimal
 
     from hydra_node.console import pixel_scale
-    from hydra_node.training.config.spec import describe_model
+    from hydra_node.training.config.spec import describe_model, vector_format
     from hydra_node.training.engine.profiler import state_bytes
 
     spec, opening_fee = plan.spec, client.escrow.opening_fee(offer.reward)
     samples, pretrained = spec.steps * spec.global_batch, spec.model.family == "pretrained"
     pay, fees = samples * terms.rate_per_sample, offer.validator_fee
     tolerance = f"paid within a relative error of {spec.tolerance.accept:g}, slashed beyond {spec.tolerance.reject:g}"
+    mode = f"DiLoCo: {pluralize(spec.steps, 'outer step')} of {spec.inner_steps} local steps" if spec.local else ""
     lines = {
         "model": describe_model(spec),
         "data": f"{plan.train:,} training and {plan.validation:,} validation samples; all rows become public",
-        "training": f"{spec.steps:,} steps of {spec.global_batch:,} samples ({samples / plan.train:.3g} epochs), "
-        f"learning rate {spec.optimizer.lr:g}{', dropout off, BatchNorm frozen' if pretrained else ''}",
+        "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
+        f"({samples / plan.train:.3g} epochs), learning rate {spec.optimizer.lr:g}"
+        f"{', dropout off, BatchNorm frozen' if pretrained else ''}",
+        "exchange": f"{mode or 'synchronous'}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
         "audits": f"at least {100 * spec.audit_rate:g}% of the work; {tolerance}" if spec.audit_rate else "none",
         "time": f"{timedelta(seconds=needs.lan_seconds)} on a LAN, {timedelta(seconds=needs.slow_link_seconds)} at "
         f"{spec.min_link_speed * 8 / 1e6:g} Mbit/s, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
@@ -379,7 +397,8 @@ def _show_plan(
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
     }
     if pretrained and not getattr(spec.model, "frozen", 0) and needs.slow_link_seconds > 10 * needs.lan_seconds:
-        lines["hint"] = "for trainers on home links, --lora 8 needs a small fraction of this traffic and disk"
+        flags = "--lora 8" if spec.codec != "fp32" else "--links home or --lora 8"
+        lines["hint"] = f"for trainers on home links, {flags} needs a small fraction of this traffic and disk"
     output.event(
         "plan",
         "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items()),

@@ -36,7 +36,7 @@ from hydra_node.trainer.posting import (
 )
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
-from hydra_node.training.config.spec import describe_model, parameter_count
+from hydra_node.training.config.spec import describe_model, vector_format
 from hydra_node.training.data.samples import InvalidSamplesError
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.calibration import check_calibration
@@ -313,7 +313,7 @@ class Trainer:
             posted = await asyncio.wait_for(self._post_partial_round(job), HANDOVER_SECONDS)
             if posted:
                 self._report("handing_over", "serving the last steps to validators before exiting", fields)
-                transfer = 8 * parameter_count(spec) * spec.round_steps / spec.min_link_speed
+                transfer = 2 * vector_format(spec).width * spec.round_steps / spec.min_link_speed
                 await asyncio.wait_for(self._serve_until_quiet(), HANDOVER_SECONDS + transfer)
         except (HydraError, OSError) as error:  # includes TimeoutError
             text = f"the last steps may not have reached validators ({str(error) or 'timed out'}); rerun to be paid"
@@ -331,7 +331,7 @@ class Trainer:
         """Post an interrupted session's work, because the job may end before the next; return whether there was any."""
         if self._journal_folder is None:
             return False
-        info = JournalInfo(job.job_id, str(self._host.peer_id), job.spec.steps, job.spec.round_steps)
+        info = JournalInfo.of(job.job_id, str(self._host.peer_id), job.spec)
         with await asyncio.to_thread(Journal, self._journal_folder / "journal") as journal:
             pending = journal.unposted(info.round_steps, ended=True) or journal.unconfirmed.up_to(info.steps)
             try:

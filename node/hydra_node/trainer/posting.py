@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, Self
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.collective.tensor import vectors
+from hydra_node.collective.errors import MalformedMessageError
+from hydra_node.collective.tensor.packing import VectorFormat
+from hydra_node.collective.tensor.vectors import vector_digest
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.settlements import SettlementDocument
@@ -14,6 +16,7 @@ from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import TrainingSpec, vector_format
 from hydra_node.training.journal.journal import MAX_UNCONFIRMED, Journal, Posted, UnconfirmedClaim
 from hydra_node.training.journal.unconfirmed import SavedContribution
 
@@ -30,12 +33,17 @@ class PostRefusedError(HydraError):
 
 
 class JournalInfo(NamedTuple):
-    """The job and peer that a journal belongs to, and the job's total and per-round step counts."""
+    """The job and peer that a journal belongs to, the job's total and per-round steps, and its vector format."""
 
     job_id: int
     peer: str
     steps: int
     round_steps: int
+    vectors: VectorFormat
+
+    @classmethod
+    def of(cls, job_id: int, peer: str, spec: TrainingSpec) -> Self:
+        return cls(job_id, peer, spec.steps, spec.round_steps, vector_format(spec))
 
 
 class SegmentPoster:
@@ -151,7 +159,11 @@ class SegmentPoster:
     def _store_unconfirmed(self, saved: SavedContribution) -> UnconfirmedClaim:
         data = saved.path.read_bytes()
         cid = self._ipfs.add([memoryview(data)], pin=False)
-        return UnconfirmedClaim(saved.step, saved.pre_digest, vectors.vector_digest(vectors.from_bytes(data)), str(cid))
+        try:
+            digest = vector_digest(self._info.vectors.unpack(data))
+        except MalformedMessageError:  # damaged by a power failure, so the claim must match no record
+            digest = b""
+        return UnconfirmedClaim(saved.step, saved.pre_digest, digest, str(cid))
 
     def _post(self, first: int, last: int, checkpoint: str, claim_up_to: int) -> None:
         unconfirmed = self._journal.unconfirmed.up_to(max(last, claim_up_to))[:MAX_UNCONFIRMED]

@@ -25,7 +25,7 @@ from hydra_node.trainer.exposure import Exposure
 from hydra_node.trainer.monitor import JobMonitor
 from hydra_node.trainer.posting import JournalInfo, PostRefusedError, SegmentPoster
 from hydra_node.trainer.rpc_retry import retry_rpc
-from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_node.training.config.spec import TrainingSpec, vector_format
 from hydra_node.training.engine import metrics
 from hydra_node.training.engine.local_checkpoint import LocalCheckpoint
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
@@ -41,7 +41,7 @@ def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     The other members' arrival times are no substitute: an empty local batch or a forged gradient takes no time.
     """
     compute = math.ceil(spec.global_batch / spec.min_trainers) / samples_per_s
-    upload = 4 * parameter_count(spec) / (spec.min_link_speed / 2)  # evidence may take the other half of the uplink
+    upload = vector_format(spec).width / (spec.min_link_speed / 2)  # evidence may take half of the uplink
     return Options().straggler_factor * compute + upload
 
 
@@ -65,12 +65,13 @@ class TrainingSession:
         self._client = client = monitor.client
         self._job = job
         self._worker = worker
+        self._samples_per_s = samples_per_s
         self._grace = grace_seconds(job.spec, samples_per_s)
         self._report = report = monitor.report
         self._on_step = on_step
         self._history = client.history
         self._registry = client.deployment.address("TrainingRegistry")
-        info = JournalInfo(job.job_id, str(host.peer_id), job.spec.steps, job.spec.round_steps)
+        info = JournalInfo.of(job.job_id, str(host.peer_id), job.spec)
         self._journal = Journal(folder / "journal")
         self._last_reported = self._journal.last
         self._applied: int | None = None  # the latest step of this session
@@ -227,7 +228,7 @@ class TrainingSession:
 
         A ban of this trainer is handled by the collective, which first helps its peers commit a view without it.
         """
-        job_id, exposure = self._job.job_id, Exposure(self._monitor, self._job.spec)
+        job_id, exposure = self._job.job_id, Exposure(self._monitor, self._job.spec, self._samples_per_s)
         while self._is_current:
             exposure.count(workload.computed, self._journal.credited)
             if self._poster.flush(exposure.update(self._applied)):

@@ -5,13 +5,12 @@ import contextlib
 import tracemalloc
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Literal
 
 import numpy as np
 import pytest
 
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective.options import Options
+from hydra_node.collective.options import CodecName, Options
 from hydra_node.collective.protocol.record import Ranges
 from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.collective.runtime.driver import Collective
@@ -47,7 +46,7 @@ class Constant:
         raise AssertionError("no member should need a snapshot")
 
 
-async def peak(codec: Literal["fp32", "bf16", "int8"], folder: Path) -> float:
+async def peak(codec: CodecName, folder: Path) -> float:
     """Return the peak memory per member, in vectors, excluding contributions."""
     options = Options(min_members=MEMBERS, codec=codec, history_bytes=0, failure_timeout=60.0, min_timeout=60.0)
     vector = np.random.default_rng(1).standard_normal(SIZE).astype("<f4")
@@ -69,8 +68,6 @@ async def peak(codec: Literal["fp32", "bf16", "int8"], folder: Path) -> float:
 
 # Typical values are in docs/explanation/allreduce.md; retransmissions under load briefly add to them.
 @pytest.mark.slow
-@pytest.mark.parametrize(("codec", "maximum"), [("fp32", 3.6), ("bf16", 7.0), ("int8", 7.0)])
-async def test_memory_overhead_is_a_few_vectors(
-    codec: Literal["fp32", "bf16", "int8"], maximum: float, tmp_path: Path
-) -> None:
+@pytest.mark.parametrize(("codec", "maximum"), [("fp32", 3.6), ("int4", 7.0), ("int8", 7.0)])
+async def test_memory_overhead_is_a_few_vectors(codec: CodecName, maximum: float, tmp_path: Path) -> None:
     assert await peak(codec, tmp_path) < maximum

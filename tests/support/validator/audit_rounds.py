@@ -16,7 +16,7 @@ from hydra_node.collective.tensor import vectors
 from hydra_node.settlements import SettlementDocument, TrainerStatement
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.unixfs import cid_of
-from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_node.training.config.spec import TrainingSpec, vector_format
 from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.journal.journal import vectors_per_file
 from hydra_node.training.tasks.registry import load_task
@@ -45,7 +45,8 @@ class Audits:
     attested_only = False
 
     def __init__(self, spec: TrainingSpec, data: SampleSource, peers: Iterable[str], seed: object = 0) -> None:
-        self.spec, self.data, self.width = spec, data, 4 * parameter_count(spec)
+        self.spec, self.data, self.vectors = spec, data, vector_format(spec)
+        self.width = self.vectors.width
         wallets, terms = (
             {p: wallet_of(p) for p in peers},
             TrainingTerms(RATE, STAKE, spec.steps, spec.round_steps, 5, 1),
@@ -156,10 +157,10 @@ class Audits:
     read = cat
 
     def offsets(self, cid: str) -> Mapping[bytes, int]:
-        return _index(self.files[cid], self.width)
+        return _index(self.files[cid], self.vectors)
 
     def vector(self, cid: str, digest: bytes) -> vectors.Vector:
-        return vectors.from_bytes(self.files[cid][self.offsets(cid)[digest] :][: self.width])
+        return self.vectors.unpack(self.files[cid][self.offsets(cid)[digest] :][: self.width])
 
 
 _index = lru_cache(maxsize=64)(index_vectors)

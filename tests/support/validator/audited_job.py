@@ -90,7 +90,7 @@ class AuditedJob:
                     journal.append_view(view)
                 for entry in swarm.entries[peer]:
                     journal.append(entry)
-                info = JournalInfo(self.job.job_id, peer, swarm.job.steps, swarm.job.round_steps)
+                info = JournalInfo.of(self.job.job_id, peer, swarm.job)
                 await SegmentPoster(self.host.ipfs, self.clients[peer], journal, info, quiet).finish("")
 
         await asyncio.gather(*map(post, peers or swarm.peers))

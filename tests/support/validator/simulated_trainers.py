@@ -108,7 +108,7 @@ class VirtualSwarm:
         self._order = itertools.count()
         self._exit = ExitStack()
         self._loop = self._exit.enter_context(asyncio.Runner())
-        options = Options(min_members=len(identities), clip_slack=spec.clip)
+        options = Options(min_members=len(identities), clip_slack=spec.clip, codec=spec.codec)
         for identity in identities:
             peer = str(identity.peer_id)
             adversary = cheats.get(peer)
@@ -177,7 +177,7 @@ class VirtualSwarm:
                 self._at(self._now + LATENCY_SECONDS, lambda: self._feed(to, ev.Received(peer, message)))
                 return
             case ev.Sum():
-                total = reduce_shard(action, np.empty(action.length, "<f4"), CODECS["fp32"])
+                total = reduce_shard(action, np.empty(action.length, "<f4"), CODECS[trainer.workload.spec.codec])
                 self._at(self._now + LATENCY_SECONDS, lambda: self._feed(peer, ev.Summed(action, total)))
                 return
             case ev.RequestContribution(step):

@@ -6,7 +6,6 @@ import hashlib
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -16,14 +15,16 @@ from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.keys import IdentityKeys
 from hydra_node.collective.protocol.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, Record, StepRecord, View, ViewRecord
 from hydra_node.collective.tensor import vectors
+from hydra_node.collective.tensor.packing import quantize, rounding_key
 from hydra_node.p2p.identity import Identity
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.testing.adversaries.gradients import Adversary
-from hydra_node.training.config.spec import TrainingSpec, make
+from hydra_node.training.config.spec import TrainingSpec, make, vector_format
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine import compute
 from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.diloco import contribution
 from hydra_node.training.engine.state import TrainState
 from hydra_node.training.journal.journal import JournalEntry, JournalView, SegmentDocument, to_segment_entry
 from hydra_node.training.tasks.registry import load_task
@@ -99,7 +100,7 @@ class Swarm:
     clip: float = 0.0
 
     def __post_init__(self) -> None:
-        self.here = self.identities
+        self.here, self.vectors = self.identities, vector_format(self.job)
         self.state = self.start or TrainState.start(self.job, FlatModel(load_task(self.job)))
         self.model = compute.FlatModel(load_task(self.job))
         self.sampler = Sampler.after_rollbacks(self.job.seed, len(self.data), self.rollbacks)
@@ -170,9 +171,9 @@ class Swarm:
         )
         return Posted(document, files)
 
-    def declare(self, contribution: Vector) -> float:
+    def declare(self, vector: Vector) -> float:
         """Return the norm that a trainer signs."""
-        return math.sqrt(vectors.squared_norm(contribution))
+        return math.sqrt(vectors.squared_norm(vector))
 
     def _step(self) -> None:
         here = self.here
@@ -181,6 +182,8 @@ class Swarm:
         cuts = [self.state.sampler_state.cursor + batch * i // len(peers) for i in range(len(peers) + 1)]
         ranges = {peer: ((cuts[i], cuts[i + 1]),) for i, peer in enumerate(peers)}
         parts = [self.spoil(step, peer, self._gradient(peer, ranges[peer])) for peer in peers]
+        keys = [rounding_key(step, ranges[peer]) for peer in peers]
+        parts = [quantize(part, self.vectors.codec, key) for part, key in zip(parts, keys, strict=True)]
         counts = tuple(cuts[i + 1] - cuts[i] for i in range(len(peers)))
         norms = tuple(self.declare(part) for part in parts) if self.clip else (0.0,) * len(parts)
         factors = vectors.clip_factors(norms, counts, self.clip)
@@ -188,6 +191,7 @@ class Swarm:
         for owner, (start, stop) in vectors.shards(len(result), peers).items():
             if self.false_sums.get(owner) == step:
                 result[start:stop] *= np.float32(1.5)
+        result = quantize(result, self.vectors.codec, rounding_key(step))
         digests = tuple(vectors.vector_digest(part) for part in parts)
         signed = tuple(
             self._signature(identity, step, ranges[peer], count, digest, norm=norm)
@@ -211,8 +215,8 @@ class Swarm:
                     step=step,
                     record=record.encode(made),
                     certificate=proof,
-                    contribution=vectors.raw(part),
-                    result=vectors.raw(result),
+                    contribution=self.vectors.pack(part),
+                    result=self.vectors.pack(result),
                     pre_digest=before,
                     post_digest=self.state.digest(),
                 )
@@ -221,13 +225,9 @@ class Swarm:
 
     def _gradient(self, peer: str, ranges: record.Ranges) -> Vector:
         where = np.concatenate([self.sampler.indices(start, stop) for start, stop in ranges])
-        parameters, batch = self.state.parameters, self.data.take(where)
-        honest = partial(compute.gradient, self.model)
-        if peer in self.cheats:
-            return (
-                self.cheats[peer].gradient(self.state.step, parameters, batch, honest, self.job.tolerance.reject).vector
-            )
-        return honest(parameters, batch).vector
+        self.model.load(self.state.parameters)
+        work = self.cheats[peer].contribution if peer in self.cheats else contribution
+        return work(self.model, self.data.take(where), self.state.step).vector
 
     def _signature(
         self, who: Identity, step: int, ranges: record.Ranges, count: int, digest: bytes, *, norm: float = 0.0

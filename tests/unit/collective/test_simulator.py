@@ -250,8 +250,8 @@ def test_128_members_reduce_in_groups_and_survive_a_crash(small_groups: pytest.M
     assert report.steps == 3 and report.views == 2 and report.seconds < 10
 
 
-@pytest.mark.parametrize("codec", ["bf16", "int8"])
-def test_members_converge_with_every_codec(codec: Literal["bf16", "int8"]) -> None:
+@pytest.mark.parametrize("codec", ["int4", "int8"])
+def test_members_converge_with_every_codec(codec: Literal["int4", "int8"]) -> None:
     for seed in range(30, 36):
         schedule = Schedule.draw(seed, max_peers=4)
         run(schedule, options=replace(Simulator(schedule).options, codec=codec))

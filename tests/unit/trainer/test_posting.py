@@ -11,13 +11,15 @@ from unittest.mock import MagicMock
 import pytest
 
 from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.collective.tensor.packing import VectorFormat
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.storage.ipld.unixfs import FileWriter, cid_of
 from hydra_node.trainer.posting import JournalInfo, PostRefusedError, SegmentPoster, discard_evidence, discard_settled
 from hydra_node.training.journal.journal import FILE_BYTES, Journal, JournalEntry, read_segment
 
-INFO = JournalInfo(7, "12D3", 12, 4)
+INFO = JournalInfo(7, "12D3", 12, 4, VectorFormat(1, CODECS["fp32"]))
 
 
 class FakeBackend:
@@ -141,7 +143,7 @@ async def test_posting_memory_is_bounded(tmp_path: Path) -> None:
     with Journal(tmp_path / "journal") as journal:
         for step in range(40):
             journal.append(JournalEntry(step, b"record", b"", vector, vector, bytes(32), bytes(32)))
-        posting = SegmentPoster(backend, backend, journal, JournalInfo(7, "12D3", 40, 40), lambda *_: None)
+        posting = SegmentPoster(backend, backend, journal, INFO._replace(steps=40, round_steps=40), lambda *_: None)
         tracemalloc.start()
         try:
             await posting.finish("")

@@ -12,6 +12,8 @@ from typing import Any
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.collective.tensor.packing import VectorFormat
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.trainer.agent import Trainer, TrainerOptions
@@ -98,7 +100,13 @@ def test_last_steps_are_posted_after_an_outage(tmp_path: Path) -> None:
         client: Any = SimpleNamespace(training=chain, add=stored, put_node=lambda _: None)
         with Journal(tmp_path / "journal") as journal:
             journal.append(JournalEntry(0, b"record", b"", b"", b"result", bytes(32), bytes(32)))
-            poster = SegmentPoster(client, client, journal, JournalInfo(7, "12D3", 1, 4), report_to(reported))
+            poster = SegmentPoster(
+                client,
+                client,
+                journal,
+                JournalInfo(7, "12D3", 1, 4, VectorFormat(1, CODECS["fp32"])),
+                report_to(reported),
+            )
             await poster.finish("bafymodel")
         return chain.posts
 

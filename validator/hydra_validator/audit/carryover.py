@@ -39,7 +39,7 @@ class Step(Struct):
         rollbacks: The number of rollbacks before the step's log, which changes the order of the samples.
         since: Chain time of the round that replayed the step.
         state: Digest of the replayed state before the step.
-        parameters: The CID and digest of that state's parameters, once the checkpoint has passed an open step.
+        parameters: The CID of that state's float32 parameters, once the checkpoint has passed an open step.
     """
 
     record: StepRecord
@@ -53,7 +53,7 @@ class Step(Struct):
     rollbacks: int = 0
     since: int = 0
     state: bytes = b""
-    parameters: tuple[str, bytes] = ("", b"")
+    parameters: str = ""
 
     def samples(self, peer: str) -> int:
         return length(self.record.ranges.get(peer, ()))

@@ -1,6 +1,7 @@
 """Resumable evidence downloads, which separate a trainer's failure to deliver from this machine's own errors."""
 
 import asyncio
+import contextlib
 import math
 import threading
 import time
@@ -8,7 +9,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 
-from hydra_node.collective.tensor import vectors
+from hydra_node.collective.errors import MalformedMessageError
+from hydra_node.collective.tensor.packing import VectorFormat
+from hydra_node.collective.tensor.vectors import Vector, vector_digest
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.storage.ipld.cid import Cid
@@ -31,13 +34,13 @@ class Downloads:
 
     A trainer whose transfer stalls or is slower than `speed` bytes/s counts as offline until one succeeds, and so does
     one whose delays add up to DELAY_BUDGET_SECONDS until fast transfers make up for them. Its files are then fetched
-    in the background, so it delays nobody else. Vectors have `width` bytes.
+    in the background, so it delays nobody else.
     """
 
-    def __init__(self, ipfs: IpfsClient, tag: str, width: int, speed: float, report: Report) -> None:
+    def __init__(self, ipfs: IpfsClient, tag: str, vectors: VectorFormat, speed: float, report: Report) -> None:
         self.finished: dict[File, bool] = {}  # whether the file was valid
         self.speed = speed
-        self._ipfs, self._tag, self._width, self._report = ipfs, tag, width, report
+        self._ipfs, self._tag, self._vectors, self._report = ipfs, tag, vectors, report
         self._sizes: dict[str, int] = {}  # of the stored files, by CID
         self._offsets: dict[str, dict[bytes, int]] = {}
         self._cache: dict[str, bytes] = {}
@@ -46,7 +49,7 @@ class Downloads:
         self._errors: dict[File, Exception] = {}
         self._offline: set[str] = set()
         self._queues: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        transfers = max(2, min(TRANSFERS, TRANSFER_BYTES // width))
+        transfers = max(2, min(TRANSFERS, TRANSFER_BYTES // vectors.width))
         self._slots = {offline: asyncio.Semaphore(transfers) for offline in (False, True)}
         self._changed = asyncio.Event()
         # Not the default executor: these threads wait for the embedded storage node, which runs on that one.
@@ -116,9 +119,9 @@ class Downloads:
         """Return the byte offsets of a stored file's vectors, by digest."""
         return self._offsets[cid]
 
-    def vector(self, cid: str, digest: bytes) -> vectors.Vector:
+    def vector(self, cid: str, digest: bytes) -> Vector:
         """Return a vector of a stored file, read-only. Blocking."""
-        return vectors.from_bytes(memoryview(self.read(cid))[self._offsets[cid][digest] :][: self._width])
+        return self._vectors.unpack(memoryview(self.read(cid))[self._offsets[cid][digest] :][: self._vectors.width])
 
     async def _attempt(self, file: File) -> None:
         async with self._queues[file.peer], self._slots[file.peer in self._offline]:
@@ -126,7 +129,8 @@ class Downloads:
             self._errors.pop(file, None)
             try:
                 # A post can claim a large limit for its document, which only the background allows time for.
-                await self.require(file, math.inf if file.peer in self._offline else max(self._width, FILE_BYTES))
+                patient = file.peer in self._offline or not file.peer
+                await self.require(file, math.inf if patient else max(self._vectors.width, FILE_BYTES))
             except ContentNotFoundError as error:
                 self._offline.add(file.peer)
                 self._report("file_missing", f"evidence of {file.peer}: {error}", {"peer": file.peer, "cid": file.cid})
@@ -157,12 +161,15 @@ class Downloads:
             )
             if str(cid_of(data)) != file.cid:  # padded blocks could take far more disk space than the limit
                 raise MalformedNodeError(f"{cid} does not use the default UnixFS layout")
-            size, offsets = len(data), index_vectors(data, self._width)
+            size, offsets = len(data), index_vectors(data, self._vectors)
         self.pin(file)
         self.finished[file], self._sizes[file.cid], self._offsets[file.cid] = True, size, offsets
 
 
-def index_vectors(data: bytes, width: int) -> dict[bytes, int]:
-    """Return the offsets of a file's vectors of `width` bytes, by digest; none if it is not a vector file."""
-    starts = range(0, len(data), width) if len(data) % width == 0 and len(data) <= max(width, FILE_BYTES) else ()
-    return {vectors.vector_digest(vectors.from_bytes(memoryview(data)[at : at + width])): at for at in starts}
+def index_vectors(data: bytes, vectors: VectorFormat) -> dict[bytes, int]:
+    """Return the offsets of a file's vectors, by digest; none if it is not a vector file."""
+    width, offsets = vectors.width, {}
+    for at in range(0, len(data), width) if len(data) % width == 0 and len(data) <= max(width, FILE_BYTES) else ():
+        with contextlib.suppress(MalformedMessageError):  # it counts as missing, and its neighbors remain usable
+            offsets[vector_digest(vectors.unpack(memoryview(data)[at : at + width]))] = at
+    return offsets

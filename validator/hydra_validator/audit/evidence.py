@@ -18,7 +18,7 @@ from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.collective.tensor.vectors import DTYPE, Vector
-from hydra_node.training.config.spec import MAX_ROUND_STEPS, TrainingSpec, parameter_count
+from hydra_node.training.config.spec import MAX_ROUND_STEPS, TrainingSpec, parameter_count, vector_format
 from hydra_node.training.journal import journal
 from hydra_validator.audit.carryover import Carryover, Source
 from hydra_validator.audit.certified_log import Records, epoch_of
@@ -100,7 +100,7 @@ class Evidence:
         self.missing: set[File] = set()
         self._job_id = facts.job_id
         self._fetch = fetch
-        self._width = DTYPE.itemsize * parameter_count(spec)
+        self._width, self._parameter_bytes = vector_format(spec).width, DTYPE.itemsize * parameter_count(spec)
         self._per_file = journal.vectors_per_file(self._width)
         self._files: dict[Source, tuple[File, int]] = {}
         self._available: set[File] = set()
@@ -123,10 +123,13 @@ class Evidence:
         """Fetch vector files concurrently."""
         self._request(dict(self._files[source] for source in sources if source in self._files))
 
+    def is_available(self, source: Source) -> bool:
+        """Return whether a file was fetched and counts as available."""
+        return source in self._files and self._files[source][0] in self._available
+
     def has(self, source: Source, digest: bytes) -> bool:
-        """Return whether a file was fetched, counts as available and contains the vector with `digest`."""
-        available = source in self._files and self._files[source][0] in self._available
-        return available and digest in self.store.offsets(source.cid)
+        """Return whether a file is available and contains the vector with `digest`."""
+        return self.is_available(source) and digest in self.store.offsets(source.cid)
 
     def _request(self, files: Mapping[File, int]) -> None:
         self._available.update(self._fetch(files))
@@ -204,7 +207,8 @@ class Evidence:
 
     def _register(self, sources: Iterable[Source], post: int, start: int) -> None:
         for bit, source in enumerate(sources, start):
-            self._files.setdefault(source, (File(source.peer, post, source.cid, self._per_file * self._width), bit))
+            limit = self._per_file * self._width if source.peer else self._parameter_bytes
+            self._files.setdefault(source, (File(source.peer, post, source.cid, limit), bit))
 
 
 def encode_report(bits: Iterable[int]) -> bytes:

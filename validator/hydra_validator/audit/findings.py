@@ -442,8 +442,7 @@ class Findings:
         return self._recompute(auditor, step, peer) if claim.drawn else "undrawn"
 
     def _recompute(self, auditor: Auditor, step: Step, peer: str) -> str:
-        cid, digest = step.parameters
-        if cid and not self.evidence.has(Source("", cid), digest):
+        if step.parameters and not self.evidence.is_available(Source("", step.parameters)):
             return ""
         if self.vetoed is not None:
             return "diverged" if peer in self.vetoed else "unauditable"
@@ -483,5 +482,5 @@ class Findings:
 
 
 def _needed(step: Step) -> list[Source]:
-    late = step.parameters[0] and any(claim.drawn and peer in step.owed for peer, claim in step.claims.items())
-    return step.sources() + ([Source("", step.parameters[0])] if late else [])
+    late = step.parameters and any(claim.drawn and peer in step.owed for peer, claim in step.claims.items())
+    return step.sources() + ([Source("", step.parameters)] if late else [])

@@ -23,7 +23,7 @@ from hydra_node.jobs.attestations import Attestation, Attestations
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
-from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_node.training.config.spec import TrainingSpec, parameter_count, vector_format
 from hydra_validator.audit import suitability
 from hydra_validator.audit.downloads import Downloads
 from hydra_validator.audit.evidence import Fetch, File, add_vetoes, decode_report, decode_vetoes, encode_report
@@ -275,8 +275,8 @@ class TrainingJudge(Judge):
         if self._loaded is None:
             load = partial(suitability.checked_spec, self.services, self.job_id)  # blocks if the sponsor withholds it
             spec = await asyncio.get_running_loop().run_in_executor(self._drawing, load)
-            width, report = 4 * parameter_count(spec), self.services.report
-            self._loaded = self._loaded or (spec, Downloads(self._ipfs, self._tag, width, spec.min_link_speed, report))
+            settings = vector_format(spec), spec.min_link_speed, self.services.report
+            self._loaded = self._loaded or (spec, Downloads(self._ipfs, self._tag, *settings))
         return self._loaded
 
     async def _round(self, moment: Event | int) -> Round:

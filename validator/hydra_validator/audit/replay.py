@@ -11,15 +11,19 @@ import numpy as np
 import torch
 
 from hydra_node.collective.tensor import vectors
+from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.collective.tensor.packing import quantize, rounding_key
 from hydra_node.collective.tensor.sharding import layout
 from hydra_node.collective.tensor.vectors import Vector
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, SamplerState
-from hydra_node.training.data.samples import InvalidSamplesError, Samples, SampleSource
+from hydra_node.training.data.samples import InvalidSamplesError, SampleSource
 from hydra_node.training.engine import calibration, compute, evaluate, profiler, verification
+from hydra_node.training.engine.diloco import contribution, local_batch
 from hydra_node.training.engine.randomness import forbid_randomness
 from hydra_node.training.engine.state import TrainState
+from hydra_node.training.engine.verification import Submission
 from hydra_node.training.tasks.base import Task
 from hydra_validator.audit import capacity
 from hydra_validator.audit.carryover import Step
@@ -56,6 +60,7 @@ class Auditor:
         self.model = profiler.build_model_within_memory(task, samples, device, None)
         calibration.check_calibration(self.model, samples)
         self._spec = task.spec
+        self._codec = CODECS[task.spec.codec]
         self._samples = samples
         self._store = store
         self._checkpoint = ""
@@ -117,25 +122,27 @@ class Auditor:
         """Judge a claimed gradient of a selected step, or of an earlier one whose parameters were fetched."""
         claim = step.claims[peer]
         if (key := (step.digest, peer, claim.seed)) not in self._gradients:
-            if step.parameters[0]:
-                self.model.load(self._store.vector(*step.parameters))
+            if step.parameters:
+                self.model.load(vectors.from_bytes(self._store.read(step.parameters)))
             else:
                 self.model.load(self.state(step.record.step - self._steps[0].record.step).parameters)
             order = Sampler.after_rollbacks(self._spec.seed, len(self._samples), step.rollbacks)
-            submitted = self._store.vector(claim.source.cid, step.signed[peer])
+            vector = self._store.vector(claim.source.cid, step.signed[peer])
+            submitted = Submission(vector, self._codec, rounding_key(step.record.step, step.record.ranges[peer]))
             try:
-                batch = self._samples.draw(order, step.record.ranges[peer])
+                batch = local_batch(self._spec, self._samples, order, step.record.ranges[peer])
                 with compute.model_errors():
-                    found = self._judge(batch, submitted, claim.seed + step.digest)
+                    found = self._judge(batch, submitted, claim.seed + step.digest, step.record.step)
             except verification.OutOfRangeError:
                 found = UNAUDITABLE._replace(margin=-math.inf)
             except (compute.ModelFailedError, InvalidSamplesError, *INVALID_DATA):
                 found = UNAUDITABLE
-            if step.record.norm_of(peer) > vectors.NORM_SLACK * math.sqrt(vectors.squared_norm(submitted)):
+            if step.record.norm_of(peer) > vectors.NORM_SLACK * math.sqrt(vectors.squared_norm(vector)):
                 found = found._replace(verdict="contradicted")  # or a swarm could clip all its work to nothing
             margin = -math.inf if found.margin < 0 else self._margin(step.record.previous_digest)
             excused = found.verdict != "contradicted" and found.error > self._spec.tolerance.reject
-            if excused and capacity.is_ill_conditioned(self.model, self._samples, claim.seed, step.samples(peer)):
+            size = step.samples(peer) // self._spec.inner_steps
+            if excused and capacity.is_ill_conditioned(self.model, self._samples, claim.seed, size):
                 margin = -math.inf
             self._gradients[key] = found._replace(margin=margin)
         return self._gradients[key]
@@ -145,11 +152,18 @@ class Auditor:
         found = self._gradients.get((digest, peer, seed), UNAUDITABLE)
         return found.verdict == "contradicted" or found.margin < 0
 
-    def _judge(self, batch: Samples, submitted: Vector, seed: bytes) -> Recomputed:
+    def _judge(self, batch: SampleSource, submitted: Submission, seed: bytes, step: int) -> Recomputed:
         with forbid_randomness(), verification.within_range(self.model):  # calibration tries only a few samples
-            replayed, loss = self.model.gradient(batch)
-        verdict, error = verification.verify(self.model, batch, submitted, seed, replayed)
-        return Recomputed(verdict, error, (math.log1p(abs(loss)), *self._activations(batch, seed)))
+            replayed, loss = contribution(self.model, batch, step)
+        verdict, error = verification.verify(self.model, batch, submitted, seed, replayed, step=step)
+        if not self._spec.local:
+            return Recomputed(verdict, error, (math.log1p(abs(loss)), *self._activations(batch, seed)))
+        initial = self.model.vector()
+        self.model.load(initial - replayed)  # so that only a replay yields the witness
+        try:
+            return Recomputed(verdict, error, (math.log1p(abs(loss)), *self._activations(batch, seed)))
+        finally:
+            self.model.load(initial)
 
     def false_shards(self, step: Step) -> list[str]:
         """Return the owners whose shard of a result is not the mean of the contributions, which must be fetched."""
@@ -161,6 +175,7 @@ class Auditor:
                 if samples:  # one at a time, to bound memory
                     part = self._store.vector(step.claims[peer].source.cid, step.signed[peer])
                     vectors.sum_into(mean, [part], [weight], initial=mean)
+            mean = quantize(mean, self._codec, rounding_key(made.step))
             wrong = mean != self._store.vector(step.result.cid, made.result_digest)
             shards = layout(made.members, made.owners).results(len(mean))
             self._sums[step.digest] = [owner for owner, shard in shards.items() if wrong[slice(*shard)].any()]
@@ -187,7 +202,7 @@ class Auditor:
             self._margins[after] = capacity.margin(self.model, self._samples, after, self._floor)
         return self._margins[after]
 
-    def _activations(self, batch: Samples, seed: bytes) -> list[float]:
+    def _activations(self, batch: SampleSource, seed: bytes) -> list[float]:
         """Sketch the last linear layer's input for one sample, which does not depend on the micro-batch size."""
         seen = [torch.zeros(1)]
 

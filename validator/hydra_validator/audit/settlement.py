@@ -193,9 +193,8 @@ class Settlement:
         carry, new = self._carry, self.found.new
         for index, step in enumerate(new):
             if step.owed and self.found.spec.audit_rate:
-                parameters = auditor.state(index).parameters
-                step.parameters = add([vectors.raw(parameters)]), vectors.vector_digest(parameters)
-        sources = {each for step in carry.open for each in (*step.sources(), Source("", step.parameters[0]))}
+                step.parameters = add([vectors.raw(auditor.state(index).parameters)])
+        sources = {each for step in carry.open for each in (*step.sources(), Source("", step.parameters))}
         checkpoint = add(auditor.state(len(new)).buffers()) if new else self.previous.checkpoint
         carry.origin = checkpoint if self.found.rollback else carry.origin
         carry.retained = sorted(source for source in {*sources, Source("", carry.origin)} if source.cid)

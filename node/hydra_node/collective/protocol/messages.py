@@ -252,6 +252,11 @@ class Value(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
         """Number of elements in the result."""
         return self.record.size
 
+    @property
+    def start(self) -> int:
+        """Offset of the payload in the result."""
+        return 0
+
 
 Message = (
     Hello
@@ -316,7 +321,7 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
     message = decode_body(body)
     if isinstance(message, VectorMessage):
         codec = wire_codec(message, codec)
-        values = np.empty(count_packed(len(payload), message.size, codec), vectors.DTYPE)
+        values = np.empty(count_packed(len(payload), message.start, message.size, codec), vectors.DTYPE)
         source = io.BytesIO(payload)
         fill = make_unpacker(source.readinto, codec)
         measured = measure(values, message.size, fill, norms=isinstance(message, Shard))

@@ -31,8 +31,7 @@ from hydra_node.collective.runtime.result_buffer import ResultBuffer, reduce_sha
 from hydra_node.collective.runtime.send_queue import SendQueue
 from hydra_node.collective.runtime.status_log import StatusLog
 from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.error_feedback import ErrorFeedback
-from hydra_node.collective.tensor.packing import count_packed, make_unpacker
+from hydra_node.collective.tensor.packing import count_packed, make_unpacker, quantize, rounding_key
 from hydra_node.collective.tensor.piece import measure
 from hydra_node.logs import bind_context
 from hydra_node.p2p.address import PeerAddress
@@ -104,7 +103,6 @@ class Collective:
         self._work: asyncio.Queue[ev.Action] = asyncio.Queue()
         self._results = ResultBuffer()
         self._codec = CODECS[self._options.codec]
-        self._feedback = ErrorFeedback(self._codec)
         self._state_lock = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: asyncio.TaskGroup | None = None
@@ -329,7 +327,7 @@ class Collective:
             return
         if isinstance(message, msg.VectorMessage):
             codec = msg.wire_codec(message, self._codec)
-            length = count_packed(payload.size, message.size, codec)
+            length = count_packed(payload.size, message.start, message.size, codec)
             if isinstance(message, msg.Part) and not message.partial:
                 position = ev.ResultPosition(message.height, message.view, message.attempt, message.size, message.start)
                 values = self._results.take(position, length)
@@ -423,13 +421,13 @@ class Collective:
                 return ev.Planned(step, validation.validate_plan(workload.plan(step, members, telemetry), step))
             case ev.RequestContribution(step, ranges):
                 contribution = validation.validate_contribution(await workload.contribute(step, ranges), step)
-                self._results.size = len(contribution.vector)
-                measured = await asyncio.to_thread(self._feedback.quantize, contribution.vector, contribution.samples)
+                vector, key = contribution.vector, rounding_key(step, ranges)
+                self._results.size = len(vector)
+                measured = await asyncio.to_thread(lambda: measure(quantize(vector, self._codec, key), len(vector)))
                 return ev.Contributed(step, ranges, contribution, measured)
             case ev.Apply() if self._restore_failed:
                 return ev.RestoreFailed()
             case ev.Apply(committed):
-                self._feedback.commit(included=len(committed.contribution) > 0)
                 async with self._state_lock:
                     digest = await workload.apply(committed)
                 if self._on_commit is not None:

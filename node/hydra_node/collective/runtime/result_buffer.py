@@ -6,6 +6,7 @@ from hydra_node.collective.protocol.events import ResultPosition, Sum
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.buffer_pool import BufferPool
 from hydra_node.collective.tensor.codec import Codec
+from hydra_node.collective.tensor.packing import rounding_key
 from hydra_node.collective.tensor.piece import Piece, measure
 from hydra_node.collective.tensor.vectors import Vector
 
@@ -56,6 +57,6 @@ def reduce_shard(work: Sum, position: Vector, codec: Codec) -> Piece:
         parts = [chunks[at // chunk_length] for chunks in work.contributions]
         vectors.sum_into(chunk, parts, work.weights, before)
         if not work.partial:
-            codec.round(chunk, (work.step, work.position.start + at))
+            codec.round(chunk, (rounding_key(work.step), work.position.start + at))
 
     return measure(position, work.position.size, fill, norms=False)

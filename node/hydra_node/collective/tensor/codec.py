@@ -1,10 +1,11 @@
 """Vector quantization for slow links.
 
 The producer of a contribution or result quantizes it once, and it remains a float32 vector. Packing quantized values is
-lossless, so digests, sums and votes work as for any other vector.
+lossless, so digests, sums and votes work as for any other vector. Rounding is stochastic (Alistarh et al. 2017, QSGD)
+and seeded, so it is unbiased without any carried state, and auditors can tell which inputs lead to a given output.
 """
 
-from typing import Protocol
+from typing import Literal, Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -12,59 +13,52 @@ import numpy.typing as npt
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.tensor.vectors import DTYPE, Vector, raw
 
-BLOCK = 256
-"""Number of elements that share a scale in `Int8`."""
-_MIN_EXPONENT, _NON_FINITE = -126, 127
-"""The smallest scale exponent, and the sentinel exponent of a non-finite block."""
+BLOCK = 128
+"""Number of elements that share a scale."""
+_SCALE = np.dtype("<u2")  # bfloat16, so that its product with a level is exact in float32
+_SCALE_STEP = 2.0**-7  # the largest relative distance between two scales
+_MIN_SCALE = np.finfo(DTYPE).tiny  # some processors flush smaller numbers to zero
 
 Seed = tuple[int, int]
-"""The step and the chunk's offset in the vector."""
+"""The vector's `packing.rounding_key`, and the chunk's offset in the vector."""
+Wide = npt.NDArray[np.float64]
 
 
 class Codec(Protocol):
-    """Quantizer and wire format, applied to one chunk of a vector at a time."""
+    """Quantizer and wire format, applied to one chunk of a vector at a time. Chunks are float32 of shape `(n,)`."""
 
-    def round(self, chunk: Vector, seed: Seed | None) -> None:
-        """Quantize a chunk in place. Non-finite values stay non-finite.
+    def round(self, chunk: Vector, seed: Seed) -> None:
+        """Quantize a chunk in place, identically on every machine. Non-finite values stay non-finite."""
 
-        Args:
-            chunk: float32 array of shape `(n,)`.
-            seed: Seed for unbiased stochastic rounding, reproducible across machines; None rounds to nearest.
-        """
+    def inputs(self, chunk: Vector, seed: Seed) -> tuple[Wide, Wide]:
+        """Return, for each element of a quantized chunk, the lowest and the highest input that rounds to it."""
 
     def pack(self, chunk: Vector) -> memoryview:
-        """Serialize a quantized chunk losslessly.
-
-        Args:
-            chunk: float32 array of shape `(n,)`, already quantized by `round`.
-
-        Returns:
-            `size(n)` bytes.
-        """
+        """Serialize a quantized chunk losslessly, as `size(n)` bytes."""
 
     def unpack(self, data: memoryview, out: Vector) -> None:
-        """Deserialize a chunk.
-
-        Args:
-            data: `size(n)` bytes produced by `pack`.
-            out: float32 array of shape `(n,)` that receives the values.
+        """Deserialize `size(n)` bytes into `out`.
 
         Raises:
-            MalformedMessageError: If `data` is not a valid encoding.
+            MalformedMessageError: `data` is not the output of `pack` for any quantized chunk.
         """
 
     def size(self, count: int) -> int:
         """Return the packed size of `count` elements, in bytes."""
 
     def count(self, size: int) -> int:
-        """Return the number of elements in `size` packed bytes."""
+        """Return the most elements that fit into `size` packed bytes."""
 
 
 class Fp32:
     """Uncompressed float32."""
 
-    def round(self, chunk: Vector, seed: Seed | None) -> None:
+    def round(self, chunk: Vector, seed: Seed) -> None:
         """Do nothing: every value is representable."""
+
+    def inputs(self, chunk: Vector, seed: Seed) -> tuple[Wide, Wide]:
+        values = chunk.astype(np.float64)
+        return values, values
 
     def pack(self, chunk: Vector) -> memoryview:
         return raw(chunk)
@@ -79,101 +73,91 @@ class Fp32:
         return size // DTYPE.itemsize
 
 
-class Bf16:
-    """bfloat16 (8 significant bits). Always rounds to nearest, since the bias is negligible."""
+class Blockwise:
+    """Signed integers of 4 or 8 `bits` with one scale per BLOCK elements.
 
-    def round(self, chunk: Vector, seed: Seed | None) -> None:
-        chunk[np.isnan(chunk)] = np.nan
-        bits = chunk.view("<u4")
-        bits += ((bits >> 16) & 1) + 0x7FFF
-        bits &= 0xFFFF0000
+    The largest element of a block always takes the top level, so that the scale follows from the quantized values.
+    """
+
+    def __init__(self, bits: Literal[4, 8]) -> None:
+        self._per_byte = 8 // bits
+        self._top = (1 << bits - 1) - 1
+
+    def round(self, chunk: Vector, seed: Seed) -> None:
+        levels, scales = self._normalize(chunk)
+        levels += _dither(levels.shape, seed)
+        np.floor(levels, out=levels)
+        np.clip(levels, -self._top, self._top, out=levels)
+        chunk[:] = _dequantize(levels, scales)[: len(chunk)]
+
+    def inputs(self, chunk: Vector, seed: Seed) -> tuple[Wide, Wide]:
+        levels, scales = self._normalize(chunk)
+        low, limit = levels.astype(np.float64) - _dither(levels.shape, seed), self._top * (1 + _SCALE_STEP)
+        bounds = np.where(levels <= -self._top, -limit, low), np.where(levels >= self._top, limit, low + 1)
+        lowest, highest = ((bound * scales).reshape(-1)[: len(chunk)] for bound in bounds)
+        return lowest.astype(np.float64, copy=False), highest.astype(np.float64, copy=False)
 
     def pack(self, chunk: Vector) -> memoryview:
-        return np.ascontiguousarray(chunk.view("<u2")[1::2]).data.cast("B")
+        levels, scales = self._normalize(chunk)
+        codes = (np.clip(levels, -self._top, self._top) + self._top).astype(np.uint8).reshape(-1)
+        if self._per_byte == 2:
+            codes = codes[0::2] | codes[1::2] << np.uint8(4)
+        head = (scales.view("<u4") >> 16).astype(_SCALE).tobytes()
+        return memoryview(head + codes[: self.size(len(chunk)) - len(head)].tobytes())
 
     def unpack(self, data: memoryview, out: Vector) -> None:
-        halves = out.view("<u2")
-        halves[0::2] = 0
-        halves[1::2] = np.frombuffer(data, "<u2")
+        blocks = -(-len(out) // BLOCK)
+        scales = (np.frombuffer(data, _SCALE, blocks).astype("<u4") << 16).view(DTYPE)[:, None]
+        codes = np.frombuffer(data, np.uint8, offset=blocks * _SCALE.itemsize)
+        if self._per_byte == 2:
+            codes = np.stack([codes & 15, codes >> 4], axis=1).reshape(-1)
+        levels = np.zeros((blocks, BLOCK), DTYPE)
+        levels.reshape(-1)[: len(out)] = codes[: len(out)] - DTYPE.type(self._top)
+        # Whoever receives a vector must be able to pack it again, as evidence and for other members.
+        with np.errstate(over="ignore", invalid="ignore"):
+            usable = (scales >= _MIN_SCALE) & np.isfinite(scales * self._top)
+        valid = usable | np.isnan(scales) | (scales.view("<u4") == 0)
+        if not (valid & (np.abs(levels).max(axis=1, keepdims=True) == usable * self._top)).all():
+            raise MalformedMessageError("a quantized block has an invalid scale, or does not use its top level")
+        out[:] = _dequantize(levels, scales)[: len(out)]
 
     def size(self, count: int) -> int:
-        return 2 * count
+        return -(-count // self._per_byte) + _SCALE.itemsize * -(-count // BLOCK)
 
     def count(self, size: int) -> int:
-        return size // 2
+        return max(0, size - _SCALE.itemsize * -(-size // self.size(BLOCK))) * self._per_byte
 
-
-class Int8:
-    """Blockwise int8: integers in [-127, 127] with a one-byte power-of-two scale per 256 elements."""
-
-    def round(self, chunk: Vector, seed: Seed | None) -> None:
-        blocks, exponents = _normalize(chunk)
-        if seed is None:
-            np.rint(blocks, out=blocks)
-        else:
-            # The raw generator output is stable across NumPy versions.
-            drawn = np.random.Philox(key=seed[0], counter=seed[1]).random_raw(blocks.size // 8)
-            noise = drawn.astype("<u8").view("u1").reshape(blocks.shape).astype(DTYPE)
-            noise += 0.5
-            noise /= 256
-            blocks += noise
-            np.floor(blocks, out=blocks)
-        np.clip(blocks, -127, 127, out=blocks)
-        # Normalize -0.0, which int8 cannot represent.
-        blocks += 0.0
-        chunk[:] = _dequantize(blocks, exponents)[: len(chunk)]
-
-    def pack(self, chunk: Vector) -> memoryview:
-        blocks, exponents = _normalize(chunk)
-        data = np.empty(self.size(len(chunk)), np.int8)
-        data[: len(exponents)] = exponents
+    def _normalize(self, chunk: Vector) -> tuple[Vector, Vector]:
+        """Return the blocks in units of their scales, and the scales as a column: NaN for non-finite blocks."""
+        blocks = np.zeros((-(-len(chunk) // BLOCK), BLOCK), DTYPE)
+        blocks.reshape(-1)[: len(chunk)] = chunk
         with np.errstate(invalid="ignore"):
-            data[len(exponents) :] = blocks.reshape(-1)[: len(chunk)]
-        return data.data.cast("B")
-
-    def unpack(self, data: memoryview, out: Vector) -> None:
-        count = len(data) - len(out)
-        exponents = np.frombuffer(data[:count], np.int8)
-        blocks = np.zeros((count, BLOCK), DTYPE)
-        blocks.reshape(-1)[: len(out)] = np.frombuffer(data[count:], np.int8)
-        if (exponents < _MIN_EXPONENT).any() or (blocks == -128).any():
-            raise MalformedMessageError(f"int8 payload contains the value -128 or an exponent below {_MIN_EXPONENT}")
-        out[:] = _dequantize(blocks, exponents)[: len(out)]
-
-    def size(self, count: int) -> int:
-        return count + -(-count // BLOCK)
-
-    def count(self, size: int) -> int:
-        return size - -(-size // (BLOCK + 1))
+            scales = np.abs(blocks).max(axis=1, keepdims=True) / DTYPE.type(self._top)
+        scales[scales < _MIN_SCALE] = 0
+        scales[~np.isfinite(scales)] = np.nan
+        bits = scales.view("<u4")
+        bits &= 0xFFFF0000  # rounds down
+        unusable = ~(scales > 0)
+        blocks[unusable[:, 0]] = 0
+        blocks /= np.where(unusable, DTYPE.type(1), scales)
+        return blocks, scales
 
 
-def _normalize(chunk: Vector) -> tuple[Vector, npt.NDArray[np.int8]]:
-    """Return the blocks divided by their scales (magnitudes below 128) and the scale exponents."""
-    blocks = np.empty((-(-len(chunk) // BLOCK), BLOCK), DTYPE)
-    flat = blocks.reshape(-1)
-    flat[: len(chunk)] = chunk
-    flat[len(chunk) :] = 0
-    absmax = np.maximum(blocks.max(axis=1), -blocks.min(axis=1))
-    finite = np.isfinite(absmax)
-    _, powers = np.frexp(np.where(finite, absmax, 1.0))
-    exponents = np.where(finite, np.clip(powers - 7, _MIN_EXPONENT, _NON_FINITE - 1), _NON_FINITE).astype(np.int8)
+def _dither(shape: tuple[int, ...], seed: Seed) -> Vector:
+    """Return uniform noise in (0, 1). The raw generator output is stable across NumPy versions."""
+    drawn = np.random.Philox(key=seed[0], counter=seed[1]).random_raw(shape[0] * BLOCK // 8)
+    noise: Vector = drawn.astype("<u8").view("u1").reshape(shape).astype(DTYPE)
+    noise += 0.5
+    noise /= 256
+    return noise
+
+
+def _dequantize(levels: Vector, scales: Vector) -> Vector:
+    """Multiply `levels` by their scales in place and return them flattened."""
     with np.errstate(invalid="ignore"):
-        blocks *= _exp2(-exponents.astype(np.int32))
-    blocks[~finite] = 0
-    return blocks, exponents
+        levels *= scales
+    levels[np.isnan(scales[:, 0])] = np.nan  # IEEE 754 leaves the bits of a computed NaN to the processor
+    return levels.reshape(-1)
 
 
-def _dequantize(blocks: Vector, exponents: npt.NDArray[np.int8]) -> Vector:
-    """Multiply `blocks` by their scales in place and return them flattened."""
-    blocks *= _exp2(exponents.astype(np.int32))
-    blocks[exponents == _NON_FINITE] = np.nan
-    return blocks.reshape(-1)
-
-
-def _exp2(exponents: npt.NDArray[np.int32]) -> Vector:
-    """Return `2**exponents` as a column. Multiplying by it is exact and much faster than elementwise `ldexp`."""
-    scales: Vector = np.ldexp(np.ones(len(exponents), DTYPE), exponents)[:, None]
-    return scales
-
-
-CODECS: dict[str, Codec] = {"fp32": Fp32(), "bf16": Bf16(), "int8": Int8()}
+CODECS: dict[str, Codec] = {"fp32": Fp32(), "int8": Blockwise(8), "int4": Blockwise(4)}

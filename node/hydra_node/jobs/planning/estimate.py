@@ -7,14 +7,15 @@ from typing import NamedTuple
 
 from hydra_node.chain.ceilings import check_job
 from hydra_node.errors import HydraError
+from hydra_node.jobs.planning.links import LATENCY_SECONDS
 from hydra_node.training.config.deterrence import PERIOD_DRAWS
-from hydra_node.training.config.spec import TrainingSpec, parameter_count
+from hydra_node.training.config.spec import TrainingSpec, parameter_count, vector_format
 
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
 PROBE_SAMPLES = 64  # in the batch that measures a model's capacity
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
-_WIRE_BYTES = {"fp32": 4, "bf16": 2, "int8": 1}
+CONVICTION_PASSES = 36  # over a contribution, for the replay and the probes that prove it false
 _BACKLOG_STEPS = 20  # by which posting and deletion typically lag behind training
 _STATE_VECTORS = 8  # the resumable state and the pinned checkpoints
 
@@ -44,12 +45,13 @@ class Estimate(NamedTuple):
 def estimate(spec: TrainingSpec, samples_per_s: float, input_bytes: int, validators: int) -> Estimate:
     """Estimate a job's needs from one trainer's throughput and the size of the job's weights and data."""
     trainers, size, drawn = spec.min_trainers, parameter_count(spec), _drawn(spec)
+    width = vector_format(spec).width
     # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Validators fetch every step's result.
-    reduced = spec.steps * _WIRE_BYTES[spec.codec] * size * 2 * (trainers - 1) / trainers
-    upload = reduced + validators * (spec.steps / trainers + drawn) * 4 * size
-    disk = input_bytes + (spec.steps + drawn + 5 * _backlog(spec) + _STATE_VECTORS) * 4 * size
+    upload = (spec.steps * 2 * (trainers - 1) / trainers + validators * (spec.steps / trainers + drawn)) * width
+    disk = input_bytes + (spec.steps + drawn + 5 * _backlog(spec)) * width + _STATE_VECTORS * 4 * size
     compute = spec.steps * (spec.global_batch / (samples_per_s * trainers) + size / PARAMETERS_PER_SECOND)
-    durations = (compute + (upload + input_bytes) / speed for speed in (LAN_SPEED, spec.min_link_speed))
+    links = (LAN_SPEED, 0.0), (spec.min_link_speed, LATENCY_SECONDS)
+    durations = (compute + (upload + input_bytes) / speed + spec.steps * latency for speed, latency in links)
     return Estimate(*map(math.ceil, (*durations, input_bytes, upload, disk)))
 
 
@@ -59,9 +61,10 @@ def audit_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int = 0)
     One round may have to replay the whole job. Evidence is prefetched, so only the inputs, a checkpoint and the
     latest steps remain to be downloaded.
     """
-    size = parameter_count(spec)
-    download = (input_bytes + (_backlog(spec) + _STATE_VECTORS) * 4 * size) / spec.min_link_speed
-    return math.ceil(max(audit_seconds(spec, samples_per_s), download))
+    size = input_bytes + _backlog(spec) * vector_format(spec).width + _STATE_VECTORS * 4 * parameter_count(spec)
+    # A short job with local steps has few contributions, each of them long.
+    conviction = CONVICTION_PASSES * spec.global_batch / spec.min_trainers if spec.local and spec.audit_rate else 0
+    return math.ceil(max(audit_seconds(spec, samples_per_s) + conviction / samples_per_s, size / spec.min_link_speed))
 
 
 def audit_seconds(spec: TrainingSpec, samples_per_s: float) -> float:

@@ -13,6 +13,7 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import feature_shape
 from hydra_node.jobs import export
 from hydra_node.jobs.job import input_bytes, open_samples, open_task, pin_inputs
+from hydra_node.jobs.planning.links import Links
 from hydra_node.jobs.planning.options import (
     FROM_SCRATCH,
     InvalidRequestError,
@@ -26,9 +27,9 @@ from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.model_config import ModelSpec, PluginSpec, PretrainedSpec
 from hydra_node.training.config.spec import TrainingSpec, make, parameter_count
-from hydra_node.training.data.samples import Samples
+from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine import calibration, profiler
-from hydra_node.training.engine.compute import single_threaded
+from hydra_node.training.engine.compute import FlatModel, single_threaded
 from hydra_node.training.tasks.registry import load_task
 
 BUILTIN_MODELS = ("mlp", "cnn", "resnet")
@@ -120,8 +121,13 @@ def _draft_builtin(data: sharded.Dataset, options: TrainingOptions, **fields: An
     return make(dataset=str(data.cid), **fields, **schedule(options, FROM_SCRATCH, len(data), held_out, size))
 
 
-def finalize(ipfs: IpfsClient, spec: TrainingSpec) -> Plan:
+def finalize(ipfs: IpfsClient, spec: TrainingSpec, links: Links | None = None) -> Plan:
     """Run a drafted job's model as a trainer would, calibrate its audit tolerance and pin its inputs.
+
+    Args:
+        ipfs: The sponsor's node.
+        spec: The draft.
+        links: If given, determine the local steps and the codec of a synchronous draft.
 
     Raises:
         UnauditableJobError: Audits could not tell honest gradients from false ones.
@@ -137,17 +143,32 @@ def finalize(ipfs: IpfsClient, spec: TrainingSpec) -> Plan:
     pin_inputs(ipfs, spec)
     deque(samples.scan(spec), maxlen=0)
     model = profiler.build_model_within_memory(task, train, "cpu", None, vectors=0)
+    speed = profiler.measure(model, spec, train).samples_per_s
+    activations = profiler.activation_bytes(model, task.largest(train.draw_first(spec, 1)))
+    candidates = links.candidates(spec, speed) if links else [spec]
+    for candidate in candidates:
+        if candidate != model.task.spec:
+            del model  # before the next one is built
+            model = profiler.build_model_within_memory(open_task(ipfs, candidate), train, "cpu", None, vectors=0)
+        try:
+            spec = _calibrated(model, train)
+            break
+        except calibration.UnauditableJobError:
+            if candidate is candidates[-1]:
+                raise
+    examples = train.draw_first(spec, 32)
+    return Plan(spec, len(train), len(validation), examples, speed, input_bytes(ipfs, spec), activations)
+
+
+def _calibrated(model: FlatModel, train: SampleSource) -> TrainingSpec:
+    spec = model.task.spec
     software = ", ".join(f"{name} {version(name)}" for name in ("hydra-node", "torch", "transformers", "peft"))
     measured = {
         "tolerance": calibration.calibrate(model, train),
         "gradient_sketch": calibration.gradient_sketch(model, train),
         "provenance": spec.provenance.model_copy(update={"software": software}),
     }
-    spec = spec.model_copy(update=measured)
-    speed = profiler.measure(model, spec, train).samples_per_s
-    activations = profiler.activation_bytes(model, task.largest(train.draw_first(spec, 1)))
-    examples = train.draw_first(spec, 32)
-    return Plan(spec, len(train), len(validation), examples, speed, input_bytes(ipfs, spec), activations)
+    return spec.model_copy(update=measured)
 
 
 def _store_plugin_weights(ipfs: IpfsClient, spec: TrainingSpec) -> TrainingSpec:

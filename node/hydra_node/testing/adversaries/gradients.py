@@ -1,5 +1,6 @@
 """Gradient attacks, used by tests and devnets to show that cheating is detected and unprofitable."""
 
+import itertools
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
@@ -8,15 +9,14 @@ import numpy as np
 from hydra_node.collective.member import Member
 from hydra_node.errors import HydraError
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.compute import Gradient
+from hydra_node.training.data.samples import Samples, SampleSource
+from hydra_node.training.engine.compute import FlatModel, Gradient
+from hydra_node.training.engine.diloco import contribution, inner_batches
 from hydra_node.training.optim.optimizers import Vector
 
-DRIFT = 2e-3  # relative norm of the bias that `drift` adds: twice the default reject threshold
+DRIFT = 2  # relative norm of the bias that `drift` adds, in reject thresholds
 INFLATION = 5  # relative error of `inflate`, in reject thresholds
 SLOW_SECONDS = 20.0
-
-Compute = Callable[[Vector, Samples], Gradient]
 
 
 class UnknownAdversaryError(HydraError):
@@ -28,12 +28,19 @@ class StepInputs:
     """The inputs of one step, plus the previous step's averaged gradient and parameters."""
 
     step: int
+    model: FlatModel
     parameters: Vector
     samples: Samples
-    compute: Compute
     average: Vector
     stale_parameters: Vector
-    reject: float
+
+    @property
+    def reject(self) -> float:
+        return self.model.task.spec.tolerance.reject
+
+    def compute(self, parameters: Vector, samples: Samples) -> Gradient:
+        self.model.load(parameters)
+        return contribution(self.model, samples, self.step)
 
     def honest(self) -> Gradient:
         return self.compute(self.parameters, self.samples)
@@ -62,6 +69,17 @@ def _partial_batch(inputs: StepInputs) -> Gradient:
     return inputs.compute(inputs.parameters, inputs.samples.take(np.arange((len(inputs.samples) + 1) // 2)))
 
 
+def _skip_steps(inputs: StepInputs) -> Gradient:
+    """Use zero gradients in the last tenth of the local steps, which momentum gives the least weight."""
+    model, calls = inputs.model, itertools.count()
+    computed = len(inner_batches(model.task.spec, len(inputs.samples))) * 9 // 10
+
+    def gradient(batch: Samples) -> Gradient:
+        return model.gradient(batch) if next(calls) < computed else Gradient(np.zeros_like(inputs.parameters), 0.0)
+
+    return contribution(model, inputs.samples, inputs.step, gradient)
+
+
 def _low_precision(inputs: StepInputs) -> Gradient:
     """Compute the gradient from parameters and features truncated to bfloat16."""
 
@@ -78,7 +96,7 @@ def _low_precision(inputs: StepInputs) -> Gradient:
 def _drift(inputs: StepInputs) -> Gradient:
     """Add a small bias in a fixed direction to the honest gradient."""
     honest = inputs.honest()
-    length = np.linalg.norm(honest.vector) * DRIFT / np.sqrt(len(honest.vector))
+    length = np.linalg.norm(honest.vector) * DRIFT * inputs.reject / np.sqrt(len(honest.vector))
     return honest._replace(vector=honest.vector + np.float32(length))
 
 
@@ -91,6 +109,7 @@ ATTACKS: dict[str, Callable[[StepInputs], Gradient]] = {
     "label-flip": _label_flip,
     "lazy": lambda inputs: Gradient(inputs.average, 0.0),
     "partial-batch": _partial_batch,
+    "skip-steps": _skip_steps,
     "low-precision": _low_precision,
     "drift": _drift,
     "slow": StepInputs.honest,
@@ -124,12 +143,13 @@ class Adversary:
         """Return the delay before contributing, in seconds."""
         return SLOW_SECONDS if self.kind == "slow" and step >= self.first else 0.0
 
-    def gradient(self, step: int, parameters: Vector, samples: Samples, compute: Compute, reject: float) -> Gradient:
-        """Return the gradient to submit for `samples` in a job with the audit threshold `reject`."""
+    def contribution(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient:
+        """Return what to submit for `samples`, given a model that holds the parameters before `step`."""
+        parameters = model.vector()
         average = np.zeros_like(parameters) if self._average is None else self._average
         stale_parameters = parameters if self._stale_parameters is None else self._stale_parameters
-        self._stale_parameters = parameters.copy()
-        inputs = StepInputs(step, parameters, samples, compute, average, stale_parameters, reject)
+        self._stale_parameters = parameters
+        inputs = StepInputs(step, model, parameters, samples.read_all(), average, stale_parameters)
         return ATTACKS[self.kind](inputs) if step >= self.first and len(samples) else inputs.honest()
 
     def learn(self, average: Vector) -> None:

@@ -18,12 +18,12 @@ from hydra_node.collective.tensor.piece import Piece, measure
 
 
 def false_sum(first: int) -> type[Member]:
-    """Inflate the sums of the member's own shards by 50%."""
+    """Double the sums of the member's own shards, which every codec can represent."""
 
     class FalseSum(Slot):
         def summed(self, work: Sum, total: Piece) -> None:
             if self.log.step >= first:
-                total = measure(total.values * np.float32(1.5), work.position.size, norms=False)
+                total = measure(total.values * np.float32(2), work.position.size, norms=False)
             super().summed(work, total)
 
     return _member(slot=FalseSum)

@@ -14,8 +14,9 @@ from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.log import Log
 from hydra_node.collective.protocol.record import EPOCH_VIEWS, Ranges, StepRecord, View
 from hydra_node.collective.protocol.workload import CommittedStep, StepConstraints
-from hydra_node.collective.tensor.codec import Codec, Fp32
-from hydra_node.collective.tensor.vectors import Vector, chunk_length, from_bytes, raw, vector_digest, weighted_mean
+from hydra_node.collective.tensor.codec import BLOCK, Codec
+from hydra_node.collective.tensor.packing import quantize, rounding_key
+from hydra_node.collective.tensor.vectors import Vector, from_bytes, raw, vector_digest, weighted_mean
 from hydra_node.testing.collective.schedule import Schedule
 
 BATCH = 32
@@ -59,7 +60,7 @@ class InvariantChecker:
     def __init__(self, schedule: Schedule, codec: Codec, fail: Callable[[str], None]) -> None:
         self._schedule = schedule
         self._codec = codec
-        self._tolerance = 1e-6 if isinstance(codec, Fp32) else 2**-6
+        self._tolerance = 1e-6 + 1.01 / (2 ** (8 * codec.size(BLOCK) // BLOCK - 1) - 1)  # one level of the codec
         self._fail = fail
         self._work: dict[bytes, Vector] = {}
         self._states: dict[bytes, set[bytes]] = {}
@@ -131,9 +132,7 @@ class InvariantChecker:
         if float(np.abs(got - exact).max()) > self._tolerance * scale:
             self._fail(f"the result of step {record.step} is not the weighted mean of its contributors")
         again = weighted_mean(vectors, record.samples, record.clip_factors) if vectors else got
-        for at in range(0, len(again) if vectors else 0, chunk_length(record.size)):
-            self._codec.round(again[at : at + chunk_length(record.size)], (record.step, at))
-        if raw(again) != result:
+        if raw(quantize(again, self._codec, rounding_key(record.step))) != result:
             self._fail(f"the result of step {record.step} was not summed in the order of its record")
 
     @staticmethod

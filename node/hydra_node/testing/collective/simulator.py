@@ -31,7 +31,8 @@ from hydra_node.collective.protocol.ruling import Ruling, no_chain
 from hydra_node.collective.protocol.workload import CommittedStep, Contribution
 from hydra_node.collective.runtime.result_buffer import reduce_shard
 from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.error_feedback import ErrorFeedback
+from hydra_node.collective.tensor.packing import quantize, rounding_key
+from hydra_node.collective.tensor.piece import measure
 from hydra_node.collective.tensor.vectors import DTYPE, Vector, from_bytes, raw
 from hydra_node.testing.collective.invariants import SIZE, BatchConstraints, FakeKeys, InvariantChecker, gradient, plan
 from hydra_node.testing.collective.schedule import Crash, Schedule
@@ -69,7 +70,6 @@ class Machine:
     index: int
     member: Member
     until: int
-    feedback: ErrorFeedback
     alive: bool = True
     restore_failed: bool = False
     sent: int = 0
@@ -199,7 +199,7 @@ class Simulator:
             get_ruling=get_ruling,
             constraints=BatchConstraints(SIZE),
         )
-        machine = Machine(name, index, member, self.schedule.steps, ErrorFeedback(self._codec))
+        machine = Machine(name, index, member, self.schedule.steps)
         self.machines[name] = machine
         others = tuple(peer for peer in self._names if peer != name)
         if self.schedule.chain:
@@ -338,7 +338,7 @@ class Simulator:
         if machine.index in self.schedule.bad:
             vector[7] = np.nan
         samples = sum(stop - start for start, stop in ranges)
-        sent = machine.feedback.quantize(vector, samples)
+        sent = measure(quantize(vector, self._codec, rounding_key(step, ranges)), len(vector))
         work = (machine.member.context.incarnation, step, machine.digest(), ranges)
         self._invariants.contributed(machine.name, work, sent.values)
         contribution = Contribution(sent.values, samples, Telemetry(samples, 0.1))
@@ -353,7 +353,6 @@ class Simulator:
             self._disks[machine.name] = b"".join(msg.pack_state(local_log.proof(commit_point), state))
 
     def _apply(self, machine: Machine, committed: CommittedStep) -> Event:
-        machine.feedback.commit(included=len(committed.contribution) > 0)
         if committed.step != machine.step:
             self._fail(f"{machine.name} applies step {committed.step} at step {machine.step}")
         machine.constraints.after(committed.record.ranges, committed.record.contributors)

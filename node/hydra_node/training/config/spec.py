@@ -8,12 +8,17 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, FiniteFloat, ValidationError, model_validator
 
+from hydra_node.collective.options import CodecName
+from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.collective.tensor.packing import VectorFormat
 from hydra_node.errors import HydraError, first_validation_error
 from hydra_node.training.config.model_config import Fraction, FrozenConfig, ModelSpec, PretrainedSpec, Size
 
 MAX_SPEC_BYTES = 64 * 1024
 MAX_EPOCHS = 100_000
+MAX_GLOBAL_BATCH = 1 << 20
 MAX_TOLERANCE = 0.5  # skipping half of a batch causes a relative error of about 1
+MIN_LOCAL_EPS = 1e-6  # below it, AdamW turns the rounding errors of vanishing gradients into full-size updates
 MAX_ROUND_STEPS = 1000  # keeps a journal segment within its size limit at the maximum of 64 members
 
 _Line = Annotated[str, Field(max_length=256, pattern=r"^\P{C}*$")]
@@ -85,6 +90,7 @@ class Tolerance(FrozenConfig):
 
 # The default by precision, and also the minimum, so that a sponsor cannot have honest trainers slashed.
 MIN_TOLERANCE = {"fp32": Tolerance(accept=1e-4, reject=1e-3), "bf16": Tolerance(accept=0.04, reject=0.16)}
+MIN_LOCAL_TOLERANCE = Tolerance(accept=2e-3, reject=1e-2)  # local steps accumulate and amplify rounding errors
 
 
 class Provenance(FrozenConfig):
@@ -127,11 +133,12 @@ class TrainingSpec(FrozenConfig):
         precision: "bf16" enables autocast; parameters, reductions and optimizer state stay float32.
         gradient_sketch: Random projections of the sponsor's first gradient. Trainers and auditors whose
             libraries build a different model cannot reproduce them, and decline the job.
-        tolerance: Audit thresholds; defaults to the minimum for the precision.
+        tolerance: Audit thresholds; defaults to `min_tolerance`.
         validation_split: Fraction of the dataset that is used for evaluation and never trained on.
-        codec: Quantization of vectors on the wire; "bf16" and "int8" send a half and a quarter of the bytes.
-        max_grad_norm: Limit on the L2 norm of each step's aggregated gradient (with DiLoCo, the pseudo-gradient); 0
-            disables it. Auditors apply it too, so it bounds what one false step can do even if all trainers collude.
+        codec: Quantization of vectors on the wire and in evidence; "int8" and "int4" need 1/4 and 1/8 of the bytes.
+        max_grad_norm: Limit on the L2 norm of each step's aggregated gradient; 0 disables it. Auditors apply it too, so
+            it bounds what one false step can do even if all trainers collude. With DiLoCo it limits each inner
+            gradient, and the pseudo-gradient is limited to what the inner steps can add up to.
         min_capacity: Fraction of its initial effective parameters that the model must keep. Auditors roll back a
             segment that falls below it, and end the job the second time; 0 disables the check.
         clip: Maximum contribution norm as a multiple of the median, adjusted for local batch size; 0 disables clipping.
@@ -146,7 +153,7 @@ class TrainingSpec(FrozenConfig):
     weights: str = Field(default="", max_length=128)
     provenance: Provenance = Provenance()
     optimizer: SgdSpec | AdamWSpec | MuonSpec = Field(discriminator="name")
-    global_batch: int = Field(ge=1, le=1_048_576)
+    global_batch: int = Field(ge=1, le=MAX_GLOBAL_BATCH)
     steps: int = Field(ge=1, le=100_000_000)
     seed: int = Field(ge=0, lt=2**63)
     local: LocalSteps | None = None
@@ -159,7 +166,7 @@ class TrainingSpec(FrozenConfig):
     tolerance: Tolerance = MIN_TOLERANCE["fp32"]
     gradient_sketch: tuple[FiniteFloat, ...] = Field(default=(), max_length=64)
     validation_split: Fraction = 0.0
-    codec: Literal["fp32", "bf16", "int8"] = "fp32"
+    codec: CodecName = "fp32"
     max_grad_norm: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 0.0
     min_capacity: float = Field(default=0.35, ge=0.0, le=0.5, allow_inf_nan=False)
     clip: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 4.0
@@ -168,11 +175,12 @@ class TrainingSpec(FrozenConfig):
     def _check_consistency(self) -> Self:
         self.model.check_shape(self.shape)
         if self.local is not None and self.audit_rate > 0:
-            raise ValueError("local steps cannot be audited: set audit_rate to 0 and use only trusted trainers")
+            if self.precision != "fp32":
+                raise ValueError("audits cannot tell bf16 local steps from skipped ones: set precision to fp32")
+            if not isinstance(self.optimizer, SgdSpec) and self.optimizer.eps < MIN_LOCAL_EPS:
+                raise ValueError(f"audited local steps need an optimizer.eps of at least {MIN_LOCAL_EPS:g}")
         if self.local is None and isinstance(self.optimizer, MuonSpec):
             raise ValueError("muon is not bitwise reproducible across processors: use it with local steps")
-        if self.codec != "fp32" and self.audit_rate > 0:
-            raise ValueError("auditors compare exact gradients: set codec to fp32, or audit_rate to 0")
         return self
 
     @model_validator(mode="before")
@@ -180,14 +188,26 @@ class TrainingSpec(FrozenConfig):
     def _default_tolerance(cls, fields: object) -> object:
         if isinstance(fields, dict) and fields.get("precision") == "bf16":
             return {"tolerance": MIN_TOLERANCE["bf16"], **fields}
+        if isinstance(fields, dict) and fields.get("local"):
+            return {"tolerance": MIN_LOCAL_TOLERANCE, **fields}
         return fields
 
     @model_validator(mode="after")
     def _check_tolerance(self) -> Self:
-        floor = MIN_TOLERANCE[self.precision]
+        floor = self.min_tolerance
         if self.tolerance.accept < floor.accept or self.tolerance.reject < floor.reject:
-            raise ValueError(f"the tolerance for {self.precision} must be at least {floor}")
+            raise ValueError(f"the tolerance of this job must be at least {floor}")
         return self
+
+    @property
+    def min_tolerance(self) -> Tolerance:
+        """The lowest audit thresholds that honest trainers can be held to."""
+        return MIN_LOCAL_TOLERANCE if self.local and self.precision == "fp32" else MIN_TOLERANCE[self.precision]
+
+    @property
+    def inner_steps(self) -> int:
+        """The optimizer steps that a trainer takes for one contribution."""
+        return self.local.steps if self.local else 1
 
     def canonical_bytes(self) -> bytes:
         """Return the canonical encoding: JSON with sorted keys and no whitespace."""
@@ -290,6 +310,11 @@ def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
 def parameter_count(spec: TrainingSpec) -> int:
     """Return the number of trainable parameters of the spec's model."""
     return spec.model.parameter_count(spec.shape, spec.classes)
+
+
+def vector_format(spec: TrainingSpec) -> VectorFormat:
+    """Return the format of the job's contributions and results."""
+    return VectorFormat(parameter_count(spec), CODECS[spec.codec])
 
 
 def total_parameter_count(spec: TrainingSpec) -> int:

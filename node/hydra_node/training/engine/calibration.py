@@ -7,15 +7,19 @@ import numpy as np
 import torch
 
 from hydra_node.errors import HydraError
-from hydra_node.training.config.spec import MAX_TOLERANCE, MIN_TOLERANCE, Tolerance
+from hydra_node.training.config.spec import MAX_TOLERANCE, Tolerance
+from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.diloco import contribution
 from hydra_node.training.engine.randomness import RandomModelError, forbid_randomness
 from hydra_node.training.engine.verification import (
+    PERTURBATION,
     REJECT_MARGIN,
     Array,
     OutOfRangeError,
     Reference,
+    probe,
     relative_error,
     within_range,
 )
@@ -23,6 +27,9 @@ from hydra_node.training.engine.verification import (
 BATCH_SIZES = (2, 8, 32)  # a larger batch is tried only if the smaller one is ill-conditioned
 SKETCH_SIZE = 16
 HEADROOM = 20  # accept threshold over measured error: other machines and later steps are noisier
+MAX_LOCAL_ACCEPT = 4e-3
+MAX_LOCAL_SENSITIVITY = 1e-2  # beyond it, skipping a tenth of the local steps could pass for rounding
+AMPLIFICATION = 10  # of the error of single gradients by local steps
 MAX_ACCEPT = 3e-3  # larger float32 errors are specific to a batch, and covered by its sensitivity
 
 
@@ -44,9 +51,12 @@ def calibrate(model: FlatModel, samples: SampleSource) -> Tolerance:
         UnauditableJobError: Gradients are not reproducible, or rounding error is too close to the effect of cheating.
     """
     spec = model.task.spec
-    floor = MIN_TOLERANCE[spec.precision]
+    floor = spec.min_tolerance
     if not spec.audit_rate:
         return floor
+    if spec.local:
+        check_calibration(model, samples)
+        return _calibrate_local_steps(model, samples)
     with _calibration_state(model):
         for count in BATCH_SIZES:
             error, reference = _measure(model, samples.draw_first(spec, count), floor)
@@ -62,6 +72,22 @@ def calibrate(model: FlatModel, samples: SampleSource) -> Tolerance:
     )
 
 
+def _calibrate_local_steps(model: FlatModel, samples: SampleSource) -> Tolerance:
+    """Compute one trainer's contribution at the peak learning rate twice, the second time from perturbed weights."""
+    spec = model.task.spec
+    step = min(spec.steps - 1, spec.optimizer.warmup // spec.inner_steps)
+    batch = samples.select(Sampler(spec.seed, len(samples)), [(0, -(-spec.global_batch // spec.min_trainers))])
+    delta, size = contribution(model, batch, step).vector, PERTURBATION[spec.precision]
+    if not (change := next(probe(model, batch, delta, b"calibration", size, step=step))) <= MAX_LOCAL_SENSITIVITY:
+        raise UnauditableJobError(
+            f"{spec.inner_steps} local steps amplify rounding errors to {change:.1%}, which could hide cheating",
+            expected=f"at most {MAX_LOCAL_SENSITIVITY:.0%}",
+            remedy="use fewer --local-steps, a larger --batch or a lower --lr",
+        )
+    accept = float(f"{min(max(change, spec.min_tolerance.accept), MAX_LOCAL_ACCEPT):.0e}")
+    return Tolerance(accept=accept, reject=round(5 * accept, 6))
+
+
 def check_calibration(model: FlatModel, samples: SampleSource) -> None:
     """Check that this machine's gradients would pass the job's audits, if it has any.
 
@@ -75,10 +101,12 @@ def check_calibration(model: FlatModel, samples: SampleSource) -> None:
     spec = model.task.spec
     if not spec.audit_rate:
         return
+    share = AMPLIFICATION if spec.local else 1
+    tolerance = Tolerance(accept=spec.tolerance.accept / share, reject=spec.tolerance.reject)
     with _calibration_state(model):
-        _, reference = _measure(model, samples.draw_first(spec, BATCH_SIZES[0]), spec.tolerance)
+        _, reference = _measure(model, samples.draw_first(spec, BATCH_SIZES[0]), tolerance)
     expected = np.array(spec.gradient_sketch)
-    if expected.size and relative_error(_sketch(reference, expected.size), expected) > spec.tolerance.accept:
+    if expected.size and relative_error(_sketch(reference, expected.size), expected) > tolerance.accept:
         raise UnauditableJobError(
             "this machine's software computes a different gradient than the sponsor's",
             remedy=f"install the sponsor's versions ({spec.provenance.software or 'unknown'}), and of any plug-in",

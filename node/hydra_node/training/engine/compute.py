@@ -13,6 +13,7 @@ import torch
 from hydra_node.errors import HydraError
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.models.dropout import Dropout
+from hydra_node.training.models.smoothing import smooth_backward
 from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.base import Loss, Task, trainable_parameters
 
@@ -69,6 +70,8 @@ class FlatModel:
         self.task = task
         self.device = torch.device(device)
         self.module = task.build().to(device, dtype)
+        if task.spec.local and task.spec.audit_rate:
+            smooth_backward(self.module)
         self.trainable = trainable_parameters(self.module)
         self.size = sum(parameter.numel() for parameter in self.trainable.values())
         self.micro_batch_size = micro_batch_size

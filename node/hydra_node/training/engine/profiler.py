@@ -42,12 +42,17 @@ def state_bytes(spec: TrainingSpec, vectors: int | None = None) -> int:
     """Return the memory of the model, its gradient and `vectors` more copies; by default, a trainer's peak."""
     if vectors is None:
         return max(state_bytes(spec, VECTORS), state_bytes(spec, 1) + reference_bytes(spec) if spec.audit_rate else 0)
-    return 4 * (total_parameter_count(spec) + (1 + vectors) * parameter_count(spec))
+    return 4 * (total_parameter_count(spec) + (1 + vectors + _inner_vectors(spec)) * parameter_count(spec))
 
 
 def reference_bytes(spec: TrainingSpec) -> int:
     """Return the memory of the float64 model and gradients that calibration and disputed audits need."""
-    return 12 * total_parameter_count(spec) + 24 * parameter_count(spec)
+    return 12 * total_parameter_count(spec) + (24 + 8 * _inner_vectors(spec)) * parameter_count(spec)
+
+
+def _inner_vectors(spec: TrainingSpec) -> int:
+    """Return the vectors that local steps add: initial weights, current ones in float64, and the optimizer's state."""
+    return 5 if spec.local else 0
 
 
 def check_memory(spec: TrainingSpec, memory_limit: int | None, vectors: int | None = None) -> None:
@@ -86,7 +91,7 @@ def build_model_within_memory(
         raise InsufficientMemoryError(f"the model does not fit on {device}", remedy="choose another job") from error
     except (RuntimeError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, AssertionError) as error:
         raise ModelFailedError(f"the model fails on one sample of shape {list(spec.shape)}: {error}") from error
-    reserved, free = 4 * vectors * model.size, _free_memory(memory_limit)
+    reserved, free = 4 * (vectors + _inner_vectors(spec)) * model.size, _free_memory(memory_limit)
     if model.device.type == "cuda":
         _require(spec, reserved, free)
         budget = torch.cuda.mem_get_info(model.device)[0]
@@ -159,6 +164,7 @@ def measure(model: FlatModel, spec: TrainingSpec, samples: SampleSource) -> Prof
     single_threaded()
     model.gradient(samples.draw_first(spec, 1))  # warmup: the first call includes torch's lazy initialization
     count, enough = 1, max(4, min(16, model.micro_batch_size))  # several, because samples differ in length
+    largest = min(len(samples), -(-spec.global_batch // spec.inner_steps))
     order, random = Sampler(spec.seed, len(samples)), np.random.default_rng()
     while True:
         # The sponsor could put short samples at any positions that it can predict.
@@ -167,6 +173,6 @@ def measure(model: FlatModel, spec: TrainingSpec, samples: SampleSource) -> Prof
         started = time.perf_counter()
         model.gradient(batch)
         busy = time.perf_counter() - started
-        if (busy >= MEASURE_SECONDS / 2 and count >= enough) or count >= min(len(samples), spec.global_batch):
+        if (busy >= MEASURE_SECONDS / 2 and count >= enough) or count >= largest:
             return Profile(count / max(busy, 1e-9), model.micro_batch_size)
-        count = min(2 * count, len(samples), spec.global_batch)
+        count = min(2 * count, largest)

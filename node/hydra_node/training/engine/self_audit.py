@@ -6,7 +6,7 @@ cheating. Only that machine can notice: a secret perturbation of the weights rem
 
 import secrets
 
-from hydra_node.training.data.samples import Samples
+from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.engine.compute import FlatModel, ModelFailedError
 from hydra_node.training.engine.verification import PERTURBATION, perturbed_gradients, relative_error, within_range
 from hydra_node.training.optim.optimizers import Vector
@@ -27,12 +27,13 @@ class SelfAudit:
         self._model = model
         self._gradients = self._outliers = 0
 
-    def confirm(self, batch: Samples, gradient: Vector) -> Vector:
+    def confirm(self, batch: SampleSource, gradient: Vector, step: int = 0) -> Vector:
         """Return a gradient that a second computation agrees with.
 
         Args:
             batch: The samples that `gradient` was computed on, at the model's current parameters.
             gradient: Of shape (model.size,). Returned unless it is an outlier, which a probe then replaces.
+            step: The step that it belongs to. With DiLoCo, `gradient` is the pseudo-gradient.
 
         Raises:
             IrreproducibleGradientError: There are more outliers than rounding explains in an ordinary model.
@@ -42,7 +43,7 @@ class SelfAudit:
         if not (spec.audit_rate and len(batch)):
             return gradient
         self._gradients += 1
-        probes = perturbed_gradients(self._model, batch, secrets.token_bytes(16), PERTURBATION[spec.precision])
+        probes = perturbed_gradients(self._model, batch, secrets.token_bytes(16), PERTURBATION[spec.precision], step)
         with within_range(self._model):  # an overflow would survive the perturbation
             first = next(probes)
         if (error := relative_error(gradient, first)) <= spec.tolerance.accept:

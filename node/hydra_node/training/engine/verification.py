@@ -1,8 +1,11 @@
-"""Comparison of a submitted gradient with a recomputed one (see docs/explanation/audit.md).
+"""Comparison of a submitted contribution with a recomputed one (see docs/explanation/audit.md).
 
 Honest rounding error has no fixed bound: a ReLU input near zero may change sign, and a vanishing gradient suffers
 cancellation. The job's thresholds are therefore widened by the *sensitivity* of the batch: how far its gradient moves
 when the weights are perturbed by somewhat more than rounding error.
+
+With DiLoCo, "gradient" stands for the pseudo-gradient, and each computation replays the local steps of an outer `step`.
+Without a `step`, these functions use a single gradient in either mode.
 """
 
 import contextlib
@@ -11,7 +14,7 @@ import itertools
 import math
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, cast
 
 import numpy as np
 import torch
@@ -19,9 +22,12 @@ from numpy.typing import NDArray
 from torch.nn import functional
 from torch.overrides import TorchFunctionMode
 
+from hydra_node.collective.tensor.codec import CODECS, Codec
+from hydra_node.collective.tensor.packing import input_distance, quantize
 from hydra_node.training.config.spec import Tolerance
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.compute import FlatModel, ModelFailedError
+from hydra_node.training.data.samples import Samples, SampleSource
+from hydra_node.training.engine.compute import FlatModel, Gradient, ModelFailedError
+from hydra_node.training.engine.diloco import contribution
 from hydra_node.training.engine.profiler import check_reference_memory
 from hydra_node.training.optim.optimizers import Vector
 
@@ -32,6 +38,7 @@ ACCEPT_MARGIN, REJECT_MARGIN = 2, 4  # multiples of the sensitivity that are add
 GROSS_ERROR = 0.25  # larger relative errors are first tested with fewer, larger perturbations
 GROSS_PROBES, GROSS_SCALE = 4, 32
 CONFIRMING_PROBES = 16  # of a contradiction; an effect that they all miss rarely survives a trainer's self-audit
+MAX_LOCAL_ERROR = 0.03  # accepted at any sensitivity; skipping a tenth of the local steps causes more
 MAX_MAGNITUDE = 2.0**40  # of weights and activations; no sum of their products overflows in any order
 _MIN_NORM = 1e-25  # smaller gradients underflow in float32
 _BLOCK = 1 << 16
@@ -50,34 +57,60 @@ class Comparison(NamedTuple):
     error: float
 
 
+class Submission(NamedTuple):
+    """A contribution as it was signed, with the codec and the `rounding_key` that it must have been quantized with."""
+
+    vector: Vector
+    codec: Codec = CODECS["fp32"]
+    key: int = 0
+
+    def like(self, vector: Array) -> "Submission":
+        """Return what a trainer that computed `vector` would have submitted instead."""
+        return self._replace(vector=quantize(cast("Vector", vector), self.codec, self.key))
+
+    def error(self, reference: Array) -> float:
+        """Return the relative L2 error before quantization; infinity if any element is not finite."""
+        distance, norm = input_distance(self.vector, reference, self.codec, self.key), _norm(reference)
+        return distance / max(norm, _MIN_NORM) if math.isfinite(distance + norm) else math.inf
+
+
 def verify(
-    model: FlatModel, batch: Samples, submitted: Vector, seed: bytes, replayed: Vector | None = None
+    model: FlatModel,
+    batch: SampleSource,
+    submitted: Submission,
+    seed: bytes,
+    replayed: Vector | None = None,
+    *,
+    step: int = 0,
 ) -> Comparison:
-    """Judge a gradient. Clear cases are decided in the job's precision, all others in float64.
+    """Judge a contribution. Clear cases are decided in the job's precision, all others in float64.
 
     Args:
-        model: The job's model, holding the parameters that the gradient was computed at. Left unchanged.
-        batch: The samples that the gradient was computed on.
-        submitted: The gradient, of shape (model.size,).
+        model: The job's model, holding the parameters that the contribution was computed from. Left unchanged.
+        batch: The samples that it was computed on.
+        submitted: The contribution, of shape (model.size,).
         seed: Selects the perturbations. Must be common to all auditors and unpredictable for trainers and sponsors.
-        replayed: This machine's gradient of the batch, if it has been computed already.
+        replayed: This machine's unquantized contribution, if it has been computed already.
+        step: The step that it belongs to.
 
     Returns:
         The verdict and the error.
     """
     spec = model.task.spec
-    replayed = model.gradient(batch).vector if replayed is None else replayed
-    error = relative_error(submitted, replayed)
+    replayed = contribution(model, batch, step).vector if replayed is None else replayed
+    error = submitted.error(replayed)
     if error <= spec.tolerance.accept / 2:
         return Comparison("verified", error)
     size = PERTURBATION[spec.precision]
-    changes = probe(model, batch, replayed, seed, GROSS_SCALE * size)
+    changes = probe(model, batch, replayed, seed, GROSS_SCALE * size, step=step)
     bounds = (spec.tolerance.reject + REJECT_MARGIN * change for change in itertools.islice(changes, GROSS_PROBES))
     if error > GROSS_ERROR and all(error > 2 * bound for bound in bounds):
         found = Comparison("contradicted", error)
     else:
-        found = Reference(model, batch, seed).compare(submitted, replayed, spec.tolerance)
-    changes = itertools.islice(probe(model, batch, replayed, seed + b"confirm", size), CONFIRMING_PROBES)
+        found = Reference(model, batch, seed, step).compare(submitted, replayed, spec.tolerance)
+    probes = itertools.islice(perturbed_gradients(model, batch, seed + b"confirm", size, step), CONFIRMING_PROBES)
+    # Quantized like the submission, because a sponsor could place a gradient exactly on the rounding boundaries.
+    changes = (submitted.like(each).error(replayed) for each in probes)
     if found.verdict == "contradicted" and not all(2 * change < error for change in changes):
         return Comparison("inconclusive", found.error)
     return found
@@ -86,14 +119,15 @@ def verify(
 class Reference:
     """The float64 gradient of a batch at the model's current parameters, on which all machines agree."""
 
-    def __init__(self, model: FlatModel, batch: Samples, seed: bytes) -> None:
-        check_reference_memory(model.task.spec)
+    def __init__(self, model: FlatModel, batch: SampleSource, seed: bytes, step: int | None = None) -> None:
+        check_reference_memory(spec := model.task.spec)
         device = "cpu" if model.device.type == "mps" else str(model.device)  # MPS has no float64
         double = FlatModel.of(model.task, device, dtype=torch.float64)
         double.load(model.vector())
         double.micro_batch_size = model.micro_batch_size
-        self.gradient = _gradient(double, batch, 0)
-        self._probe = partial(probe, double, batch, seed=seed, size=PERTURBATION[model.task.spec.precision])
+        self.gradient = _gradient(double, batch, 0, step)
+        self._max_error = MAX_LOCAL_ERROR if spec.local else math.inf
+        self._probe = partial(probe, double, batch, seed=seed, size=PERTURBATION[spec.precision], step=step)
         self._probes: Iterator[float] | None = None
         self._changes: list[float] = []
 
@@ -109,11 +143,11 @@ class Reference:
     def accepts(self, error: float, tolerance: Tolerance) -> bool:
         """Return whether a relative error is within the accept threshold, using as few probes as possible."""
         bounds = (tolerance.accept + ACCEPT_MARGIN * self.sensitivity(probes) for probes in range(PROBES + 1))
-        return any(error <= bound < math.inf for bound in bounds)
+        return error <= self._max_error and any(error <= bound < math.inf for bound in bounds)
 
-    def compare(self, submitted: Vector, replayed: Vector, tolerance: Tolerance) -> Comparison:
+    def compare(self, submitted: Submission, replayed: Vector, tolerance: Tolerance) -> Comparison:
         """Judge `submitted`; `replayed` is this machine's gradient in the job's precision."""
-        error, own_error = relative_error(submitted, self.gradient), relative_error(replayed, self.gradient)
+        error, own_error = submitted.error(self.gradient), relative_error(replayed, self.gradient)
         if self.accepts(error, tolerance):
             return Comparison("verified", error)
         # If this machine's own honest result fails, the probes have missed a source of error.
@@ -147,29 +181,33 @@ def within_range(model: FlatModel) -> Iterator[None]:
 
 def relative_error(vector: Array, reference: Array) -> float:
     """Return the relative L2 distance, without model-sized temporaries; infinity if any element is not finite."""
-    difference = norm = 0.0
+    return Submission(cast("Vector", vector)).error(reference)
+
+
+def _norm(vector: Array) -> float:
     with np.errstate(invalid="ignore", over="ignore"):
-        for start in range(0, len(reference), _BLOCK):
-            block = reference[start : start + _BLOCK].astype(np.float64)
-            norm += float(np.square(block).sum())
-            difference += float(np.square(block - vector[start : start + _BLOCK]).sum())
-    return math.sqrt(difference) / max(math.sqrt(norm), _MIN_NORM) if math.isfinite(difference + norm) else math.inf
+        blocks = (vector[start : start + _BLOCK] for start in range(0, len(vector), _BLOCK))
+        return math.sqrt(sum(float(np.square(block, dtype=np.float64).sum()) for block in blocks))
 
 
-def probe(model: FlatModel, batch: Samples, gradient: Array, seed: bytes, size: float) -> Iterator[float]:
+def probe(
+    model: FlatModel, batch: SampleSource, gradient: Array, seed: bytes, size: float, *, step: int | None = None
+) -> Iterator[float]:
     """Yield the relative change of `gradient` under random relative perturbations of the weights of up to `size`.
 
     Each perturbation is applied with both signs, so that one of the two crosses a nearby discontinuity.
     """
-    return (relative_error(each, gradient) for each in perturbed_gradients(model, batch, seed, size))
+    return (relative_error(each, gradient) for each in perturbed_gradients(model, batch, seed, size, step))
 
 
-def perturbed_gradients(model: FlatModel, batch: Samples, seed: bytes, size: float) -> Iterator[Array]:
+def perturbed_gradients(
+    model: FlatModel, batch: SampleSource, seed: bytes, size: float, step: int | None = None
+) -> Iterator[Array]:
     """Yield the gradients of `probe`. Each is valid until the model computes another."""
     for pair in itertools.count():
         for sign in (1, -1):
             with _perturbed(model.module, seed + bytes([pair]), sign * size):
-                gradient = _gradient(model, batch, sign)
+                gradient = _gradient(model, batch, sign, step)
             yield gradient
 
 
@@ -190,13 +228,18 @@ def _perturbed(module: torch.nn.Module, seed: bytes, size: float) -> Iterator[No
             tensor.copy_(original)
 
 
-def _gradient(model: FlatModel, batch: Samples, sign: int) -> Array:
+def _gradient(model: FlatModel, batch: SampleSource, sign: int, step: int | None) -> Array:
+    backward = partial(_backward, model, sign)
+    return (backward(batch.read_all()) if step is None else contribution(model, batch, step, backward)).vector
+
+
+def _backward(model: FlatModel, sign: int, batch: Samples) -> Gradient:
     # Halving the micro-batches makes room for float64, and exposes a model whose samples affect each other.
     size = model.micro_batch_size
     model.micro_batch_size = max(1, min(size, len(batch)) // 2)
     try:
         with _ProbeMode(next(model.module.parameters()).dtype, sign):
-            return model.backward(batch).vector
+            return model.backward(batch)
     finally:
         model.micro_batch_size = size
 

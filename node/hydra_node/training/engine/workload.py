@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import partial
 from typing import Protocol, Self, TypeVar
 
 from hydra_node.batching.telemetry import Telemetry
@@ -19,12 +18,15 @@ from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import Ranges, ViewRecord
 from hydra_node.collective.protocol.workload import CommittedStep, Contribution
+from hydra_node.collective.tensor.packing import quantize, rounding_key
+from hydra_node.collective.tensor.vectors import from_bytes
 from hydra_node.errors import HydraError
+from hydra_node.training.config.spec import vector_format
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, length
-from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine.compute import Gradient, gradient, model_errors, single_threaded
-from hydra_node.training.engine.diloco import pseudo_gradient
+from hydra_node.training.data.samples import SampleSource
+from hydra_node.training.engine.compute import FlatModel, Gradient, model_errors, single_threaded
+from hydra_node.training.engine.diloco import contribution, inner_batches, local_batch
 from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
 from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
 from hydra_node.training.engine.profiler import build_model_within_memory
@@ -73,14 +75,7 @@ class FaultInjector(Protocol):
     def member_class(self) -> type[Member]: ...
     def pause(self, step: int) -> float: ...
     def learn(self, average: Vector) -> None: ...
-    def gradient(
-        self,
-        step: int,
-        parameters: Vector,
-        samples: Samples,
-        compute: Callable[[Vector, Samples], Gradient],
-        reject: float,
-    ) -> Gradient: ...
+    def contribution(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +128,7 @@ class TrainingWorkload:
     ) -> None:
         self.spec = spec = task.spec
         self.lineage: Callable[[], Sequence[Entry]] = tuple
+        self._format = vector_format(spec)
         self._samples = samples
         self._me = me
         self._options = options or WorkerOptions()
@@ -169,7 +165,7 @@ class TrainingWorkload:
         return self._planner.plan(self.training.sampler_state, members, telemetry)
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
-        """Compute the mean gradient over `ranges`; raise InvalidPlanError if they are not pending."""
+        """Compute the quantized (pseudo-)gradient over `ranges`; raise InvalidPlanError if they are not pending."""
         self._expect(step)
         if not self.training.sampler_state.is_pending(ranges, self.spec.global_batch):
             raise InvalidPlanError(
@@ -188,7 +184,8 @@ class TrainingWorkload:
             self.computed += count
         self._contributed_at = time.monotonic()
         spent = self._contributed_at - started
-        overhead = min(self._overhead_seconds / self._options.cpu_limit, spent / 2) if count else spent
+        fixed = self._overhead_seconds * len(inner_batches(self.spec, count))
+        overhead = min(fixed / self._options.cpu_limit, spent / 2) if count else spent
         return Contribution(
             computed.vector,
             count,
@@ -263,25 +260,20 @@ class TrainingWorkload:
 
     @model_errors()
     def _compute(self, ranges: Ranges) -> Gradient:
-        samples, training = self._samples.draw(self._sampler, ranges), self.training
-        if self.spec.local is not None:
-            return pseudo_gradient(
-                self.spec, self.spec.local, self._model, training.parameters, samples, step=training.step
-            )
-        if self._options.adversary is not None:
-            compute, reject = partial(gradient, self._model), self.spec.tolerance.reject
-            return self._options.adversary.gradient(training.step, training.parameters, samples, compute, reject)
-        computed = gradient(self._model, training.parameters, samples)
-        if self._options.self_audit:
-            return computed._replace(vector=self._self_audit.confirm(samples, computed.vector))
-        return computed
+        samples = local_batch(self.spec, self._samples, self._sampler, ranges)
+        step, adversary = self.training.step, self._options.adversary
+        self._model.load(self.training.parameters)
+        vector, loss = (adversary.contribution if adversary else contribution)(self._model, samples, step)
+        if self._options.self_audit and not adversary:
+            vector = self._self_audit.confirm(samples, vector, step)
+        return Gradient(quantize(vector, self._format.codec, rounding_key(step, ranges)), loss)
 
     def _save_contribution(self, step: int, vector: Vector) -> None:
         """Keep a contribution, because the swarm may commit it after this trainer is killed or disconnected."""
         if self._journal is not None:
             self._digest = self._digest or self.training.digest()
             with contextlib.suppress(OSError):  # `_write` reports a full disk
-                self._journal.unconfirmed.save(step, self._digest, vector.data)
+                self._journal.unconfirmed.save(step, self._digest, self._format.pack(vector))
 
     def _apply(self, committed: CommittedStep) -> bytes:
         record, training = committed.record, self.training
@@ -297,8 +289,8 @@ class TrainingWorkload:
                 step=record.step,
                 record=committed.record_bytes,
                 certificate=committed.certificate_bytes,
-                contribution=committed.contribution,
-                result=committed.result,
+                contribution=self._format.pack(from_bytes(committed.contribution)),
+                result=self._format.pack(committed.vector),
                 pre_digest=before,
                 post_digest=after,
             )

@@ -41,7 +41,7 @@ class InvalidJournalError(HydraError):
 class JournalEntry(msgspec.Struct, frozen=True, tag="step"):
     """A committed step. All byte strings are the canonical encodings that were signed.
 
-    `contribution` is this member's vector (little-endian float32, empty if none) and `result` the aggregated gradient;
+    `contribution` is this member's vector (empty if none) and `result` the aggregated gradient, packed by the codec;
     both may be empty once posted. The digests are those of the training state before and after the step.
     """
 

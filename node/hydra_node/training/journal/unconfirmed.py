@@ -29,17 +29,17 @@ class UnconfirmedContributions:
         temporary = self._directory / "partial"
         try:
             temporary.write_bytes(vector)
-            temporary.replace(self._directory / f"{step}-{pre_digest.hex()}-{time.time_ns()}.f32")
+            temporary.replace(self._directory / f"{step}-{pre_digest.hex()}-{time.time_ns()}.bin")
         finally:
             temporary.unlink(missing_ok=True)
 
     def up_to(self, last: int) -> list[SavedContribution]:
         """Return the contributions to steps 0..last in ascending order."""
-        names = {path: path.name.split("-") for path in self._directory.glob("[0-9]*.f32")}
+        names = {path: path.name.split("-") for path in self._directory.glob("[0-9]*.bin")}
         saved = (SavedContribution(int(name[0]), bytes.fromhex(name[1]), path) for path, name in names.items())
         return sorted(each for each in saved if each.step <= last)
 
     def discard(self, step: int) -> None:
         """Delete the contributions to a step."""
-        for path in self._directory.glob(f"{step}-*.f32"):
+        for path in self._directory.glob(f"{step}-*.bin"):
             path.unlink(missing_ok=True)

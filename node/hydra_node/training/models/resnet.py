@@ -43,10 +43,12 @@ class Block(nn.Module):
             nn.Identity() if in_channels == out_channels else nn.Conv2d(in_channels, out_channels, 1, bias=False)
         )
         self.downsample = nn.Identity() if stride == 1 else nn.AvgPool2d(stride, ceil_mode=True)
+        self.activation = nn.ReLU()
 
     def forward(self, values: torch.Tensor) -> torch.Tensor:
         """Map (N, in_channels, H, W) to (N, out_channels, ceil(H / stride), ceil(W / stride))."""
-        return torch.relu(self.shortcut(self.downsample(values)) + self.path(values))
+        result: torch.Tensor = self.activation(self.shortcut(self.downsample(values)) + self.path(values))
+        return result
 
 
 def _norm(channels: int) -> nn.GroupNorm:

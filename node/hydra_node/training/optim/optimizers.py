@@ -31,12 +31,21 @@ class Optimizer(Protocol):
 def build(spec: TrainingSpec, size: int) -> Optimizer:
     """Create the optimizer of the replicated state: the spec's optimizer, or the outer optimizer with DiLoCo."""
     optimizer = build_inner(spec, size, 0) if spec.local is None else OuterOptimizer(spec.local, size)
-    return Clipped(optimizer, spec.max_grad_norm) if spec.max_grad_norm else optimizer
+    return Clipped(optimizer, _max_norm(spec, size)) if spec.max_grad_norm else optimizer
+
+
+def _max_norm(spec: TrainingSpec, size: int) -> float:
+    """Return the limit on the aggregated vector: with DiLoCo, the distance that full-size inner steps add up to."""
+    settings = spec.optimizer
+    if spec.local is None:
+        return spec.max_grad_norm
+    direction = spec.max_grad_norm / (1 - settings.momentum) if isinstance(settings, SgdSpec) else math.sqrt(size)
+    return spec.local.steps * settings.lr * direction
 
 
 def build_inner(spec: TrainingSpec, size: int, first_step: int) -> Optimizer:
     """Create the spec's optimizer with zeroed state, starting at `first_step`."""
-    settings, steps = spec.optimizer, spec.steps * (spec.local.steps if spec.local else 1)
+    settings, steps = spec.optimizer, spec.steps * spec.inner_steps
     if isinstance(settings, SgdSpec):
         return Sgd(settings, steps, size)
     assert isinstance(settings, AdamWSpec), "muon cannot update replicated state"

@@ -1,4 +1,6 @@
-"""Packing is lossless, and quantization error is small and unbiased."""
+"""Packing is lossless, quantization is unbiased, and errors far below the quantization noise can be measured."""
+
+import contextlib
 
 import numpy as np
 import pytest
@@ -7,82 +9,92 @@ from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 
 from hydra_node.collective.errors import MalformedMessageError
-from hydra_node.collective.tensor.codec import CODECS, Codec
-from hydra_node.collective.tensor.error_feedback import ErrorFeedback
+from hydra_node.collective.tensor.codec import BLOCK, CODECS
+from hydra_node.collective.tensor.packing import (
+    VectorFormat,
+    count_packed,
+    input_distance,
+    pack,
+    quantize,
+    rounding_key,
+)
+from hydra_node.collective.tensor.vectors import chunk_length
 
-NAMES = sorted(CODECS)
-LOSS = {"fp32": 0.0, "bf16": 2**-8, "int8": 2**-7}
-
-
-def round_trip(codec: Codec, chunk: np.ndarray) -> np.ndarray:
-    packed = codec.pack(chunk)
-    assert len(packed) == codec.size(len(chunk))
-    index = np.full_like(chunk, 7)
-    codec.unpack(packed, index)
-    return index
-
-
-@pytest.mark.parametrize("name", NAMES)
-@pytest.mark.parametrize("seed", [None, (3, 4096)])
-@given(values=arrays("<f4", st.integers(1, 700), elements=st.floats(width=32)))
-def test_quantized_values_round_trip_exactly(name: str, seed: tuple[int, int] | None, values: np.ndarray) -> None:
-    codec, chunk = CODECS[name], values.copy()
-    codec.round(chunk, seed)
-    decoded = round_trip(codec, chunk)
-    assert decoded.tobytes() == chunk.tobytes()
-    assert np.isfinite(values).all() or not np.isfinite(decoded).all()
+LEVELS = {"int8": 127, "int4": 7}
+NORMAL = np.random.default_rng(1).standard_normal(100_000).astype("<f4")
 
 
-@pytest.mark.parametrize("name", NAMES)
-def test_quantization_error_is_bounded(name: str) -> None:
-    values = np.random.default_rng(1).standard_normal(100_000).astype("<f4")
-    chunk = values.copy()
-    CODECS[name].round(chunk, None)
-    assert np.abs(chunk - values).max() <= LOSS[name] * np.abs(values).max()
+@pytest.mark.parametrize("name", CODECS)
+@given(values=arrays("<f4", st.integers(1, 1100), elements=st.floats(width=32)))
+def test_quantized_values_round_trip_exactly(name: str, values: np.ndarray) -> None:
+    vectors = VectorFormat(len(values), CODECS[name])
+    quantized = quantize(values, vectors.codec, 3)
+    assert vectors.unpack(vectors.pack(quantized)).tobytes() == quantized.tobytes()
+    assert quantize(quantized, vectors.codec, 4).tobytes() == quantized.tobytes()
+    assert np.isfinite(values).all() == np.isfinite(quantized).all()
 
 
-def test_stochastic_rounding_is_unbiased_and_deterministic() -> None:
-    values = np.full(256 * 400, 0.3, "<f4")
-    values[::256] = 100.0
-    chunk, again, other = values.copy(), values.copy(), values.copy()
-    CODECS["int8"].round(chunk, (1, 0))
-    CODECS["int8"].round(again, (1, 0))
-    CODECS["int8"].round(other, (2, 0))
-    assert np.array_equal(chunk, again) and not np.array_equal(chunk, other)
-    assert set(chunk[1:256]) <= {0.0, 1.0} and abs(chunk[chunk < 2].mean() - 0.3) < 0.01
+@pytest.mark.parametrize("name", LEVELS)
+@given(scale=st.integers(0, 0xFFFF) | st.sampled_from([0, 1, 0x7F7F, 0x7F80, 0x7FC1, 0x8000]), data=st.data())
+def test_whatever_is_unpacked_can_be_packed_again(name: str, scale: int, data: st.DataObject) -> None:
+    vectors = VectorFormat(2, CODECS[name])
+    codes = st.sampled_from([0, 0x77, 0x7E, 127, 254, 255]) | st.integers(0, 255)
+    packed = scale.to_bytes(2, "little") + bytes(data.draw(codes) for _ in range(vectors.width - 2))
+    with contextlib.suppress(MalformedMessageError):
+        values = vectors.unpack(packed)
+        assert bytes(vectors.unpack(vectors.pack(values))) == bytes(values)
+        assert quantize(values, vectors.codec, 0).tobytes() == values.tobytes()
+
+
+@pytest.mark.parametrize("packed", [b"\x80\x3f\x78", b"\x80\x3f\x7f", b"\x80\xbf\x7e", b"\x7f\x7f\x7e", b"\0\0\x70"])
+def test_invalid_blocks_are_rejected(packed: bytes) -> None:
+    with pytest.raises(MalformedMessageError):
+        VectorFormat(2, CODECS["int4"]).unpack(packed)
+
+
+@pytest.mark.parametrize("size", [1, 1023, 1024, 1025, 2047, 64 * 1031, 64 * 1031 - 1])
+def test_the_length_of_every_4_bit_shard_is_recovered(size: int) -> None:
+    codec, chunk, values = CODECS["int4"], chunk_length(size), np.zeros(size, "<f4")
+    for start in range(0, size, chunk):
+        for shard in (values[start:start], values[start : start + chunk], values[start:]):
+            assert count_packed(len(pack(shard, size, codec)), start, size, codec) == len(shard)
+
+
+@pytest.mark.parametrize("name", LEVELS)
+def test_quantization_error_is_below_one_level(name: str) -> None:
+    assert np.abs(quantize(NORMAL, CODECS[name], 0) - NORMAL).max() <= np.abs(NORMAL).max() / LEVELS[name]
+
+
+def test_rounding_is_unbiased_deterministic_and_independent_between_vectors() -> None:
+    values = np.full(64 * 16 * BLOCK, 0.3, "<f4")
+    values[::BLOCK] = 7.0
+    keys = [rounding_key(1), rounding_key(2), rounding_key(1, [(0, 5)]), rounding_key(1, [(5, 9)])]
+    rounded = np.array([quantize(values, CODECS["int4"], key)[values < 1] for key in keys])
+    assert np.array_equal(rounded[0], quantize(values, CODECS["int4"], keys[0])[values < 1])
+    assert set(rounded[0]) == {0.0, 1.0} and abs(rounded.mean() - 0.3) < 0.005
+    assert np.abs(np.corrcoef(rounded) - np.eye(4)).max() < 0.02
 
 
 def test_packed_sizes() -> None:
-    assert [CODECS[name].size(25_600) for name in ("fp32", "bf16", "int8")] == [102_400, 51_200, 25_700]
+    assert [CODECS[name].size(25_600) for name in ("fp32", "int8", "int4")] == [102_400, 26_000, 13_200]
 
 
-def test_unrepresentable_values_are_rejected() -> None:
-    with pytest.raises(MalformedMessageError):
-        CODECS["int8"].unpack(memoryview(bytes([0, 128])), np.empty(1, "<f4"))
+@pytest.mark.parametrize("name", CODECS)
+@pytest.mark.parametrize("error", [0.0, 2e-3, 0.03, 0.3, 3.0])
+def test_the_error_before_quantization_is_recovered(name: str, error: float) -> None:
+    noise = error * np.random.default_rng(2).standard_normal(len(NORMAL)).astype("<f4")
+    distance = input_distance(quantize(NORMAL + noise, CODECS[name], 5), NORMAL, CODECS[name], 5)
+    assert distance == pytest.approx(float(np.linalg.norm(noise)), rel=0.2, abs=1e-4)
 
 
-def test_residual_is_fed_back_exactly_once() -> None:
-    feedback = ErrorFeedback(CODECS["int8"])
-    wanted = np.random.default_rng(2).standard_normal(5000).astype("<f4")
-    total = np.zeros(5000)
-    for step in range(60):
-        sent = feedback.quantize(wanted, 8).values
-        if step % 3 == 1:
-            # The step excluded this contribution, so the residual is unchanged.
-            feedback.commit(included=False)
-            assert np.array_equal(feedback.quantize(wanted, 8).values, sent)
-            continue
-        total += sent
-        feedback.commit(included=True)
-    once = ErrorFeedback(CODECS["int8"]).quantize(wanted, 8).values
-    assert np.abs(total / 40 - wanted).max() < 0.05 * np.abs(wanted - once).max()
+def test_rounding_differently_is_an_error() -> None:
+    """Otherwise a trainer could bias every element by up to one level."""
+    distance = input_distance(quantize(NORMAL, CODECS["int4"], 6), NORMAL, CODECS["int4"], 5)
+    assert distance > 0.1 * np.linalg.norm(NORMAL)
 
 
-def test_empty_contribution_preserves_the_residual() -> None:
-    feedback = ErrorFeedback(CODECS["int8"])
-    wanted = np.linspace(-1, 1, 3000, dtype="<f4")
-    first = feedback.quantize(wanted, 8).values
-    feedback.commit(included=True)
-    assert not feedback.quantize(np.zeros(3000, "<f4"), 0).values.any()
-    feedback.commit(included=True)
-    assert not np.array_equal(feedback.quantize(wanted, 8).values, first)
+def test_a_chance_crossing_in_a_short_vector_is_no_larger_than_its_cause() -> None:
+    codec, values = CODECS["int4"], np.array([7, 0.5], "<f4")
+    quantized = quantize(values, codec, 0)
+    reference = np.array([7, codec.inputs(quantized, (0, 0))[0][1] - 1e-5])
+    assert input_distance(quantized, reference, codec, 0) == pytest.approx(1e-5)

@@ -11,7 +11,7 @@ from hydra_node.training.config.spec import AdamWSpec, InvalidSpecError, LocalSt
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import for_spec
 from hydra_node.training.engine.compute import FlatModel, gradient
-from hydra_node.training.engine.diloco import pseudo_gradient
+from hydra_node.training.engine.diloco import contribution
 from hydra_node.training.engine.evaluate import accuracy
 from hydra_node.training.engine.workload import TrainingWorkload
 from hydra_node.training.optim import optimizers
@@ -46,7 +46,7 @@ def test_single_member_with_identity_outer_step_matches_the_inner_optimizer() ->
     model, sampler = FlatModel.of(load_task(spec)), Sampler(1, len(SAMPLES))
     start = model.vector()
     together = start.copy()
-    delta = pseudo_gradient(spec, local, model, start, SAMPLES.draw(sampler, [(0, 100)]), step=0)
+    delta = contribution(model, SAMPLES.select(sampler, [(0, 100)]), 0)
     optimizers.build(spec, model.size).update(0, together, delta.vector)
 
     plain = start.copy()
@@ -56,6 +56,17 @@ def test_single_member_with_identity_outer_step_matches_the_inner_optimizer() ->
     assert np.linalg.norm(together - plain) <= 1e-6 * np.linalg.norm(plain)
 
 
-def test_rejects_nonzero_audit_rate() -> None:
-    with pytest.raises(InvalidSpecError, match="cannot be audited"):
-        make(**(SPEC.model_dump() | {"audit_rate": 0.1}))
+@pytest.mark.parametrize(("change", "fault"), [({}, "eps of at least"), ({"precision": "bf16"}, "precision to fp32")])
+def test_local_steps_that_cannot_be_audited_are_refused(change: dict[str, str], fault: str) -> None:
+    with pytest.raises(InvalidSpecError, match=fault):
+        make(**(SPEC.model_dump(exclude={"tolerance"}) | {"audit_rate": 0.1} | change))
+
+
+def test_max_grad_norm_spares_honest_pseudo_gradients_and_bounds_false_ones() -> None:
+    spec = SPEC.model_copy(update={"max_grad_norm": 0.01, "local": LocalSteps(steps=20, lr=1.0, momentum=0.0)})
+    model = FlatModel.of(load_task(spec))
+    delta = contribution(model, SAMPLES, 0).vector
+    honest, false = np.zeros_like(delta), np.zeros_like(delta)
+    optimizers.build(spec, model.size).update(0, honest, delta)
+    optimizers.build(spec, model.size).update(0, false, delta * 1e6)
+    assert np.array_equal(honest, -delta) and np.linalg.norm(false) < 5 * np.linalg.norm(delta)

@@ -10,7 +10,7 @@ from torch import nn
 from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine import verification
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.verification import Reference, relative_error, verify
+from hydra_node.training.engine.verification import Comparison, Reference, Submission, relative_error
 from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.registry import load_task
 from tests.support.training.custom_model import model_of
@@ -27,6 +27,10 @@ MODELS: dict[str, dict[str, Any]] = {
 
 
 @pytest.fixture(autouse=True)
+def verify(model: FlatModel, batch: Samples, vector: np.ndarray, seed: bytes) -> Comparison:
+    return verification.verify(model, batch, Submission(vector), seed)
+
+
 def _seeded() -> None:
     torch.manual_seed(0)
 
@@ -85,7 +89,7 @@ def test_a_vanishing_gradient_is_verified_but_hides_no_poison(margin: int) -> No
     model, batch = model_of(head), Samples(samples(1).features, np.array([0]))
     honest, reference = model.gradient(batch).vector, Reference(model, batch, SEED)
     exact = reference.gradient.astype(np.float32)
-    assert reference.compare(honest, exact, model.task.spec.tolerance).verdict == "verified"
+    assert reference.compare(Submission(honest), exact, model.task.spec.tolerance).verdict == "verified"
     assert verify(model, batch, exact, SEED).verdict == "verified"
     assert verify(model, batch, honest + np.float32(1e-5), SEED).verdict == "contradicted"
 

@@ -15,12 +15,11 @@ import numpy as np
 import pytest
 import torch
 
-from hydra_node.testing.adversaries.gradients import ATTACKS, Adversary, Compute
+from hydra_node.testing.adversaries.gradients import ATTACKS, Adversary
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
 from hydra_node.training.config.deterrence import period_steps, required_rate, rounds_until_caught
-from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.compute import Gradient
-from hydra_node.training.optim.optimizers import Vector
+from hydra_node.training.data.samples import SampleSource
+from hydra_node.training.engine.compute import FlatModel, Gradient
 from hydra_validator.audit.sampling import draw_post
 from tests.support.validator.audit_rounds import RATE, STAKE, Audits
 from tests.support.validator.training_round import Swarm, identities, samples, spec
@@ -117,12 +116,12 @@ class Elsewhere(Adversary):
         super().__init__("slow")
         self._threads, self._parts = threads, parts
 
-    def gradient(self, step: int, parameters: Vector, samples: Samples, compute: Compute, reject: float) -> Gradient:
+    def contribution(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient:
         torch.set_num_threads(self._threads)
         try:
             cuts = [cut for cut in np.array_split(np.arange(len(samples)), self._parts) if len(cut)]
             weights = [np.float32(len(cut) / len(samples)) for cut in cuts]
-            parts = [compute(parameters, samples.take(cut)).vector * w for cut, w in zip(cuts, weights, strict=True)]
+            parts = [model.gradient(samples.take(cut)).vector * w for cut, w in zip(cuts, weights, strict=True)]
         finally:
             torch.set_num_threads(1)
         return Gradient(np.sum(parts, axis=0, dtype=np.float32), 0.0)

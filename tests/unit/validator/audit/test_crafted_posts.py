@@ -89,7 +89,7 @@ async def test_a_document_that_trickles_until_the_deadline_hides_no_stored_evide
     audits.post(swarm.segment(EVE))
     store.content = {Cid.parse(cid): data for cid, data in audits.files.items()}
     store.trickled.add(Cid.parse(audits.facts.posts[-1].cid))
-    downloads = Downloads(store, "tag", audits.width, 1000, lambda *_: None)
+    downloads = Downloads(store, "tag", audits.vectors, 1000, lambda *_: None)
     await downloads.fetch(audits.asked)
 
     async def until(_condition: Callable[[], object], _what: str) -> None:

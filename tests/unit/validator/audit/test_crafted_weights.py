@@ -22,7 +22,7 @@ from hydra_node.training.data.samples import Samples
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.self_audit import IrreproducibleGradientError, SelfAudit
-from hydra_node.training.engine.verification import OutOfRangeError, verify
+from hydra_node.training.engine.verification import OutOfRangeError, Submission, verify
 from hydra_node.training.engine.workload import TrainingWorkload, WorkerOptions
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.settlement import Round, Settlement
@@ -57,8 +57,8 @@ def test_a_trainer_never_signs_a_gradient_that_only_its_rounding_produces(monkey
     monkeypatch.setattr("secrets.token_bytes", bytes)
     trainer, auditor = trapped(lambda bits: bits == 0), trapped(lambda _: False)
     audit, gradient = SelfAudit(trainer), trainer.gradient(BATCH).vector
-    assert verify(auditor, BATCH, gradient, b"").verdict == "contradicted"
-    assert verify(auditor, BATCH, audit.confirm(BATCH, gradient), b"").verdict == "verified"
+    assert verify(auditor, BATCH, Submission(gradient), b"").verdict == "contradicted"
+    assert verify(auditor, BATCH, Submission(audit.confirm(BATCH, gradient)), b"").verdict == "verified"
     with pytest.raises(IrreproducibleGradientError):
         audit.confirm(BATCH, gradient)
 
@@ -111,7 +111,7 @@ def test_an_effect_that_a_self_audit_often_repeats_convicts_nobody(seed: int) ->
     """A quarter of the probes of a trainer's size trigger it, and none of the larger ones."""
     auditor = trapped(lambda bits: 96 <= bits <= 192)
     submitted = trapped(lambda _: True).gradient(BATCH).vector
-    assert verify(auditor, BATCH, submitted, bytes([seed])).verdict != "contradicted"
+    assert verify(auditor, BATCH, Submission(submitted), bytes([seed])).verdict != "contradicted"
 
 
 def test_junk_is_not_paid_once_a_false_update_has_made_the_model_ill_conditioned() -> None:

@@ -13,6 +13,8 @@ from typing import Any
 
 import pytest
 
+from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.collective.tensor.packing import VectorFormat
 from hydra_node.storage.errors import ContentNotFoundError, TooLargeError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.ipld.unixfs import cid_of
@@ -67,7 +69,7 @@ def store() -> Store:
 
 @pytest.fixture
 def downloads(store: Any) -> Downloads:
-    return Downloads(store, "tag", 4, 1000, lambda *_: None)
+    return Downloads(store, "tag", VectorFormat(1, CODECS["fp32"]), 1000, lambda *_: None)
 
 
 async def test_a_shared_file_is_fetched_once_and_an_oversized_one_is_refused(
@@ -197,7 +199,7 @@ async def test_a_contribution_sent_just_before_a_kill_is_claimed_and_always_audi
             journal.append(entries[step])
         for vector in (entries[0].contribution, entries[3].contribution, b""):  # only one is in the record
             journal.unconfirmed.save(3, entries[3].pre_digest, vector)
-        await SegmentPoster(backend, backend, journal, JournalInfo(7, BEN, 8, 4), lambda *_: None).finish("")
+        await SegmentPoster(backend, backend, journal, JournalInfo.of(7, BEN, swarm.job), lambda *_: None).finish("")
     audits.files |= backend.stored
     for _, _, digest, cid in backend.posts:
         document = read_segment(backend.stored[cid], digest)
