@@ -312,6 +312,6 @@ bench: $(NODE) $(OTHERS)
 	for name in chain storage swarm dht stream allreduce slow_links returning recovery training batch_sizing \
 		batch_decision batch_processes audit numeric_profile scale cost data_copies data_economics data_throughput; do \
 		$(PY) -m benchmarks.$$name --json build/bench-$$name.json || exit 1; done
-	[ ! -f $(TEXT) ] || $(PY) -m benchmarks.local_steps --text $(TEXT) --json build/bench-local_steps.json
+	[ ! -f $(TEXT) ] || $(PY) -m benchmarks.local_audits --text $(TEXT) --json build/bench-local_audits.json
 	[ ! -d $(ANOMALIES) ] || $(PY) -m benchmarks.data_quality --data $(ANOMALIES) --json build/bench-data_quality.json
 	$(PY) -m benchmarks.report build/bench-*.json --out $(REPORT)

@@ -12,20 +12,18 @@ import argparse
 import asyncio
 import contextlib
 import gzip
-import multiprocessing
-import os
 import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from concurrent.futures import Executor, ProcessPoolExecutor
+from concurrent.futures import Executor
 from pathlib import Path
-from unittest import mock
 
 import numpy as np
 import torch
 
 from benchmarks.support import result
+from benchmarks.support.machines import INSTRUCTION_SETS, start_machine
 from hydra_node.training.config.model_config import MlpSpec
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import Tolerance
@@ -39,8 +37,6 @@ from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.base import Task
 from hydra_node.training.tasks.registry import load_task
 
-LIMITS = ("ATEN_CPU_CAPABILITY", "ONEDNN_MAX_CPU_ISA", "MKL_ENABLE_INSTRUCTIONS")
-MACHINES = {"sse4": ("default", "SSE41", "SSE4_2"), "avx2": ("avx2", "AVX2", "AVX2")}
 _worker_model: list[FlatModel] = []
 
 Measurement = tuple[str, str, float]  # contender, metric, value
@@ -61,7 +57,9 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         builtin = options.model in {"cnn", "mlp"}
         task, data = _builtin(options) if builtin else asyncio.run(_pretrained(options, Path(folder)))
-        machines = {name: stack.enter_context(_machine(task, limits)) for name, limits in MACHINES.items()}
+        machines = {name: stack.enter_context(start_machine(name)) for name in INSTRUCTION_SETS}
+        for machine in machines.values():
+            machine.submit(_build, task).result()
         for contender, metric, value in _profile(FlatModel(task), data, machines, options):
             values[metric, contender].append(value)
     rows = [result.row(options.model, who, metric, "", found) for (metric, who), found in sorted(values.items())]
@@ -110,14 +108,6 @@ async def _pretrained(options: argparse.Namespace, folder: Path) -> tuple[Task, 
 
     async with Host.start(folder / "node") as host:
         return await asyncio.to_thread(prepare, host.ipfs)
-
-
-def _machine(task: Task, limits: tuple[str, ...]) -> Executor:
-    """Start a process whose kernels are limited to an instruction set, and build the model in it."""
-    with mock.patch.dict(os.environ, zip(LIMITS, limits, strict=True)):
-        pool = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
-        pool.submit(_build, task).result()
-    return pool
 
 
 def _build(task: Task) -> None:

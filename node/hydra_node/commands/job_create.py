@@ -55,7 +55,6 @@ _READ_OPTIONS = (*_COLUMN_OPTIONS, "split", "encoding", "scale", "skip_unlabeled
 _MODEL_OPTIONS = ("model", "data", "task", "lora", "head_only", "epochs", "lr", "max_length", "image_size")
 _PRESET_OPTIONS = ("steps", "batch", "round_steps", "seed", "audit_rate", "min_trainers")
 _FIXED_RATE = "0.015 HYDRA"
-_LOCAL_AUDIT_RATE = 0.03  # with the draws of pay periods, auditors then need under 5% of a long job's computation
 _JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
 
 
@@ -229,6 +228,7 @@ class _Payment:
         """Return the spec with its final audit rate, and its checked on-chain terms."""
         from hydra_node.chain.bindings.structs import TrainingTerms
         from hydra_node.jobs.planning.estimate import sample_rate
+        from hydra_node.jobs.planning.links import LOCAL_AUDIT_RATE
         from hydra_node.training.config import deterrence
 
         if not (rate := self.rate or sample_rate(spec, self.reward - self.validator_fee)):
@@ -239,7 +239,7 @@ class _Payment:
             )
         if self.choose_audit_rate:
             needed = deterrence.required_rate(rate * spec.global_batch, self.stake)
-            least = _LOCAL_AUDIT_RATE if spec.local else spec.audit_rate
+            least = LOCAL_AUDIT_RATE if spec.local else spec.audit_rate
             spec = spec.model_copy(update={"audit_rate": max(least, math.ceil(100 * needed) / 100)})
         terms = TrainingTerms(rate, self.stake, spec.steps, spec.round_steps, self.post_seconds, spec.min_trainers)
         self.schedule(client, spec, terms, math.inf, 0)

@@ -3,13 +3,21 @@
 import math
 from typing import Literal, NamedTuple
 
-from hydra_node.training.config.spec import MAX_GLOBAL_BATCH, SgdSpec, TrainingSpec, make, vector_format
+from hydra_node.training.config.spec import (
+    MAX_GLOBAL_BATCH,
+    MIN_LOCAL_EPS,
+    InvalidSpecError,
+    SgdSpec,
+    TrainingSpec,
+    make,
+    vector_format,
+)
 
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
 COMPUTE_RATIO = 15  # of computation to communication, which leaves 90% utilization to somewhat faster trainers
 MIN_OUTER_STEPS = 20  # fewer cost too much accuracy
-MIN_LOCAL_STEPS, MAX_LOCAL_STEPS = 16, 500  # the minimum sends 100 times less than synchronous float32
-LOCAL_EPS = 1e-6
+MIN_LOCAL_STEPS, MAX_LOCAL_STEPS = 20, 500  # the minimum sends 100 times less than synchronous float32
+LOCAL_AUDIT_RATE = 0.03  # with the draws of pay periods, auditors then need under 5% of a long job's computation
 OUTER_OPTIMIZER = {"lr": 1.0, "momentum": 0.5}
 
 
@@ -54,8 +62,14 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
     if count == 1:
         # Without an outer optimizer to average it out, the noise of 4 bits would enter AdamW's second moment.
         return spec.model_copy(update={"codec": "int8"}) if spec.codec == "int4" else spec
+    if count > (most := min(spec.steps, MAX_GLOBAL_BATCH // spec.global_batch)):
+        raise InvalidSpecError(
+            f"{count:,} local steps are too many for {spec.steps:,} steps of {spec.global_batch:,} samples",
+            expected=f"at most {most:,}",
+            remedy="lower --local-steps",
+        )
     fields, steps = spec.model_dump(exclude={"tolerance"}), math.ceil(spec.steps / count)
     if not isinstance(spec.optimizer, SgdSpec):
-        fields["optimizer"]["eps"] = max(spec.optimizer.eps, LOCAL_EPS)
+        fields["optimizer"]["eps"] = max(spec.optimizer.eps, MIN_LOCAL_EPS)
     changes = {"steps": steps, "global_batch": spec.global_batch * count, "round_steps": min(spec.round_steps, steps)}
     return make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})

@@ -1,0 +1,52 @@
+"""`job create` chooses the mode, the local steps and the codec from the model and the links."""
+
+import pytest
+
+from hydra_node.jobs.planning.estimate import estimate
+from hydra_node.jobs.planning.links import MIN_OUTER_STEPS, Links, exchange_seconds
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, parse
+
+SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32)
+
+
+def chosen(links: Links, samples_per_s: float, spec: TrainingSpec = SPEC) -> TrainingSpec:
+    return parse(links.candidates(spec, samples_per_s)[0].canonical_bytes())
+
+
+def test_a_lan_trains_synchronously_without_quantization() -> None:
+    assert chosen(Links("lan"), 100) == SPEC
+
+
+@pytest.mark.parametrize("speed", [5, 50, 400])
+def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int) -> None:
+    spec = chosen(Links("home"), speed)
+    computing = spec.global_batch / spec.min_trainers / speed
+    assert spec.codec == "int4" and computing / (computing + exchange_seconds(spec)) > 0.9
+    assert 100 * estimate(spec, speed, 0, 1).upload_bytes < estimate(SPEC, speed, 0, 1).upload_bytes
+    assert 1 <= spec.steps * spec.global_batch / (SPEC.steps * SPEC.global_batch) < 1.05
+
+
+def test_a_slow_enough_model_needs_no_local_steps() -> None:
+    assert chosen(Links("home"), 0.5) == SPEC
+
+
+@pytest.mark.parametrize("steps", [40, 59, 300, 1001])
+def test_a_short_job_keeps_enough_outer_steps(steps: int) -> None:
+    spec = chosen(Links("home"), 1e6, SPEC.model_copy(update={"steps": steps}))
+    assert spec.local and spec.steps >= MIN_OUTER_STEPS
+
+
+def test_a_very_short_job_is_synchronous_with_8_bits() -> None:
+    spec = chosen(Links("home"), 100, SPEC.model_copy(update={"steps": 39}))
+    assert (spec.local, spec.codec, spec.steps) == (None, "int8", 39)
+
+
+def test_fewer_local_steps_are_tried_only_if_the_sponsor_left_the_choice() -> None:
+    assert [spec.inner_steps for spec in Links("home").candidates(SPEC, 1e6)] == [477, 245, 124]
+    assert [spec.inner_steps for spec in Links("home", 64).candidates(SPEC, 1e6)] == [64]
+
+
+def test_more_local_steps_than_the_job_has_are_refused() -> None:
+    with pytest.raises(InvalidSpecError, match="--local-steps"):
+        Links("home", 20_000).candidates(SPEC, 100)
