@@ -11,18 +11,20 @@ import contextlib
 import ctypes
 import fcntl
 import heapq
+import math
 import os
 import select
 import shutil
+import socket
 import struct
 import subprocess
 import sys
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
 from hydra_node.errors import HydraError
 
@@ -32,10 +34,13 @@ _CLONE_NEWNET = 0x40000000
 _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
 _CHECKSUMS_AND_LARGE_TCP = 0x01 | 0x02
 _VIRTIO_HEADER = 10
-_DESTINATION = _VIRTIO_HEADER + 19
-"""Offset of the last byte of an IPv4 packet's destination address."""
-QUEUE_PACKETS = "1000"
-"""The default queue length of `netem`. Packets are dropped when the queue is full."""
+_PROTOCOL, _DESTINATION = _VIRTIO_HEADER + 9, _VIRTIO_HEADER + 19
+"""Offsets of an IPv4 packet's protocol number and of the last byte of its destination address."""
+MTU = 1500
+MAX_QUEUE_PACKETS, MAX_QUEUE_SECONDS = 1000, 0.25
+"""An uplink drops packets beyond the default queue length of `netem`, or beyond the buffer of a home router."""
+OFFLOAD_RATE = 10e6
+"""From this many bytes per second, TCP segments are forwarded in batches, or the forwarder would be the bottleneck."""
 MAX_PACKET = 65_536 + _VIRTIO_HEADER
 CONGESTION = Path("/proc/sys/net/ipv4/tcp_congestion_control")
 """Set per namespace to the Linux default, regardless of the machine's configuration."""
@@ -146,18 +151,34 @@ class Switch(Network):
             self._set_up(host)
 
 
+class Link(NamedTuple):
+    """A host's access link. Downlinks are not limited.
+
+    Attributes:
+        rate: Uplink speed in bytes per second.
+        rtt: Seconds that the link adds to a round trip. The RTT between two hosts is the sum for their links.
+        nat: Whether the host receives TCP and UDP only from the address and port that it has sent to, as behind a
+            port-restricted NAT. Addresses are not translated, and mappings do not expire.
+    """
+
+    rate: float
+    rtt: float
+    nat: bool = False
+
+
 class SlowLinks(Network):
-    """Limits each host's uplink to `rate` bytes per second and adds `delay` seconds of one-way latency.
+    """One host per link. `sent` counts each host's outbound bytes, including IP headers and retransmissions.
 
     A userspace equivalent of `tc netem`, for kernels without it: a thread forwards packets between hosts. If the thread
     is scheduled late, queued packets count as sent in the meantime, so bandwidth is preserved. No packet ever arrives
-    in less than `delay`, because TCP would underestimate the minimum RTT and underuse the link for many seconds.
+    in less than half the RTT, because TCP would underestimate the minimum RTT and underuse the link for seconds.
     """
 
-    def __init__(self, hosts: int, rate: float, delay: float) -> None:
-        super().__init__(hosts)
-        self._rate = rate
-        self._delay = delay
+    def __init__(self, links: Sequence[Link]) -> None:
+        super().__init__(len(links))
+        self.links = links
+        self.sent = [0] * len(links)
+        self._mappings: set[tuple[int, int, int, bytes]] = set()
         self._devices: list[int] = []
         self._stopping = threading.Event()
         self._forwarder = threading.Thread(target=self._forward, name="links")
@@ -172,19 +193,31 @@ class SlowLinks(Network):
 
     def _connect(self) -> None:
         algorithm = "cubic" if "cubic" in ALLOWED.read_text().split() else "reno"
-        for host in range(self.hosts):
+        for host, link in enumerate(self.links):
             device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
             self._devices.append(device)
             name = f"hydra{os.getpid() % 10**6}-{host}"
             flags = _IFF_TUN | _IFF_NO_PI | _IFF_VNET_HDR
             fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH14x", name.encode(), flags))
-            # Without TCP segmentation offload, the forwarding thread would be the bottleneck.
-            fcntl.ioctl(device, _TUNSETOFFLOAD, _CHECKSUMS_AND_LARGE_TCP)
-            ip("link", "set", name, "netns", self._namespace(host), "name", "net0", "txqueuelen", QUEUE_PACKETS)
+            if link.rate >= OFFLOAD_RATE:
+                fcntl.ioctl(device, _TUNSETOFFLOAD, _CHECKSUMS_AND_LARGE_TCP)
+            queue = min(MAX_QUEUE_PACKETS, math.ceil(link.rate * MAX_QUEUE_SECONDS / MTU))
+            ip("link", "set", name, "netns", self._namespace(host), "name", "net0", "txqueuelen", str(queue))
             self._set_up(host)
             with self.joined(host):
                 CONGESTION.write_text(algorithm)
         self._forwarder.start()
+
+    def _admit(self, source: int, target: int, packet: bytes) -> bool:
+        """Return whether the packet passes the target's NAT, and create a mapping in the source's."""
+        version, words = divmod(packet[_VIRTIO_HEADER], 16)
+        if version != 4 or target not in range(self.hosts):
+            return False
+        protocol, start = packet[_PROTOCOL], _VIRTIO_HEADER + 4 * words
+        ports = packet[start : start + 4] if protocol in {socket.IPPROTO_TCP, socket.IPPROTO_UDP} else b""
+        if self.links[source].nat:
+            self._mappings.add((target, source, protocol, ports[2:] + ports[:2]))
+        return not self.links[target].nat or (source, target, protocol, ports) in self._mappings
 
     def _forward(self) -> None:
         in_flight: list[tuple[float, int, int, bytes]] = []
@@ -203,14 +236,15 @@ class SlowLinks(Network):
                 ready, _, _ = select.select(able, (), (), max(due - now, 0.0))
             now = time.monotonic()
             for device in ready:
-                packet = os.read(device, MAX_PACKET)
+                packet, source = os.read(device, MAX_PACKET), self._devices.index(device)
+                size, target = len(packet) - _VIRTIO_HEADER, packet[_DESTINATION] - 1
+                self.sent[source] += size
                 begun = free_at[device] if device in waiting else max(now, free_at[device])
-                free_at[device] = begun + len(packet) / self._rate
+                free_at[device] = begun + size / self.links[source].rate
                 waiting.add(device)
-                target = packet[_DESTINATION] - 1
-                if packet[_VIRTIO_HEADER] >> 4 == 4 and target < self.hosts:
+                if self._admit(source, target, packet):
                     count += 1
-                    arrival = max(now, free_at[device]) + self._delay
+                    arrival = max(now, free_at[device]) + (self.links[source].rtt + self.links[target].rtt) / 2
                     heapq.heappush(in_flight, (arrival, count, self._devices[target], packet))
             while in_flight and in_flight[0][0] <= now:
                 _, _, target, packet = heapq.heappop(in_flight)

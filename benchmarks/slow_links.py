@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 from benchmarks.allreduce import WARM_UP, Contender, groups, run
-from benchmarks.networks import NamespacesUnavailableError, SlowLinks
+from benchmarks.networks import Link, NamespacesUnavailableError, SlowLinks
 from benchmarks.support import result
 
 
@@ -28,7 +28,7 @@ def main() -> None:
     contenders = [Contender("hydra", "tls", "recorded", codec) for codec in ("fp32", "int8")]
     try:
         with (
-            SlowLinks(arguments.peers, rate, arguments.ms / 2000) as network,
+            SlowLinks([Link(rate, arguments.ms / 2000)] * arguments.peers) as network,
             groups(contenders, arguments.peers, arguments.mb, network=network) as running,
         ):
             for _ in range(WARM_UP + arguments.rounds):

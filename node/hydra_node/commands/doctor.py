@@ -211,8 +211,28 @@ async def _check_peers(node: PeerNode, start: list[PeerAddress]) -> list[Finding
         return [Finding("peers", found), Finding("reachable", "from this machine only; see --listen")]
     reached = [answer.host for answer in seen if not answer.failure]
     if reached:
-        return [Finding("peers", found), Finding("reachable", f"directly at {reached[0]}")]
-    relays = sum(answer.relays for answer in seen)
-    route = f"through a relay ({relays} available)" if relays else ""
-    problem = f"{seen[0].failure}; open the port for TCP and UDP in your router and firewall"
-    return [Finding("peers", found), Finding("reachable", route, problem)]
+        return [Finding("peers", found), Finding("reachable", f"directly at {reached[0]} port {node.address.port}")]
+    pairs = zip(start, answers, strict=True)
+    relays = [address for address, answer in pairs if isinstance(answer, DialBackResult) and answer.relays]
+    return [Finding("peers", found), await _check_relays(node, relays, seen[0].failure)]
+
+
+async def _check_relays(node: PeerNode, relays: list[PeerAddress], direct_failure: str) -> Finding:
+    """Check that a second node can connect to an undialable one through a relay."""
+    from hydra_node.p2p.errors import PeerError
+    from hydra_node.p2p.identity import Identity
+    from hydra_node.p2p.node.peer import NodeOptions, PeerNode
+
+    assert node.address is not None
+    remedy = f"forward port {node.address.port} (TCP and UDP) in your router and firewall, and keep it with --listen"
+    failure = "no peer offers to relay"
+    async with PeerNode.start(Identity.generate(), node.host, options=NodeOptions(client_mode=True)) as caller:
+        for relay in relays:
+            try:
+                await caller.connect(relay.circuit_to(node.peer_id))
+            except PeerError as error:
+                failure = error.what
+            else:
+                return Finding("reachable", f"through the relay {relay}; to be reached directly, {remedy}")
+    problem = f"{direct_failure}, and {failure}; {remedy}, or add a peer that relays with --bootstrap"
+    return Finding("reachable", "not at all", problem)

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from benchmarks.networks import NamespacesUnavailableError, SlowLinks
+from benchmarks.networks import Link, NamespacesUnavailableError, SlowLinks
 
 DELAY = 0.02
 MIN_RTT = 148
@@ -22,7 +22,7 @@ def hold_gil(until: threading.Event) -> None:
 def test_min_rtt_is_never_below_the_configured_delay_under_load() -> None:
     with contextlib.ExitStack() as stack:
         try:
-            network = stack.enter_context(SlowLinks(2, 12.5e6, DELAY))
+            network = stack.enter_context(SlowLinks([Link(12.5e6, DELAY)] * 2))
         except NamespacesUnavailableError as error:
             pytest.skip(str(error))
         with network.joined(0):

@@ -207,6 +207,15 @@ async def test_fallback_delivers_payloads_of_any_size() -> None:
     assert [payload for _, _, payload in inbox.got] == payloads
 
 
+async def test_fallback_sends_small_buffers_in_one_round_trip() -> None:
+    inbox, buffers = Inbox(), [bytes([number]) * 1000 for number in range(100)]
+    async with firewalled_pair(inbox) as (bulk, target):
+        await bulk.send(target.peer_id, b"header", *buffers)
+        assert bulk._fallback._next[target.peer_id].chunk == 1
+        await until(lambda: len(inbox.got) == 1)
+    assert inbox.got[0][2] == b"".join(buffers)
+
+
 async def test_interrupted_fallback_send_starts_a_new_stream() -> None:
     inbox = Inbox()
     async with firewalled_pair(inbox) as (bulk, target):

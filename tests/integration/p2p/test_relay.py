@@ -5,6 +5,8 @@ import os
 import queue
 import socket
 import time
+from dataclasses import replace
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -15,11 +17,14 @@ from hydra_node.collective.tensor.codec import Fp32
 from hydra_node.p2p.bulk.stream import Payload
 from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import PeerUnreachableError, RemoteError
+from hydra_node.p2p.exchange.blocks import BlockExchange
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node import reachability
 from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.frames import Message
+from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld.cid import Cid, Codec
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
 
 
@@ -51,6 +56,40 @@ async def test_relay_sees_only_ciphertext() -> None:
         assert len(carried) > 4 * len(secret), "traffic bypassed the relay"
         assert secret[:64] not in carried
         assert near.peer_id.encode() not in carried, "the relay can read the handshake"
+
+
+@pytest.mark.parametrize(("advertised", "dialable"), [(True, True), (False, True), (True, False)])
+async def test_peer_dials_back_when_its_own_relay_brings_a_dialable_caller(advertised: bool, dialable: bool) -> None:
+    async with peer() as middle, peer(middle) as far, peer(middle) as near:
+        await only_through(middle, far, near)
+        far._transport.addresses = [address_of(middle).circuit_to(far.peer_id)] * advertised
+        near._transport.dialable = dialable
+        assert (await near.request(far.peer_id, "echo/1", b"x", bytes(100_000))).body == b"x"
+        assert (middle._relay._scheduler.sent < 1000) == (advertised and dialable)
+
+
+async def test_circuit_is_used_if_the_dial_back_fails() -> None:
+    async with peer() as middle, peer(middle) as far, peer(middle) as near:
+        await only_through(middle, far, near)
+        far._transport.addresses = [address_of(middle).circuit_to(far.peer_id)]
+        near._transport.addresses = [replace(address_of(near), port=address_of(middle).port)]
+        assert (await near.request(far.peer_id, "echo/1", b"x")).body == b"x"
+
+
+async def test_block_that_is_arriving_slowly_is_not_requested_again(tmp_path: Path) -> None:
+    block = os.urandom(1_500_000)
+    stores = [BlockStore(tmp_path / name) for name in "abc"]
+    cid = Cid.of(Codec.RAW, block)
+    for store in stores[:2]:
+        store.put(cid, block)
+    slow = NodeOptions(relay_limit=1e6)
+    async with peer(options=slow) as middle, peer(middle) as far, peer(middle) as near, peer(near) as spare:
+        await only_through(middle, far, near)
+        await near.request(far.peer_id, "echo/1")
+        await spare.request(near.peer_id, "echo/1")
+        _, second = BlockExchange(far, stores[0]), BlockExchange(spare, stores[1])
+        await BlockExchange(near, stores[2])._fetch_from([far.peer_id, spare.peer_id], [cid])
+    assert stores[2].get(cid) == block and second.uploads.sent == 0
 
 
 async def test_bulk_uses_fallback_over_relay() -> None:

@@ -2,13 +2,14 @@
 
 The chunks form the same byte stream as a bulk connection (see `stream`). The receiver feeds them into a socket pair,
 which a thread reads like any other bulk connection. Each chunk is acknowledged, so a payload delays other messages by
-at most one chunk, and a slow reader applies backpressure.
+at most one chunk, and a slow reader applies backpressure. The chunk size follows the link's speed.
 """
 
 import asyncio
 import itertools
 import socket
-from collections import defaultdict
+import time
+from collections import defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -23,6 +24,9 @@ from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 
 CHUNK_TIMEOUT = 60.0
 """Seconds allowed per chunk of at most 1 MiB. A slower peer is unusable."""
+CHUNK_SECONDS = 1.5
+"""The targeted time per chunk: long against a round trip, and short against the failure detector's timeout."""
+MIN_CHUNK, FIRST_CHUNK, MAX_CHUNK = 64 * 1024, 256 * 1024, 1024 * 1024
 
 
 class _Position(msgspec.Struct, frozen=True, array_like=True):
@@ -54,6 +58,7 @@ class BulkFallback:
         self._send_locks: dict[PeerId, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._streams = itertools.count()
         self._next: dict[PeerId, _Position] = {}
+        self._chunk_sizes: dict[PeerId, int] = {}
         self._inbound: dict[PeerId, _InboundStream] = {}
         self._closed = False
         self._unregister = node.handle(protocol, self._on_chunk)
@@ -63,11 +68,18 @@ class BulkFallback:
         async with self._send_locks[peer]:
             # A partial send loses the message boundary, so the next message must start a new stream.
             position = self._next.pop(peer, None) or _Position(next(self._streams), 0)
-            for chunk in stream(header, *payload):
+            buffers, size = deque(stream(header, *payload)), self._chunk_sizes.get(peer, FIRST_CHUNK)
+            while buffers:
+                chunk = _take(buffers, size)
                 await self._uploads.acquire(BULK, len(chunk))
+                started = time.monotonic()
                 await self._node.request(peer, self._protocol, msgspec.msgpack.encode(position), chunk, CHUNK_TIMEOUT)
+                if len(chunk) >= MIN_CHUNK:  # a smaller one measures latency
+                    speed = len(chunk) / max(time.monotonic() - started, 1e-3)
+                    # Growth is gradual, because transfers to other peers may have been idle meanwhile.
+                    size = max(MIN_CHUNK, min(int(speed * CHUNK_SECONDS), 2 * size, MAX_CHUNK))
                 position = _Position(position.stream, position.chunk + 1)
-            self._next[peer] = position
+            self._next[peer], self._chunk_sizes[peer] = position, size
 
     async def _on_chunk(self, peer: PeerId, message: Message) -> Message:
         if self._closed:
@@ -100,6 +112,7 @@ class BulkFallback:
     def disconnected(self, peer: PeerId) -> None:
         """Discard the peer's streams in both directions."""
         self._next.pop(peer, None)
+        self._chunk_sizes.pop(peer, None)
         self._end(peer)
 
     def close(self) -> None:
@@ -113,3 +126,15 @@ class BulkFallback:
         inbound = self._inbound.pop(peer, None)
         if inbound is not None:
             inbound.writer.transport.abort()
+
+
+def _take(buffers: deque[Buffer], size: int) -> bytes:
+    """Remove and join the first `size` bytes, so that small buffers do not cost a round trip each."""
+    parts = []
+    while buffers and size:
+        first = memoryview(buffers.popleft())
+        parts.append(first[:size])
+        if len(first) > size:
+            buffers.appendleft(first[size:])
+        size -= len(parts[-1])
+    return b"".join(parts)

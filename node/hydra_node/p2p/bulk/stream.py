@@ -10,6 +10,7 @@ from the application's buffer, without involving the event loop or holding the G
 
 import contextlib
 import hmac
+import math
 import secrets
 import socket
 import struct
@@ -21,6 +22,7 @@ import msgspec
 import numpy as np
 
 from hydra_node.p2p.bulk.encryption import KEY_SIZE, DecryptingReader, EncryptingWriter, Source, fill
+from hydra_node.p2p.congestion import prefer_bbr
 from hydra_node.p2p.errors import FrameTooLargeError, HandshakeFailedError, WrongPeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import MAX_HEADER, Buffer
@@ -78,9 +80,9 @@ class BulkSender:
         self._writer = connection if ticket.plain else EncryptingWriter(connection, ticket.derive_key(b"payloads"))
 
     @classmethod
-    def dial(cls, host: str, ticket: Ticket, timeout: float) -> "BulkSender":
+    def dial(cls, host: str, ticket: Ticket, timeout: float, connect_timeout: float = math.inf) -> "BulkSender":
         """Connect to the ticket's issuer. Raises OSError, PeerDisconnectedError or WrongPeerError."""
-        connection = socket.create_connection((host, ticket.port), timeout)
+        connection = socket.create_connection((host, ticket.port), min(timeout, connect_timeout))
         try:
             _prepare(connection)
             connection.sendall(ticket.number + ticket.derive_key(b"sender"))
@@ -201,6 +203,7 @@ def _read(source: Source, size: int) -> bytes:
 
 def _prepare(connection: socket.socket) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    prefer_bbr(connection)
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _MAX_UNSENT)
 

@@ -34,6 +34,9 @@ from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 log = logging.getLogger(__name__)
 
 DIAL_TIMEOUT = 3.0
+CONNECT_SLACK = 0.1
+"""A TCP connect may take this many seconds beyond twice the ticket's round trip. A NAT drops it silently."""
+TICKET_TIMEOUT = 10.0
 MAX_TICKETS = 256
 MAX_PENDING = 32
 """Limit on connections that have not yet presented a ticket."""
@@ -152,8 +155,9 @@ class BulkTransport:
             now = asyncio.get_running_loop().time()
             if channel.sender is None and now >= channel.retry_at:
                 ticket = await self._request_ticket(peer)
+                rtt = asyncio.get_running_loop().time() - now
                 try:
-                    channel.sender = await self._dial(peer, ticket, channel)
+                    channel.sender = await self._dial(peer, ticket, channel, 2 * rtt + CONNECT_SLACK)
                     if self._channels.get(peer) is not channel:
                         channel.sender.close()
                 except RuntimeError as error:
@@ -166,16 +170,16 @@ class BulkTransport:
     async def _request_ticket(self, peer: PeerId) -> Ticket:
         request = msgspec.msgpack.encode(_TicketRequest(self._plain))
         try:
-            response = await self._node.request(peer, self._protocol, request, timeout=DIAL_TIMEOUT)
+            response = await self._node.request(peer, self._protocol, request, timeout=TICKET_TIMEOUT)
             return _ticket.decode(response.body).bind(self._node.peer_id, peer)
         except (PeerError, msgspec.DecodeError, RecursionError) as error:
             raise PeerUnreachableError(f"bulk ticket request to peer {peer} failed: {error}") from error
 
-    async def _dial(self, peer: PeerId, ticket: Ticket, channel: _Channel) -> BulkSender:
+    async def _dial(self, peer: PeerId, ticket: Ticket, channel: _Channel, connect_timeout: float) -> BulkSender:
         if ticket.plain and not self._plain:
             raise PeerUnreachableError("the peer offered only an unencrypted connection")
         host = self._node.remote_host(peer)
-        dial = partial(BulkSender.dial, host, ticket, DIAL_TIMEOUT)
+        dial = partial(BulkSender.dial, host, ticket, DIAL_TIMEOUT, connect_timeout)
         return await asyncio.get_running_loop().run_in_executor(channel.thread, dial)
 
     def _disconnected(self, peer: PeerId) -> None:

@@ -51,6 +51,8 @@ BATCH_SIZE = 4
 MAX_PARENTS = 65536
 MAX_FALLBACK_PEERS = 16
 LOOKUP_SECONDS = 10.0
+MIN_PROGRESS = 32 * 1024
+"""Bytes per second from a provider at which it is not hedged, since duplicates would only load other slow uplinks."""
 ABSENT = -1
 NOT_SENT = -2
 
@@ -78,8 +80,8 @@ _encode = msgspec.msgpack.encode
 class ExchangeOptions:
     """Block exchange settings. Times are in seconds; `upload` is a total limit in bytes per second, or None.
 
-    `timeout` limits a fetch and `request_timeout` one request. After `hedge`, a second provider is tried in parallel.
-    The delay between provider searches doubles from `retry` to `max_retry`.
+    `timeout` limits a fetch and `request_timeout` one request. After `hedge` without progress, another provider is
+    tried in parallel. The delay between provider searches doubles from `retry` to `max_retry`.
     """
 
     timeout: float = 30.0
@@ -268,17 +270,22 @@ class BlockExchange:
         return peers[start:] + peers[:start]
 
     async def _race(self, cids: Sequence[Cid], providers: Sequence[PeerId]) -> tuple[PeerId, dict[Cid, bytes]]:
-        """Send hedged requests, trying the next provider when one fails or is slow. The first valid response wins."""
+        """Send hedged requests, trying the next provider when one fails or stalls. The first valid response wins."""
+        loop, timeout = asyncio.get_running_loop(), self._options.request_timeout
+        deadline, progressing = loop.time() + timeout, False
         waiting = list(reversed(providers))
         requests: dict[asyncio.Task[dict[Cid, bytes]], PeerId] = {}
         try:
             while waiting or requests:
-                if waiting:
+                if waiting and not (progressing and loop.time() < deadline - timeout / 2):
                     peer = waiting.pop()
                     requests[asyncio.create_task(self._try_request(peer, cids))] = peer
-                # However many providers are silent, the last one is asked within one request timeout.
-                delay = min(self._options.hedge, self._options.request_timeout / len(providers)) if waiting else None
+                # However many providers are silent or trickle, the last one is asked within one request timeout.
+                delay = min(self._options.hedge, (deadline - loop.time()) / (len(waiting) + 1)) if waiting else None
+                before = sum(map(self._node.bytes_received, requests.values()))
                 done, _ = await asyncio.wait(requests, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
+                received = sum(map(self._node.bytes_received, requests.values())) - before
+                progressing = not done and received > MIN_PROGRESS * (delay or 0.0)
                 for task in done:
                     peer = requests.pop(task)
                     if blocks := task.result():

@@ -200,6 +200,11 @@ class PeerNode:
         connection = self._transport.connection(peer_id)
         return subnet_of((connection and connection.link.remote_host()) or "")
 
+    def bytes_received(self, peer_id: PeerId) -> int:
+        """Return the bytes received on the current connection to a peer, including incomplete messages."""
+        connection = self._transport.connection(peer_id)
+        return connection.link.bytes_received if connection else 0
+
     def handle(self, protocol: str, handler: Handler) -> Callable[[], None]:
         """Register a request handler. Handlers run concurrently and in no guaranteed order.
 
@@ -332,7 +337,7 @@ class PeerNode:
 
     async def _publish(self, addresses: list[PeerAddress], dialable: bool) -> None:
         """Publish this node's addresses, and put the DHT in client mode if the node is not dialable."""
-        self.dht.server_mode = dialable
+        self.dht.server_mode = self._transport.dialable = dialable
         texts = [str(address) for address in addresses]
         await self.dht.publish(PEER_PREFIX + self.peer_id, msgspec.msgpack.encode(texts), PEER_TTL)
 

@@ -59,6 +59,7 @@ class Link(asyncio.BufferedProtocol):
         self._pump_due = False
         self._reason: PeerError | None = None
         self.last_received = self._loop.time()
+        self.bytes_received = 0
         self.closed: asyncio.Future[None] = self._loop.create_future()
 
     # Public interface
@@ -137,6 +138,7 @@ class Link(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self.last_received = self._loop.time()
+        self.bytes_received += nbytes
         self._guarded(lambda: self._received(nbytes))
 
     def eof_received(self) -> None:

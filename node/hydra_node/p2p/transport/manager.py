@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.backoff import Backoff
+from hydra_node.p2p.congestion import prefer_bbr
 from hydra_node.p2p.errors import (
     HandshakeFailedError,
     NotAdmittedError,
@@ -70,6 +71,7 @@ async def connected_socket(host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     sock.setblocking(False)
+    prefer_bbr(sock)
     try:
         await asyncio.get_running_loop().sock_connect(sock, (host, port))
     except BaseException:
@@ -114,7 +116,8 @@ class Transport:
         self._backoff = Backoff()
         self._disconnect_callbacks: list[Callable[[PeerId], None]] = []
         self.addresses: list[PeerAddress] = []
-        self.tunnels = Tunnels(self.connection, tasks, self._listener.upgrade)
+        self.dialable = False
+        self.tunnels = Tunnels(self.connection, tasks, self._listener.upgrade, self._reverse)
 
     def listen(self, host: str, port: int) -> int:
         """Start listening and return the port (chosen by the OS if 0). Raises PortUnavailableError."""
@@ -352,7 +355,11 @@ class Transport:
                 sock = await connected_socket(address.host, address.port)
         else:
             await self.connect(address.relay, [PeerAddress(address.host, address.port, address.relay)])
-            sock = await self.tunnels.open(address.relay, address.peer_id)
+            port = self.addresses[0].port if self.dialable else 0
+            sock = await self.tunnels.open(address.relay, address.peer_id, port)
+            if self.connection(address.peer_id) is not None:
+                sock.close()
+                raise DuplicateConnectionError("the peer dialed back")
         await asyncio.get_running_loop().create_connection(
             lambda: link,
             sock=sock,
@@ -360,6 +367,21 @@ class Transport:
             server_hostname=address.host,
             ssl_shutdown_timeout=SHUTDOWN_SECONDS,
         )
+
+    async def _reverse(self, relay: PeerId, address: PeerAddress) -> None:
+        """Try to dial a peer that asks for a circuit, so that the pair's traffic does not cross the relay.
+
+        The request is unauthenticated, so only this node's own relays are heeded, and a failure causes no backoff.
+        """
+        if all(own.relay != relay for own in self.addresses):
+            return
+        lock = self._locks.setdefault(address.peer_id, asyncio.Lock())
+        try:
+            async with asyncio.timeout(self._options.connect), lock:
+                if self.connection(address.peer_id) is None:
+                    await self._dial(address)
+        except (PeerError, OSError) as error:
+            log.debug("cannot dial back %s: %r", address, error)
 
     def _commit(self, peer_id: PeerId) -> None:
         """Mark a dial as pending just before its proof is sent. From then on, ties are broken by peer ID."""

@@ -26,11 +26,16 @@ CHUNK_TIMEOUT = 30.0
 
 
 class RelayHeader(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk's destination (toward the relay) or source (from the relay), circuit ID and sequence number."""
+    """A chunk's destination (toward the relay) or source (from the relay), circuit ID and sequence number.
+
+    In chunk 0, a source that can be dialed names its `port`, and the relay adds the `host` that it observes.
+    """
 
     peer: Annotated[str, msgspec.Meta(max_length=64)]
     circuit: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
     number: Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+    port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
+    host: Annotated[str, msgspec.Meta(max_length=45)] = ""
 
 
 _decoder = msgspec.msgpack.Decoder(RelayHeader)
@@ -73,5 +78,7 @@ class Relay:
         connection = self._connection(PeerId(routing.peer))
         if connection is None or routing.peer == sender:
             raise NotRelayedError(f"peer {routing.peer} is not connected to this relay")
-        header = encode(RelayHeader(sender, routing.circuit, routing.number))
+        source = self._connection(sender) if routing.port else None
+        host = (source and source.link.remote_host()) or ""
+        header = encode(RelayHeader(sender, routing.circuit, routing.number, routing.port, host))
         return await connection.request(STOP_PROTOCOL, Message(header, message.payload), CHUNK_TIMEOUT)

@@ -14,6 +14,8 @@ import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.dualstack import is_unicast_ip
 from hydra_node.p2p.errors import MalformedFrameError, NotRelayedError, PeerBusyError, PeerError, UnexpectedFrameError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import TaskOwner
@@ -94,6 +96,7 @@ class Tunnels:
     """All relayed connections that terminate at this node.
 
     `connection` returns the open connection to a relay, if any. `accept` receives the socket of each inbound circuit.
+    Before that, `reverse(relay, address)` may connect to a source that can be dialed, which makes the circuit needless.
     """
 
     def __init__(
@@ -101,19 +104,24 @@ class Tunnels:
         connection: Callable[[PeerId], Connection | None],
         tasks: TaskOwner,
         accept: Callable[[socket.socket], Coroutine[Any, Any, None]],
+        reverse: Callable[[PeerId, PeerAddress], Coroutine[Any, Any, None]],
     ) -> None:
         self._connection = connection
         self._tasks = tasks
         self._accept = accept
+        self._reverse = reverse
         self._endpoints: dict[Circuit, _Endpoint] = {}
         self._running: dict[Circuit, asyncio.Task[None]] = {}
 
-    async def open(self, relay: PeerId, peer: PeerId) -> socket.socket:
-        """Return a socket connected to `peer` via `relay`. Raises PeerError if either refuses."""
+    async def open(self, relay: PeerId, peer: PeerId, port: int = 0) -> socket.socket:
+        """Return a socket connected to `peer` via `relay`. Raises PeerError if either refuses.
+
+        If this node's `port` is given, the peer may have connected to it by then.
+        """
         circuit = (relay, str(peer), secrets.token_bytes(16))
         near = self._begin(circuit)
         try:
-            await self._send(circuit, 0, b"")
+            await self._send(circuit, 0, b"", port)
         except BaseException:
             near.close()
             raise
@@ -123,6 +131,10 @@ class Tunnels:
         """Handle `relayed/1`. Chunk 0 opens a circuit, and later chunks carry its data."""
         routing = decode(message)
         circuit = (relay, routing.peer, routing.circuit)
+        if routing.number == 0 and routing.port and is_unicast_ip(routing.host):
+            address = PeerAddress(routing.host, routing.port, PeerId(routing.peer))
+            # The source cancels its request once it has accepted the dial, possibly before this side learns of that.
+            await asyncio.shield(self._tasks.start(self._reverse(relay, address)))
         end = self._endpoints.get(circuit)
         if routing.number == 0:
             if end is not None:
@@ -140,12 +152,13 @@ class Tunnels:
             if circuit[0] == relay:
                 task.cancel()
 
-    async def _send(self, circuit: Circuit, number: int, chunk: Buffer) -> None:
+    async def _send(self, circuit: Circuit, number: int, chunk: Buffer, port: int = 0) -> None:
         relay, peer, name = circuit
         connection = self._connection(relay)
         if connection is None:
             raise NotRelayedError(f"lost the connection to relay {relay}")
-        await connection.request(HOP_PROTOCOL, Message(encode(RelayHeader(peer, name, number)), chunk), CHUNK_TIMEOUT)
+        header = encode(RelayHeader(peer, name, number, port))
+        await connection.request(HOP_PROTOCOL, Message(header, chunk), CHUNK_TIMEOUT)
 
     def _begin(self, circuit: Circuit) -> socket.socket:
         """Start an endpoint and return the socket for its TLS side."""
