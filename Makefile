@@ -301,8 +301,9 @@ docs: $(DEV)
 
 # A folder of anomaly-detection sets, .npz with X and y; without it that benchmark is left out.
 ANOMALIES ?= ../shared/data/adbench
-# About 1 MB of text; also optional.
+# About 1 MB of text, and a table of labeled texts; also optional.
 TEXT ?= ../shared/data/tinyshakespeare.txt
+LABELED ?= ../shared/data/real/banking77.csv.gz
 
 # Output directory of the report; the published one is in docs/reference.
 REPORT ?= build
@@ -313,5 +314,7 @@ bench: $(NODE) $(OTHERS)
 		batch_decision batch_processes audit numeric_profile scale cost data_copies data_economics data_throughput; do \
 		$(PY) -m benchmarks.$$name --json build/bench-$$name.json || exit 1; done
 	[ ! -f $(TEXT) ] || $(PY) -m benchmarks.local_audits --text $(TEXT) --json build/bench-local_audits.json
+	[ ! -f $(TEXT) ] || [ ! -f $(LABELED) ] || \
+		$(PY) -m benchmarks.home_links --text $(TEXT) --data $(LABELED) --json build/bench-home_links.json
 	[ ! -d $(ANOMALIES) ] || $(PY) -m benchmarks.data_quality --data $(ANOMALIES) --json build/bench-data_quality.json
 	$(PY) -m benchmarks.report build/bench-*.json --out $(REPORT)

@@ -41,11 +41,12 @@ POLL_SECONDS = 0.1
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A trainer or validator, with additional command-line arguments and environment variables."""
+    """A trainer or validator, with additional arguments and environment variables, and a command that wraps it."""
 
     name: str
     arguments: tuple[str, ...] = ()
     env: Mapping[str, str] = field(default_factory=dict)
+    wrapper: Sequence[str] = ()
 
     @property
     def honest(self) -> bool:
@@ -80,6 +81,7 @@ class Cluster:
 
     client: ChainClient
     ipfs: IpfsClient
+    rpc_url: str
 
     def __init__(self, folder: Path, trainers: Sequence[Node], validators: Sequence[Node], listener: Listener) -> None:
         self.folder, self.trainers, self.validators = folder.absolute(), trainers, validators
@@ -106,6 +108,7 @@ class Cluster:
         listener: Listener = lambda *_: None,
         *,
         cleanup: bool = False,
+        listen: str = "",
     ) -> AsyncIterator[Self]:
         """Start the network and fund the participants. All processes are stopped on exit.
 
@@ -115,16 +118,17 @@ class Cluster:
             validators: Started by `open_job`.
             listener: Called with the participant's name for every JSON event.
             cleanup: Whether to delete the large directories of trainers and validators on exit.
+            listen: HOST:PORT of the bootstrap peer; loopback by default.
         """
         self = cls(folder, trainers, validators, listener)
         async with contextlib.AsyncExitStack() as stack:
             for node in (*trainers, *validators) if cleanup else ():
                 stack.callback(shutil.rmtree, self.folder / node.name, ignore_errors=True)
             await stack.enter_async_context(self.supervisor.running())
-            await self._spawn(Node("serve"), NODE, "serve")
+            await self._spawn(Node("serve", env={"HYDRA_LISTEN": listen}), NODE, "serve")
             chain = await start_chain(self.supervisor, "embedded", self.folder / "chain")
             await asyncio.to_thread(self._deploy, Rpc(chain.rpc_url), Wallet.from_key(chain.deployer_key()))
-            peer = await self.event("serve", "serving")
+            peer, self.rpc_url = await self.event("serve", "serving"), chain.rpc_url
             self._network |= {"HYDRA_RPC": chain.rpc_url, "HYDRA_BOOTSTRAP": peer["address"]}
             await stack.enter_async_context(facts.archiving(self.client.history, peer["api"]))
             with IpfsClient(peer["api"]) as self.ipfs:
@@ -218,7 +222,7 @@ class Cluster:
             "HYDRA_PASSWORD_FILE": str(home / "password"),
             "HYDRA_DEPLOYMENT": str(self.folder / "deployment.json"),
         }
-        command = [sys.executable, "-m", module, *arguments, *node.arguments, "--json"]
+        command = [*node.wrapper, sys.executable, "-m", module, *arguments, *node.arguments, "--json"]
         return await self.supervisor.start(node.name, command, {**env, **self._network, **node.env})
 
     def _outcome(self, sources: facts.Sources, job: int, steps: list[StepRecord]) -> Outcome:

@@ -25,6 +25,7 @@ def step_metrics(report: StepReport) -> dict[str, Any]:
         "share": report.shares.get(report.me, 0),
         "shares": report.shares,
         "seconds": round(report.seconds, 4),
+        "compute": report.timing and {name: round(value, 4) for name, value in report.timing._asdict().items()},
         "expected_s": {peer: round(seconds, 4) for peer, seconds in report.expected.items()},
         "peers": len(report.shares),
         "contributors": len(report.contributors),

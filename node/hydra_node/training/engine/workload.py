@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Protocol, Self, TypeVar
+from typing import NamedTuple, Protocol, Self, TypeVar
 
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.member import Member
@@ -48,13 +48,22 @@ class InvalidLimitError(HydraError):
     """The CPU limit is out of range."""
 
 
+class Timing(NamedTuple):
+    """A computation's start and end in Unix time, and its thread's CPU seconds, which exclude other load."""
+
+    started: float
+    ended: float
+    cpu: float
+
+
 @dataclass(frozen=True, slots=True)
 class StepReport:
     """This member's report of a committed step.
 
     `loss` is its local batch's, or None without one. `shares` maps peers to local batch sizes, and `contributors` are
     the peers that delivered. `credited` is this member's cumulative sample count, and `seconds` the time since the
-    previous step. `expected`, set only on the leader, is each member's predicted time in seconds.
+    previous step. `expected`, set only on the leader, is each member's predicted time in seconds. `timing` is that of
+    the local batch.
     """
 
     step: int
@@ -67,6 +76,7 @@ class StepReport:
     seconds: float
     digest: bytes
     expected: dict[str, float]
+    timing: Timing | None
 
 
 class FaultInjector(Protocol):
@@ -143,6 +153,7 @@ class TrainingWorkload:
         self.computed = 0
         self._digest = b""
         self._losses: dict[int, float] = {}
+        self._timings: dict[int, Timing] = {}
         self._contributed_at = self._applied_at = time.monotonic()
         self._wait_seconds = self._apply_seconds = self._overhead_seconds = 0.0
         self._state_lock = threading.Lock()
@@ -174,13 +185,13 @@ class TrainingWorkload:
             )
         started = time.monotonic()
         count = length(ranges)
-        computed, busy = await self._in_thread(lambda: _timed(lambda: self._compute(ranges)))
+        computed, timing = await self._in_thread(lambda: _timed(lambda: self._compute(ranges)))
         if count:
             await self._in_thread(lambda: self._save_contribution(step, computed.vector))
-            await asyncio.sleep(self._options.pause_after(busy))
+            await asyncio.sleep(self._options.pause_after(timing.cpu))
             if self._options.adversary is not None:
                 await asyncio.sleep(self._options.adversary.pause(step))
-            self._losses = {step: computed.loss}
+            self._losses, self._timings = {step: computed.loss}, {step: timing}
             self.computed += count
         self._contributed_at = time.monotonic()
         spent = self._contributed_at - started
@@ -348,6 +359,7 @@ class TrainingWorkload:
             seconds=seconds,
             digest=self._digest,
             expected=self._planner.expected,
+            timing=self._timings.get(record.step),
         )
 
     def _expect(self, step: int) -> None:
@@ -359,7 +371,6 @@ class TrainingWorkload:
         return await asyncio.shield(asyncio.get_running_loop().run_in_executor(self._thread, work))
 
 
-def _timed(work: Callable[[], _T]) -> tuple[_T, float]:
-    """Return the result of `work` and this thread's CPU time for it, which excludes other load on the machine."""
-    started = time.thread_time()
-    return work(), time.thread_time() - started
+def _timed(work: Callable[[], _T]) -> tuple[_T, Timing]:
+    started, cpu = time.time(), time.thread_time()
+    return work(), Timing(started, time.time(), time.thread_time() - cpu)

@@ -1,0 +1,346 @@
+"""A paid, audited job with local steps on home links, against synchronous training and hivemind.
+
+    python -m benchmarks.home_links --seed N --json OUT [--case lora|scratch] [options of job create, for lora]
+
+The job runs through the command line on a private devnet, with one network namespace per host (`benchmarks.networks`).
+Four trainers have uplinks of 20, 10, 3 and 5 Mbit/s and RTTs of 40 to 150 ms between them, and the last is behind NAT.
+The validator has 20 Mbit/s. The sponsor and the bootstrap peer share a server. Downlinks and the chain's RPC are not
+throttled, and RPC traffic is not counted. `lora` fine-tunes a pretrained encoder, and `scratch` trains a
+character-level GPT. Requires Linux and root.
+
+- `utilisation` is the trainers' CPU time for committed contributions over the time that the steps would take with a
+  core per trainer. `benchmarks.support.utilisation` has the formula and defines `compute`, `imbalance` and `exposed`.
+  It covers all outer steps but the last, which has no successor. Other load on the machine lengthens `exposed`.
+- `progress` is the reduction of the held-out loss over that of `synchronous`: one process with the same initial
+  weights, samples, kind of optimizer and total batch per optimizer step. Its learning rate is the best power of two
+  times the job's, on runs of a fifth of the length.
+- `paid_fraction` is the payment on chain over the price of the samples in committed steps.
+- `bytes` is all IP traffic of all hosts from the first step to the settlement, including audits. `download_bytes` is
+  the traffic before that, mostly weights and data. `bytes_ratio` divides the payload of synchronous fp32 all-reduce,
+  2 (n - 1) vectors per optimizer step, by `bytes`.
+
+hivemind does not train here. After the job, it averages a random vector of the same size on the same links, with 8-bit
+quantization (its smallest), load balancing by the true uplinks, and client mode behind NAT. Its `exposed` is the
+all-reduce alone, and its `utilisation` assumes the job's `compute`, no imbalance, and matchmaking hidden behind the
+computation. Its `bytes` are those of a round with matchmaking, times the outer steps. It neither audits nor pays.
+
+Results are written as they arrive, and logs stay in a `.files` folder beside them.
+"""
+
+import argparse
+import asyncio
+import contextlib
+import itertools
+import json
+import math
+import os
+import signal
+import socket
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+import numpy as np
+from rich.console import Console
+
+from benchmarks.allreduce import run
+from benchmarks.networks import Link, SlowLinks
+from benchmarks.support import result
+from benchmarks.support.processes import WORKERS, receive
+from benchmarks.support.synchronous import Baseline
+from benchmarks.support.utilisation import StepTime, Work, step_time, utilisation
+from hydra_node import allocator
+from hydra_node.console import session
+from hydra_node.console.dataset_source import offline_ipfs
+from hydra_node.console.node_options import NodeOptions
+from hydra_node.demo import workspace
+from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
+from hydra_node.demo.finetune import progress
+from hydra_node.demo.screen import Screen
+from hydra_node.errors import HydraError
+from hydra_node.jobs.final_checkpoint import final_checkpoint
+from hydra_node.jobs.job import open_samples, open_task
+from hydra_node.jobs.planning.base_model import locate
+from hydra_node.training.config.spec import TrainingSpec, parameter_count, parse
+from hydra_node.training.engine.evaluate import read_checkpoint
+from hydra_node.training.engine.workload import Timing
+
+MBIT = 1e6 / 8
+TRAINERS = (Link(20 * MBIT, 0.015), Link(10 * MBIT, 0.025), Link(3 * MBIT, 0.06), Link(5 * MBIT, 0.09))
+VALIDATOR, SERVER = Link(20 * MBIT, 0.025), Link(1000 * MBIT, 0.025)
+COUNT = len(TRAINERS)
+SCHEDULES = {"lora": (50, 32), "scratch": (50, 128)}
+"""The default inner steps per outer step, and samples per inner step over all trainers."""
+ROW = 33
+"""Characters per sample of `scratch`."""
+ROUND_STEPS = 5
+HIVEMIND_ROUNDS = 3
+UNITS = {"loss": "nats", "bytes": "B", "download_bytes": "B", **dict.fromkeys(("time", *StepTime._fields), "s")}
+
+note = Screen(Console(stderr=True)).stage
+
+
+class Report:
+    """Figures and details, saved after every addition."""
+
+    def __init__(self, path: Path, seed: int) -> None:
+        self.path, self.case = path, ""
+        self.rows: list[result.Row] = []
+        self.details: dict[str, Any] = {"seed": seed, "absent": {}}
+
+    def add(self, contender: str, **figures: float | Sequence[float]) -> None:
+        for metric, value in figures.items():
+            values = value if isinstance(value, Sequence) else [value]
+            self.rows.append(result.row(self.case, contender, metric, UNITS.get(metric, ""), values))
+        result.write(self.path, "home_links", self.rows, ("torch", "transformers", "peft"), **self.details)
+
+
+class Trained(NamedTuple):
+    """A settled job's spec, audited checkpoint, committed samples and mean CPU seconds per trainer and outer step."""
+
+    spec: TrainingSpec
+    checkpoint: bytes
+    samples: int
+    compute: float
+
+
+@contextlib.asynccontextmanager
+async def forward_port(network: SlowLinks, hosts: range, port: int) -> AsyncIterator[None]:
+    """Forward a loopback port of each host to that of the calling thread's host, bypassing the links."""
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            while data := await reader.read(1 << 16):
+                writer.write(data)
+                await writer.drain()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
+        await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
+
+    with contextlib.ExitStack() as stack:
+        for host in hosts:
+            with network.joined(host):
+                listener = socket.create_server(("127.0.0.1", port))
+            stack.enter_context(contextlib.closing(await asyncio.start_server(serve, sock=listener)))
+        yield
+
+
+async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace) -> list[str]:
+    """Return the options of `job create`, after creating the dataset and the spec of `scratch`."""
+    inner, batch = arguments.local_steps or SCHEDULES[case][0], arguments.batch or SCHEDULES[case][1]
+    common = {"seed": arguments.seed, "min_trainers": COUNT, "round_steps": min(ROUND_STEPS, arguments.outer_steps)}
+    if case == "lora":
+        options = {"model": arguments.model, "data": arguments.data, "lora": 8, "links": "home", **common}
+        options |= {"local_steps": inner, "batch": batch, "steps": inner * arguments.outer_steps}
+        return [*(f"--{name.replace('_', '-')}={value}" for name, value in options.items()), *arguments.create]
+    letters, tokens = np.unique(np.frombuffer(arguments.text.read_bytes(), np.uint8), return_inverse=True)
+    rows = tokens[: len(tokens) // ROW * ROW].reshape(-1, ROW).astype(np.uint8)
+    np.savez(cluster.folder / "text.npz", X=rows, y=np.arange(len(rows)) % 2)  # a language model ignores the labels
+    await cluster.command("dataset", "create", str(cluster.folder / "text.npz"))
+    spec = {
+        "dataset": (await cluster.event(SPONSOR, "created"))["cid"],
+        "shape": [ROW],
+        "classes": len(letters),
+        "model": {"family": "gpt", "width": 128, "layers": 5, "heads": 4},
+        "optimizer": {"name": "muon", "lr": 6e-3, "weight_decay": 0.01, "schedule": "linear", "warmup": 20},
+        "local": {"steps": inner, "lr": 1.0, "momentum": 0.5},
+        "global_batch": inner * batch,
+        "steps": arguments.outer_steps,
+        "codec": "int4",
+        "audit_rate": 0.05,
+        "min_link_speed": int(min(link.rate for link in TRAINERS)),
+        "validation_split": 0.05,
+    }
+    (cluster.folder / "spec.json").write_text(json.dumps(spec | common | arguments.spec))
+    return ["--spec", str(cluster.folder / "spec.json"), "--rate", "0.0001 HYDRA"]
+
+
+async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespace, report: Report) -> Trained:
+    """Run the job from the server, which the calling thread must have joined."""
+    trainers = [Node(f"trainer-{'abcd'[host]}", wrapper=network.within(host)) for host in range(COUNT)]
+    validators = [Node("validator", wrapper=network.within(COUNT))]
+    traffic: list[tuple[float, int]] = []
+
+    def sample_traffic() -> object:
+        traffic.append((time.time(), sum(network.sent)))
+        return cluster[trainers[0].name].last("step")
+
+    listen = f"{network.address(COUNT + 1)}:0"
+    async with contextlib.AsyncExitStack() as stack:
+        starting = Cluster.start(folder, trainers, validators, partial(progress, note), cleanup=True, listen=listen)
+        cluster = await stack.enter_async_context(starting)
+        await stack.enter_async_context(forward_port(network, range(COUNT + 1), urlsplit(cluster.rpc_url).port or 80))
+        options = await job_options(cluster, report.case, arguments)
+        opened = time.time()
+        await cluster.open_job("--reward", "100 HYDRA", *options)
+        await cluster.until(sample_traffic, "the first step")
+        outcome = await cluster.finish()
+        sent, ended = list(network.sent), time.time()
+        spec = parse(json.dumps((await cluster.event(SPONSOR, "plan"))["spec"]).encode())
+        steps = committed_work(cluster, outcome, spec)
+        times = [step_time(step, following, COUNT) for step, following in itertools.pairwise(steps)]
+        started = min(work.timing.started for work in steps[0])
+        download = max((count for at, count in traffic if at <= started), default=0)
+        accounts = [outcome.accounts[node.name] for node in trainers]
+        report.details[report.case] = {
+            "spec": spec.model_dump(mode="json"),
+            "steps": [each._asdict() for each in times],
+            "samples_by_trainer": [each.samples for each in accounts],
+            "bytes_by_host": sent,
+        }
+        report.add(
+            "hydra",
+            utilisation=utilisation(times),
+            **dict(zip(StepTime._fields, zip(*times, strict=True), strict=True)),
+        )
+        report.add(
+            "hydra",
+            paid_fraction=sum(each.paid for each in accounts) / sum(each.owed for each in accounts),
+            slashed=sum(each.slashed for each in outcome.accounts.values()),
+            bytes=sum(sent) - download,
+            bytes_ratio=synchronous_bytes(spec) / (sum(sent) - download),
+            download_bytes=download,
+            outer_steps=spec.steps,
+            time=ended - opened,
+        )
+        model = await final_checkpoint(cluster.client, cluster.ipfs, outcome.job)
+        checkpoint = await asyncio.to_thread(cluster.ipfs.cat, model)
+        compute = statistics.mean(each.compute for each in times)
+        return Trained(spec, checkpoint, sum(each.samples for each in accounts), compute)
+
+
+def committed_work(cluster: Cluster, outcome: Outcome, spec: TrainingSpec) -> list[list[Work]]:
+    """Return the contributions to each outer step, from the trainers' events."""
+    vector_bytes = parameter_count(spec) * int("".join(filter(str.isdigit, spec.codec))) / 8
+    steps: list[list[Work]] = [[] for _ in outcome.steps]
+    for node, link in zip(cluster.trainers, TRAINERS, strict=True):
+        peer = cluster.peer(node.name)
+        for event in cluster[node.name].events:
+            if event["event"] == "step" and event["compute"] and peer in outcome.steps[event["step"]].contributors:
+                steps[event["step"]].append(Work(Timing(**event["compute"]), vector_bytes / link.rate + link.rtt / 2))
+    return steps
+
+
+def synchronous_bytes(spec: TrainingSpec) -> int:
+    return spec.steps * (spec.local.steps if spec.local else 1) * 2 * (COUNT - 1) * 4 * parameter_count(spec)
+
+
+def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Report) -> None:
+    """Measure a few rounds after one that opens the connections."""
+    peers: list[subprocess.Popen[str]] = []
+
+    def advance() -> list[Any]:
+        for peer in peers:
+            print(file=peer.stdin, flush=True)
+        return [receive(peer, "hivemind") for peer in peers]
+
+    with contextlib.ExitStack() as stack:
+        bootstrap: list[str] = []
+        for host, link in enumerate(network.links[:COUNT]):
+            options = (COUNT, parameter_count(trained.spec), link.rate, "" if link.nat else network.address(host))
+            command = [*network.within(host), python, str(WORKERS / "home_links_hivemind.py"), *map(str, options)]
+            peer = subprocess.Popen(
+                [*command, *bootstrap], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, process_group=0
+            )
+            peers.append(stack.enter_context(peer))
+            stack.callback(os.killpg, peer.pid, signal.SIGKILL)
+            hello = receive(peer, "hivemind")
+            bootstrap, report.details["hivemind"] = bootstrap or [hello["address"]], hello["version"]
+        times, sizes = [], []
+        for _ in range(1 + HIVEMIND_ROUNDS):
+            before = sum(network.sent)
+            advance()
+            started = time.monotonic()
+            times.append(max(each["ended"] for each in advance()) - started)
+            sizes.append(sum(network.sent) - before)
+    total = statistics.mean(sizes[1:]) * trained.spec.steps
+    share = utilisation([StepTime(trained.compute, 0.0, seconds) for seconds in times[1:]])
+    ratio = synchronous_bytes(trained.spec) / total
+    report.add("hivemind", utilisation=share, exposed=times[1:], bytes=total, bytes_ratio=ratio)
+
+
+def compare(folder: Path, trained: Trained, lr: float | None, report: Report) -> None:
+    with offline_ipfs(NodeOptions(SPONSOR, data_dir=folder / SPONSOR)) as ipfs:
+        task = open_task(ipfs, trained.spec)
+        baseline = Baseline(task, *open_samples(ipfs, task).split(trained.spec), trained.samples)
+        start, loss = baseline.loss(baseline.initial), baseline.loss(read_checkpoint(task, trained.checkpoint))
+        report.add("start", loss=start)
+        report.add("hydra", loss=loss, samples=trained.samples)
+        if lr is None:
+            note("tuning the baseline's learning rate")
+            losses = baseline.search()
+            report.details[report.case]["search"], lr = losses, min(losses, key=losses.__getitem__)
+        note(f"training the baseline with a learning rate of {lr:g}")
+        target = baseline.train(lr, baseline.steps)
+    report.add("synchronous", loss=target, lr=lr, samples=baseline.steps * baseline.batch)
+    report.add("synchronous", bytes=synchronous_bytes(trained.spec))
+    report.add("hydra", progress=(start - loss) / (start - target) if target < start else math.nan)
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False
+    )
+    add = parser.add_argument
+    add("--seed", type=int, default=1)
+    add("--json", type=Path, default=Path("build/bench-home_links.json"), help="result file")
+    add("--case", choices=SCHEDULES, action="append", help="default: both")
+    add("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder, for lora")
+    add("--data", type=Path, default=Path("../shared/data/real/banking77.csv.gz"), help="labeled texts, for lora")
+    add("--text", type=Path, default=Path("../shared/data/tinyshakespeare.txt"), help="about 1 MB, for scratch")
+    add("--spec", type=json.loads, default={}, help="JSON object that replaces fields of the spec of scratch")
+    add("--outer-steps", type=int, default=20)
+    add("--local-steps", type=int, help="inner steps per outer step")
+    add("--batch", type=int, help="samples per inner step, over all trainers")
+    add("--nat", type=int, choices=range(COUNT), default=1, help="trainers behind NAT; two need a relay between them")
+    add("--baseline-lr", type=float, help="skip the search for the baseline's learning rate")
+    add("--others", default=os.environ.get("HYDRA_OTHERS", ""), help=result.OTHERS)
+    arguments, create = parser.parse_known_args()
+    arguments.create, arguments.case = create, arguments.case or list(SCHEDULES)
+    if arguments.outer_steps < 2 or (create and "lora" not in arguments.case):
+        parser.error("--outer-steps must be at least 2, and only lora takes options of job create")
+    for case, option, path in (("lora", "--data", arguments.data), ("scratch", "--text", arguments.text)):
+        if case in arguments.case and not path.exists():
+            parser.error(f"{path} does not exist; pass {option}, or choose another --case")
+    return arguments
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    allocator.retain_freed_memory()
+    report = Report(arguments.json, arguments.seed)
+    links = [link._replace(nat=host >= COUNT - arguments.nat) for host, link in enumerate(TRAINERS)]
+    if not arguments.others:
+        report.details["absent"]["hivemind"] = "pass an interpreter that has it with --others"
+    with workspace.locked(arguments.json) as root:
+        workspace.clear(root)
+        for case in arguments.case:
+            report.case, folder = case, root / case
+            folder.mkdir()
+            with SlowLinks([*links, VALIDATOR, SERVER]) as network:
+                if case == "lora":
+                    locate(arguments.model, note)
+                    os.environ["HF_HUB_OFFLINE"] = "1"  # the namespaces cannot reach the hub
+                with network.joined(COUNT + 1):
+                    trained = session.run(run_job(network, folder, arguments, report))
+                compare(folder, trained, arguments.baseline_lr, report)
+                if arguments.others:
+                    run_hivemind(network, arguments.others, trained, report)
+    for row in sorted(report.rows, key=lambda row: (row["case"], row["metric"])):
+        print(f"{row['case']:<8} {row['metric']:<15} {row['contender']:<12} {row['median']:>10.4g} {row['unit']}")
+    for contender, reason in report.details["absent"].items():
+        print(f"{contender}: skipped ({reason})")
+
+
+if __name__ == "__main__":
+    try:
+        run(main)
+    except HydraError as error:
+        sys.exit(f"home_links: {error}")

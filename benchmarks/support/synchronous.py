@@ -1,0 +1,62 @@
+"""The synchronous counterpart of a job with local steps, in one process."""
+
+import math
+
+from hydra_node.training.config.spec import MuonSpec, SgdSpec
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.samples import SampleSource
+from hydra_node.training.engine.compute import gradient
+from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
+from hydra_node.training.engine.muon import Muon
+from hydra_node.training.engine.profiler import build_model_within_memory
+from hydra_node.training.optim import optimizers
+from hydra_node.training.optim.optimizers import Vector
+from hydra_node.training.tasks.base import Task
+
+SEARCH_FRACTION = 0.2
+MAX_SEARCH_RUNS = 6
+MAX_GRAD_NORM = 1.0
+EPS = 1e-8
+"""Adam's usual value. A job may use a larger one for the sake of audits."""
+
+
+class Baseline:
+    """Takes an optimizer step on each inner batch of all trainers, until it has used `samples`."""
+
+    def __init__(self, task: Task, train: SampleSource, validation: SampleSource, samples: int) -> None:
+        self._spec, self._train, self._validation = task.spec, train, validation
+        self._model = build_model_within_memory(task, train, "cpu", None)
+        self.initial = self._model.vector().copy()
+        self.batch = task.spec.global_batch // (task.spec.local.steps if task.spec.local else 1)
+        self.steps = math.ceil(samples / self.batch)
+
+    def loss(self, parameters: Vector) -> float:
+        """Return the held-out loss, or infinity for a model that has diverged."""
+        self._model.load(parameters)
+        batches = self._validation.batches(self._model.micro_batch_size)
+        loss = EvalResult.of(evaluate_batch(self._model, batch) for batch in batches).loss
+        return loss if math.isfinite(loss) else math.inf
+
+    def train(self, lr: float, steps: int) -> float:
+        """Run the whole learning rate schedule in `steps` steps, and return the held-out loss."""
+        spec, model, parameters = self._spec, self._model, self.initial.copy()
+        changes = {"lr": lr, "warmup": min(spec.optimizer.warmup, steps // 5)}
+        settings = spec.optimizer.model_copy(
+            update=changes | ({} if isinstance(spec.optimizer, SgdSpec) else {"eps": EPS})
+        )
+        spec = spec.model_copy(update={"optimizer": settings, "local": None, "steps": steps, "max_grad_norm": 0.0})
+        inner = Muon(settings, steps, model) if isinstance(settings, MuonSpec) else optimizers.build(spec, model.size)
+        optimizer, sampler = optimizers.Clipped(inner, MAX_GRAD_NORM), Sampler(spec.seed, len(self._train))
+        for step in range(steps):
+            batch = self._train.draw(sampler, [(step * self.batch, (step + 1) * self.batch)])
+            optimizer.update(step, parameters, gradient(model, parameters, batch).vector)
+        return self.loss(parameters)
+
+    def search(self) -> dict[float, float]:
+        """Return the losses of short runs by learning rate, doubling and halving until the best has two neighbors."""
+        losses: dict[float, float] = {}
+        best = self._spec.optimizer.lr
+        while len(losses) < MAX_SEARCH_RUNS and (left := [lr for lr in (best, 2 * best, best / 2) if lr not in losses]):
+            losses[left[0]] = self.train(left[0], math.ceil(SEARCH_FRACTION * self.steps))
+            best = min(losses, key=losses.__getitem__)
+        return losses
