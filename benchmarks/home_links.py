@@ -13,7 +13,7 @@ character-level GPT. Requires Linux and root.
   It covers all outer steps but the last, which has no successor. Other load on the machine lengthens `exposed`.
 - `progress` is the reduction of the held-out loss over that of `synchronous`: one process with the same initial
   weights, samples, kind of optimizer and total batch per optimizer step. Its learning rate is the best power of two
-  times the job's, on runs of a fifth of the length.
+  times the job's, on runs of a tenth of the length.
 - `paid_fraction` is the payment on chain over the price of the samples in committed steps.
 - `bytes` is all IP traffic of all hosts from the first step to the settlement, including audits. `download_bytes` is
   the traffic before that, mostly weights and data. `bytes_ratio` divides the payload of synchronous fp32 all-reduce,
@@ -24,7 +24,8 @@ quantization (its smallest), load balancing by the true uplinks, and client mode
 all-reduce alone, and its `utilisation` assumes the job's `compute`, no imbalance, and matchmaking hidden behind the
 computation. Its `bytes` are those of a round with matchmaking, times the outer steps. It neither audits nor pays.
 
-Results are written as they arrive, and logs stay in a `.files` folder beside them.
+Results are written as they arrive, and logs stay in a `.files` folder beside them. The baseline takes most of the
+time and uses all cores, unless OMP_NUM_THREADS is set; set it to 1 on a busy machine.
 """
 
 import argparse
@@ -67,7 +68,7 @@ from hydra_node.errors import HydraError
 from hydra_node.jobs.final_checkpoint import final_checkpoint
 from hydra_node.jobs.job import open_samples, open_task
 from hydra_node.jobs.planning.base_model import locate
-from hydra_node.training.config.spec import TrainingSpec, parameter_count, parse
+from hydra_node.training.config.spec import TrainingSpec, parameter_count, parse, vector_format
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.engine.workload import Timing
 
@@ -75,7 +76,7 @@ MBIT = 1e6 / 8
 TRAINERS = (Link(20 * MBIT, 0.015), Link(10 * MBIT, 0.025), Link(3 * MBIT, 0.06), Link(5 * MBIT, 0.09))
 VALIDATOR, SERVER = Link(20 * MBIT, 0.025), Link(1000 * MBIT, 0.025)
 COUNT = len(TRAINERS)
-SCHEDULES = {"lora": (50, 32), "scratch": (50, 128)}
+SCHEDULES = {"lora": (32, 128), "scratch": (100, 128)}
 """The default inner steps per outer step, and samples per inner step over all trainers."""
 ROW = 33
 """Characters per sample of `scratch`."""
@@ -135,10 +136,11 @@ async def forward_port(network: SlowLinks, hosts: range, port: int) -> AsyncIter
 async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace) -> list[str]:
     """Return the options of `job create`, after creating the dataset and the spec of `scratch`."""
     inner, batch = arguments.local_steps or SCHEDULES[case][0], arguments.batch or SCHEDULES[case][1]
+    steps = inner * arguments.outer_steps
     common = {"seed": arguments.seed, "min_trainers": COUNT, "round_steps": min(ROUND_STEPS, arguments.outer_steps)}
     if case == "lora":
         options = {"model": arguments.model, "data": arguments.data, "lora": 8, "links": "home", **common}
-        options |= {"local_steps": inner, "batch": batch, "steps": inner * arguments.outer_steps}
+        options |= {"local_steps": inner, "batch": batch, "steps": steps, "lr": 3e-3}
         return [*(f"--{name.replace('_', '-')}={value}" for name, value in options.items()), *arguments.create]
     letters, tokens = np.unique(np.frombuffer(arguments.text.read_bytes(), np.uint8), return_inverse=True)
     rows = tokens[: len(tokens) // ROW * ROW].reshape(-1, ROW).astype(np.uint8)
@@ -149,7 +151,15 @@ async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace
         "shape": [ROW],
         "classes": len(letters),
         "model": {"family": "gpt", "width": 128, "layers": 5, "heads": 4},
-        "optimizer": {"name": "muon", "lr": 6e-3, "weight_decay": 0.01, "schedule": "linear", "warmup": 20},
+        "optimizer": {
+            "name": "muon",
+            "lr": 6e-3,
+            "eps": 1e-6,
+            "weight_decay": 0.01,
+            "schedule": "linear",
+            "warmup": steps // 10,
+        },
+        "max_grad_norm": 1.0,
         "local": {"steps": inner, "lr": 1.0, "momentum": 0.5},
         "global_batch": inner * batch,
         "steps": arguments.outer_steps,
@@ -218,7 +228,7 @@ async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespac
 
 def committed_work(cluster: Cluster, outcome: Outcome, spec: TrainingSpec) -> list[list[Work]]:
     """Return the contributions to each outer step, from the trainers' events."""
-    vector_bytes = parameter_count(spec) * int("".join(filter(str.isdigit, spec.codec))) / 8
+    vector_bytes = vector_format(spec).width
     steps: list[list[Work]] = [[] for _ in outcome.steps]
     for node, link in zip(cluster.trainers, TRAINERS, strict=True):
         peer = cluster.peer(node.name)
@@ -229,7 +239,7 @@ def committed_work(cluster: Cluster, outcome: Outcome, spec: TrainingSpec) -> li
 
 
 def synchronous_bytes(spec: TrainingSpec) -> int:
-    return spec.steps * (spec.local.steps if spec.local else 1) * 2 * (COUNT - 1) * 4 * parameter_count(spec)
+    return spec.steps * spec.inner_steps * 2 * (COUNT - 1) * 4 * parameter_count(spec)
 
 
 def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Report) -> None:
@@ -244,7 +254,7 @@ def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Repo
     with contextlib.ExitStack() as stack:
         bootstrap: list[str] = []
         for host, link in enumerate(network.links[:COUNT]):
-            options = (COUNT, parameter_count(trained.spec), link.rate, "" if link.nat else network.address(host))
+            options = (host, COUNT, parameter_count(trained.spec), link.rate, "" if link.nat else network.address(host))
             command = [*network.within(host), python, str(WORKERS / "home_links_hivemind.py"), *map(str, options)]
             peer = subprocess.Popen(
                 [*command, *bootstrap], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, process_group=0
@@ -268,7 +278,7 @@ def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Repo
 
 def compare(folder: Path, trained: Trained, lr: float | None, report: Report) -> None:
     with offline_ipfs(NodeOptions(SPONSOR, data_dir=folder / SPONSOR)) as ipfs:
-        task = open_task(ipfs, trained.spec)
+        task = open_task(ipfs, trained.spec.model_copy(update={"audit_rate": 0.0}))  # audits alter the backward pass
         baseline = Baseline(task, *open_samples(ipfs, task).split(trained.spec), trained.samples)
         start, loss = baseline.loss(baseline.initial), baseline.loss(read_checkpoint(task, trained.checkpoint))
         report.add("start", loss=start)
@@ -330,6 +340,8 @@ def main() -> None:
                     os.environ["HF_HUB_OFFLINE"] = "1"  # the namespaces cannot reach the hub
                 with network.joined(COUNT + 1):
                     trained = session.run(run_job(network, folder, arguments, report))
+                for number in (signal.SIGINT, signal.SIGTERM):  # the closed event loop leaves them without effect
+                    signal.signal(number, signal.default_int_handler)
                 compare(folder, trained, arguments.baseline_lr, report)
                 if arguments.others:
                     run_hivemind(network, arguments.others, trained, report)

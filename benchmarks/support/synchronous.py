@@ -13,7 +13,7 @@ from hydra_node.training.optim import optimizers
 from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.base import Task
 
-SEARCH_FRACTION = 0.2
+SEARCH_FRACTION = 0.1
 MAX_SEARCH_RUNS = 6
 MAX_GRAD_NORM = 1.0
 EPS = 1e-8
@@ -27,7 +27,7 @@ class Baseline:
         self._spec, self._train, self._validation = task.spec, train, validation
         self._model = build_model_within_memory(task, train, "cpu", None)
         self.initial = self._model.vector().copy()
-        self.batch = task.spec.global_batch // (task.spec.local.steps if task.spec.local else 1)
+        self.batch = task.spec.global_batch // task.spec.inner_steps
         self.steps = math.ceil(samples / self.batch)
 
     def loss(self, parameters: Vector) -> float:
@@ -40,7 +40,7 @@ class Baseline:
     def train(self, lr: float, steps: int) -> float:
         """Run the whole learning rate schedule in `steps` steps, and return the held-out loss."""
         spec, model, parameters = self._spec, self._model, self.initial.copy()
-        changes = {"lr": lr, "warmup": min(spec.optimizer.warmup, steps // 5)}
+        changes = {"lr": lr, "warmup": spec.optimizer.warmup * steps // self.steps}
         settings = spec.optimizer.model_copy(
             update=changes | ({} if isinstance(spec.optimizer, SgdSpec) else {"eps": EPS})
         )
