@@ -68,6 +68,7 @@ from hydra_node.errors import HydraError
 from hydra_node.jobs.final_checkpoint import final_checkpoint
 from hydra_node.jobs.job import open_samples, open_task
 from hydra_node.jobs.planning.base_model import locate
+from hydra_node.jobs.planning.links import INNER_BETA1, OUTER_OPTIMIZER
 from hydra_node.training.config.spec import TrainingSpec, parameter_count, parse, vector_format
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.engine.workload import Timing
@@ -76,7 +77,7 @@ MBIT = 1e6 / 8
 TRAINERS = (Link(20 * MBIT, 0.015), Link(10 * MBIT, 0.025), Link(3 * MBIT, 0.06), Link(5 * MBIT, 0.09))
 VALIDATOR, SERVER = Link(20 * MBIT, 0.025), Link(1000 * MBIT, 0.025)
 COUNT = len(TRAINERS)
-SCHEDULES = {"lora": (32, 128), "scratch": (100, 128)}
+SCHEDULES = {"lora": (48, 48), "scratch": (100, 128)}
 """The default inner steps per outer step, and samples per inner step over all trainers."""
 ROW = 33
 """Characters per sample of `scratch`."""
@@ -140,7 +141,7 @@ async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace
     common = {"seed": arguments.seed, "min_trainers": COUNT, "round_steps": min(ROUND_STEPS, arguments.outer_steps)}
     if case == "lora":
         options = {"model": arguments.model, "data": arguments.data, "lora": 8, "links": "home", **common}
-        options |= {"local_steps": inner, "batch": batch, "steps": steps, "lr": 3e-3}
+        options |= {"local_steps": inner, "batch": batch, "steps": steps, "lr": 2e-3}
         return [*(f"--{name.replace('_', '-')}={value}" for name, value in options.items()), *arguments.create]
     letters, tokens = np.unique(np.frombuffer(arguments.text.read_bytes(), np.uint8), return_inverse=True)
     rows = tokens[: len(tokens) // ROW * ROW].reshape(-1, ROW).astype(np.uint8)
@@ -153,14 +154,16 @@ async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace
         "model": {"family": "gpt", "width": 128, "layers": 5, "heads": 4},
         "optimizer": {
             "name": "muon",
-            "lr": 6e-3,
+            "lr": 4e-3,
+            "momentum": 0.6,
+            "beta1": INNER_BETA1,
             "eps": 1e-6,
             "weight_decay": 0.01,
             "schedule": "linear",
             "warmup": steps // 10,
         },
         "max_grad_norm": 1.0,
-        "local": {"steps": inner, "lr": 1.0, "momentum": 0.5},
+        "local": {"steps": inner, **OUTER_OPTIMIZER},
         "global_batch": inner * batch,
         "steps": arguments.outer_steps,
         "codec": "int4",

@@ -49,11 +49,11 @@ from hydra_validator.audit.sampling import draw_post
 
 TRAINERS = (("sse4", 1, 1024), ("avx2", 1, 5), ("native", 2, 1024), ("native", 1, 4))  # kernels, threads, micro-batch
 BATCH, ROW, ROUND_STEPS = 8, 33, 20
-MODELS: dict[str, tuple[dict[str, Any], str]] = {
-    "mlp": ({"family": "mlp", "hidden": (128, 128)}, "adamw"),
-    "cnn": ({"family": "cnn", "channels": (16, 24)}, "adamw"),
-    "resnet": ({"family": "resnet", "channels": (8, 16), "depth": 1}, "adamw"),
-    "gpt": ({"family": "gpt", "width": 32, "layers": 2, "heads": 4}, "muon"),
+MODELS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
+    "mlp": ({"family": "mlp", "hidden": (128, 128)}, {}),
+    "cnn": ({"family": "cnn", "channels": (16, 24)}, {}),
+    "resnet": ({"family": "resnet", "channels": (8, 16), "depth": 1}, {}),
+    "gpt": ({"family": "gpt", "width": 32, "layers": 2, "heads": 4}, {"name": "muon", "momentum": 0.6}),
 }
 CHEATS = sorted(set(ATTACKS) - {"slow", *PROTOCOL_ATTACKS})
 INT4 = CODECS["int4"]
@@ -76,7 +76,7 @@ def build_job(name: str, options: argparse.Namespace) -> tuple[TrainingSpec, Sam
         dataset=name, model=model, optimizer=settings, global_batch=len(TRAINERS) * BATCH, steps=steps, **data, **terms
     )
     fields = with_local_steps(spec, options.local_steps).model_dump() | {"codec": "int4"}
-    spec = make(**fields | {"optimizer": fields["optimizer"] | {"name": optimizer}})
+    spec = make(**fields | {"optimizer": fields["optimizer"] | optimizer})
     train, held_out = for_spec(spec, features, labels).split(spec.model_copy(update={"validation_split": 0.1}))
     tolerance = calibrate(FlatModel(load_task(spec)), train)
     return spec.model_copy(update={"tolerance": tolerance}), train.read_all(), held_out.head(256).read_all()

@@ -2,7 +2,7 @@
 
 import math
 
-from hydra_node.training.config.spec import MuonSpec, SgdSpec
+from hydra_node.training.config.spec import MuonSpec
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.engine.compute import gradient
@@ -16,8 +16,8 @@ from hydra_node.training.tasks.base import Task
 SEARCH_FRACTION = 0.1
 MAX_SEARCH_RUNS = 6
 MAX_GRAD_NORM = 1.0
-EPS = 1e-8
-"""Adam's usual value. A job may use a larger one for the sake of audits."""
+LOCAL_FIELDS = {"eps", "beta1", "momentum"}
+"""Settings that a job changes for the sake of local steps and audits. The baseline uses their usual values."""
 
 
 class Baseline:
@@ -41,9 +41,7 @@ class Baseline:
         """Run the whole learning rate schedule in `steps` steps, and return the held-out loss."""
         spec, model, parameters = self._spec, self._model, self.initial.copy()
         changes = {"lr": lr, "warmup": spec.optimizer.warmup * steps // self.steps}
-        settings = spec.optimizer.model_copy(
-            update=changes | ({} if isinstance(spec.optimizer, SgdSpec) else {"eps": EPS})
-        )
+        settings = type(spec.optimizer)(**spec.optimizer.model_dump(exclude=LOCAL_FIELDS) | changes)
         spec = spec.model_copy(update={"optimizer": settings, "local": None, "steps": steps, "max_grad_norm": 0.0})
         inner = Muon(settings, steps, model) if isinstance(settings, MuonSpec) else optimizers.build(spec, model.size)
         optimizer, sampler = optimizers.Clipped(inner, MAX_GRAD_NORM), Sampler(spec.seed, len(self._train))

@@ -18,7 +18,8 @@ COMPUTE_RATIO = 15  # of computation to communication, which leaves 90% utilizat
 MIN_OUTER_STEPS = 20  # fewer cost too much accuracy
 MIN_LOCAL_STEPS, MAX_LOCAL_STEPS = 20, 500  # the minimum sends 100 times less than synchronous float32
 LOCAL_AUDIT_RATE = 0.03  # with the draws of pay periods, auditors then need under 5% of a long job's computation
-OUTER_OPTIMIZER = {"lr": 1.0, "momentum": 0.5}
+OUTER_OPTIMIZER = {"lr": 1.0, "momentum": 0.7}
+INNER_BETA1 = 0.5  # AdamW restarts at every outer step, so 0.9 would overweight its first batches and waste the last
 
 
 class Links(NamedTuple):
@@ -70,6 +71,6 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
         )
     fields, steps = spec.model_dump(exclude={"tolerance"}), math.ceil(spec.steps / count)
     if not isinstance(spec.optimizer, SgdSpec):
-        fields["optimizer"]["eps"] = max(spec.optimizer.eps, MIN_LOCAL_EPS)
+        fields["optimizer"] |= {"eps": max(spec.optimizer.eps, MIN_LOCAL_EPS), "beta1": INNER_BETA1}
     changes = {"steps": steps, "global_batch": spec.global_batch * count, "round_steps": min(spec.round_steps, steps)}
     return make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})
