@@ -39,8 +39,8 @@ from hydra_node.trainer.session import TrainingSession
 from hydra_node.training.config.spec import describe_model, vector_format
 from hydra_node.training.data.samples import InvalidSamplesError
 from hydra_node.training.engine import profiler
-from hydra_node.training.engine.calibration import check_calibration
-from hydra_node.training.engine.compute import ModelFailedError, single_threaded
+from hydra_node.training.engine.calibration import check_calibration, check_local_steps
+from hydra_node.training.engine.compute import ModelFailedError, model_errors, single_threaded
 from hydra_node.training.engine.self_audit import SELF_AUDIT_PASSES
 from hydra_node.training.engine.workload import StepReport, WorkerOptions
 from hydra_node.training.journal.journal import Journal
@@ -223,14 +223,11 @@ class Trainer:
             text = f"job {job_id}: fetching {size / 1e6:,.1f} MB for {describe_model(spec)}"
             self._report("fetching", text, {"job": job_id, "bytes": size})
         job = await asyncio.to_thread(load, self._client, self._host.ipfs, job_id)
-        await self._benchmark(job)
-        if is_new and self._options.job_id is None:
-            needs = (spec.global_batch, self._samples_per_s, self._options.min_pay)
-            await asyncio.to_thread(registration.require_worthwhile, self._client, job_id, *needs)
+        await self._benchmark(job, is_new=is_new)
         return job
 
-    async def _benchmark(self, job: Job) -> None:
-        """Report throughput, and fail before the stake is locked if this machine cannot run the job."""
+    async def _benchmark(self, job: Job, *, is_new: bool) -> None:
+        """Report throughput, and fail before the stake is locked if the job does not suit this machine."""
 
         def measure() -> profiler.Profile:
             single_threaded()
@@ -239,7 +236,14 @@ class Trainer:
             check_calibration(model, job.samples)
             speed = profiler.measure(model, job.spec, job.samples)
             passes = SELF_AUDIT_PASSES if worker.self_audit and job.spec.audit_rate else 1
-            return speed._replace(samples_per_s=speed.samples_per_s / passes)
+            speed = speed._replace(samples_per_s=speed.samples_per_s / passes)
+            if is_new and self._options.job_id is None:
+                needs = (job.spec.global_batch, speed.samples_per_s, self._options.min_pay)
+                registration.require_worthwhile(self._client, job.job_id, *needs)
+            if is_new:
+                with model_errors():
+                    check_local_steps(model, job.samples)
+            return speed
 
         speed = await asyncio.to_thread(measure)
         release_freed_memory()

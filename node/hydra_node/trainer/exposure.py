@@ -1,13 +1,11 @@
 """Limit the work that a trainer loses if the swarm omits it or validators never verify it, by posting and pausing."""
 
-import math
-
 from hydra_node.trainer.monitor import JobMonitor
 from hydra_node.training.config.spec import TrainingSpec
 
 EXPOSURE_SECONDS = 300  # of chain time: for steps to be posted, and again for a post to be attested
-EXPOSURE_STEPS = 20  # extend that time if they take longer, or every step would be posted and audited on its own
 EXPOSURE_FRACTION = 0.01  # of a job's steps, which may remain unposted for longer
+EXPOSURE_OUTER_STEPS = 20  # likewise, up to a tenth of the job; otherwise each slow step would be posted and drawn
 UNCREDITED_STEPS = 10  # optimizer steps that a trainer may compute without credit, beyond UNCREDITED_FRACTION
 UNCREDITED_FRACTION = 0.1  # of its credited samples
 
@@ -19,9 +17,9 @@ class Exposure:
         paused: Whether the trainer must wait for attestations, or because the swarm has omitted too much of its work.
     """
 
-    def __init__(self, monitor: JobMonitor, spec: TrainingSpec, samples_per_s: float = math.inf) -> None:
-        step_seconds = spec.global_batch / spec.min_trainers / samples_per_s
-        self._seconds = max(EXPOSURE_SECONDS, min(EXPOSURE_STEPS, spec.steps / 4) * step_seconds)
+    def __init__(self, monitor: JobMonitor, spec: TrainingSpec) -> None:
+        outer_steps = min(EXPOSURE_OUTER_STEPS, spec.steps / 10) if spec.local else 0
+        self._steps = max(EXPOSURE_FRACTION * spec.steps, outer_steps)
         self.paused = self._unattested = False
         self._written_off, self._resume_at, self._pause_seconds = 0.0, 0, EXPOSURE_SECONDS
         self._monitor, self._spec = monitor, spec
@@ -46,10 +44,10 @@ class Exposure:
 
         Steps that another trainer has posted are due at once, so that a copy of them cannot be attested unopposed.
         """
-        monitor, spec = self._monitor, self._spec
+        monitor = self._monitor
         news, self._seen = monitor.posts[self._seen :], len(monitor.posts)
         # One post may wait, since validators fetch a segment while the next is computed.
-        overdue = len(monitor.unattested) > 1 and monitor.now > monitor.unattested[0].timestamp + self._seconds
+        overdue = len(monitor.unattested) > 1 and monitor.now > monitor.unattested[0].timestamp + EXPOSURE_SECONDS
         self._set_unattested(overdue)
         self.paused = self._unattested or monitor.now < self._resume_at
         if step is None:  # the journal may still hold steps that the swarm has abandoned
@@ -57,7 +55,7 @@ class Exposure:
         foreign = (post for post in news if post.args["trainer"] != monitor.client.address)
         due = max((post.args["lastStep"] for post in foreign), default=-1)
         since, marked = self._mark = self._mark or (monitor.now, step)
-        if 2 * (monitor.now - since) > self._seconds and 2 * (step - marked) >= EXPOSURE_FRACTION * spec.steps:
+        if 2 * (monitor.now - since) > EXPOSURE_SECONDS and 2 * (step - marked) >= self._steps:
             # A complete round has usually posted the marked step by now.
             due, self._mark = max(due, marked), (monitor.now, step)
         return step if self.paused or monitor.arbiter.pending is not None else due

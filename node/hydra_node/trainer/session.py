@@ -65,7 +65,6 @@ class TrainingSession:
         self._client = client = monitor.client
         self._job = job
         self._worker = worker
-        self._samples_per_s = samples_per_s
         self._grace = grace_seconds(job.spec, samples_per_s)
         self._report = report = monitor.report
         self._on_step = on_step
@@ -228,7 +227,7 @@ class TrainingSession:
 
         A ban of this trainer is handled by the collective, which first helps its peers commit a view without it.
         """
-        job_id, exposure = self._job.job_id, Exposure(self._monitor, self._job.spec, self._samples_per_s)
+        job_id, exposure = self._job.job_id, Exposure(self._monitor, self._job.spec)
         while self._is_current:
             exposure.count(workload.computed, self._journal.credited)
             if self._poster.flush(exposure.update(self._applied)):

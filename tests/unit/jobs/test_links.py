@@ -1,11 +1,20 @@
 """`job create` chooses the mode, the local steps and the codec from the model and the links."""
 
+import time
+from unittest import mock
+
+import numpy as np
 import pytest
 
 from hydra_node.jobs.planning.estimate import estimate
 from hydra_node.jobs.planning.links import MIN_OUTER_STEPS, Links, exchange_seconds
 from hydra_node.training.config.presets import digits_spec
-from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, parse
+from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, make, parse
+from hydra_node.training.data.samples import for_spec
+from hydra_node.training.engine.compute import FlatModel
+from hydra_node.training.engine.muon import Muon
+from hydra_node.training.engine.profiler import measure
+from hydra_node.training.tasks.registry import load_task
 
 SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32)
 
@@ -25,6 +34,15 @@ def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int)
     assert spec.codec == "int4" and computing / (computing + exchange_seconds(spec)) > 0.9
     assert 100 * estimate(spec, speed, 0, 1).upload_bytes < estimate(SPEC, speed, 0, 1).upload_bytes
     assert 1 <= spec.steps * spec.global_batch / (SPEC.steps * SPEC.global_batch) < 1.05
+
+
+def test_throughput_includes_the_inner_optimizer() -> None:
+    """Validators size their windows by it, and Muon can take far longer than a small batch's gradient."""
+    muon = {"optimizer": {"name": "muon", "lr": 0.01, "eps": 1e-6}, "local": {"steps": 8}}
+    spec = make(**SPEC.model_dump(exclude={"tolerance"}) | muon)
+    model, data = FlatModel(load_task(spec)), for_spec(spec, np.ones((8, 8, 8)), np.arange(8))
+    with mock.patch.object(Muon, "update", side_effect=lambda *_: time.sleep(0.05)):
+        assert measure(model, spec, data).samples_per_s < 20
 
 
 def test_a_slow_enough_model_needs_no_local_steps() -> None:

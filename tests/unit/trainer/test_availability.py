@@ -10,6 +10,7 @@ import pytest
 
 from hydra_node.jobs.rulings import ArbiterState
 from hydra_node.trainer.agent import Trainer, TrainerOptions
+from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.journal.journal import Journal
 from tests.unit.trainer.test_posting import INFO, FakeBackend, fill
 
@@ -61,7 +62,9 @@ async def test_trainer_posts_its_partial_round_pauses_and_resumes(
     trainer = StubTrainer(
         owner, tmp_path, lambda kind, text, fields: loop.call_soon_threadsafe(reported.put_nowait, kind)
     )
-    job: Any = SimpleNamespace(job_id=INFO.job_id, spec=INFO)
+    job: Any = SimpleNamespace(
+        job_id=INFO.job_id, spec=digits_spec("data", seed=1, steps=INFO.steps, round_steps=INFO.round_steps)
+    )
     session = contextlib.nullcontext(SimpleNamespace(run=trainer.train))
     monkeypatch.setattr("hydra_node.trainer.agent.TrainingSession", lambda *_, **__: session)
     monitor: Any = SimpleNamespace(

@@ -119,3 +119,12 @@ def test_a_trainer_backs_off_while_its_work_is_omitted(omitted: float) -> None:
         limit.update(None)
     assert lost - 0.1 * (computed - lost) <= 100 * batch
     assert ("work_omitted" in chain.reports) == (omitted > 0.1)
+
+
+@pytest.mark.parametrize(("steps", "interval"), [(20, 1), (100, 5), (1000, 10), (10_000, 50)])
+def test_slow_outer_steps_share_a_post_but_never_risk_more_than_a_tenth_of_the_job(steps: int, interval: int) -> None:
+    chain = Chain()
+    limit = exposure(chain, steps=steps, round_steps=1000, local={"steps": 50})
+    limit.update(0)
+    chain.now += EXPOSURE_SECONDS
+    assert [limit.update(interval - 1), limit.update(interval)] == [-1, 0]

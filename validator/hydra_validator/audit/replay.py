@@ -150,7 +150,7 @@ class Auditor:
     def has_rejected(self, digest: bytes, peer: str, seed: bytes) -> bool:
         """Return whether `recompute` has found that a contribution must not be paid. Thread-safe."""
         found = self._gradients.get((digest, peer, seed), UNAUDITABLE)
-        return found.verdict == "contradicted" or found.margin < 0
+        return found.verdict in {"contradicted", "diverged"} or found.margin < 0
 
     def _judge(self, batch: SampleSource, submitted: Submission, seed: bytes, step: int) -> Recomputed:
         with forbid_randomness(), verification.within_range(self.model):  # calibration tries only a few samples

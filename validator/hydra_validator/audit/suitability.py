@@ -108,6 +108,8 @@ async def _check_samples(services: Services, job: Job) -> None:
 
 
 def _measure(services: Services, job: Job, store: Store, window: int | None) -> tuple[Auditor, float]:
+    from hydra_node.training.engine.calibration import check_local_steps
+    from hydra_node.training.engine.compute import model_errors
     from hydra_node.training.engine.profiler import activation_bytes, measure
 
     auditor, chain_id = build_auditor(services, job, store), services.watch.client.deployment.chain_id
@@ -117,4 +119,6 @@ def _measure(services: Services, job: Job, store: Store, window: int | None) -> 
         estimate.check_ceilings(chain_id, job.spec, activation_bytes=activations)
         if (needed := estimate.audit_window(job.spec, speed)) > window:
             raise UnsuitableJobError(f"an audit may take {needed:,} s, but the window is {window:,} s")
+        with model_errors():
+            check_local_steps(auditor.model, job.samples)
     return auditor, estimate.audit_seconds(job.spec, speed)

@@ -150,6 +150,7 @@ def finalize(ipfs: IpfsClient, spec: TrainingSpec, links: Links | None = None) -
         if candidate != model.task.spec:
             del model  # before the next one is built
             model = profiler.build_model_within_memory(open_task(ipfs, candidate), train, "cpu", None, vectors=0)
+            speed = profiler.measure(model, candidate, train).samples_per_s
         try:
             spec = _calibrated(model, train)
             break

@@ -11,9 +11,10 @@ from hydra_node.training.config.spec import MAX_TOLERANCE, Tolerance
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import FlatModel
-from hydra_node.training.engine.diloco import contribution
+from hydra_node.training.engine.diloco import contribution, typical_share
 from hydra_node.training.engine.randomness import RandomModelError, forbid_randomness
 from hydra_node.training.engine.verification import (
+    MAX_LOCAL_ERROR,
     PERTURBATION,
     REJECT_MARGIN,
     Array,
@@ -56,7 +57,9 @@ def calibrate(model: FlatModel, samples: SampleSource) -> Tolerance:
         return floor
     if spec.local:
         check_calibration(model, samples)
-        return _calibrate_local_steps(model, samples)
+        change = check_local_steps(model, samples, MAX_LOCAL_SENSITIVITY)
+        accept = float(f"{min(max(change, floor.accept), MAX_LOCAL_ACCEPT):.0e}")
+        return Tolerance(accept=accept, reject=round(5 * accept, 6))
     with _calibration_state(model):
         for count in BATCH_SIZES:
             error, reference = _measure(model, samples.draw_first(spec, count), floor)
@@ -72,20 +75,33 @@ def calibrate(model: FlatModel, samples: SampleSource) -> Tolerance:
     )
 
 
-def _calibrate_local_steps(model: FlatModel, samples: SampleSource) -> Tolerance:
-    """Compute one trainer's contribution at the peak learning rate twice, the second time from perturbed weights."""
+def check_local_steps(model: FlatModel, samples: SampleSource, limit: float = MAX_LOCAL_ERROR) -> float:
+    """Compute a contribution at the peak learning rate twice, the second time from perturbed weights.
+
+    Args:
+        model: The job's model, with its initial weights.
+        samples: The training split.
+        limit: The largest acceptable difference.
+
+    Returns:
+        The relative L2 difference; 0 for a job without audited local steps.
+
+    Raises:
+        UnauditableJobError: It exceeds `limit`.
+    """
     spec = model.task.spec
-    step = min(spec.steps - 1, spec.optimizer.warmup // spec.inner_steps)
-    batch = samples.select(Sampler(spec.seed, len(samples)), [(0, -(-spec.global_batch // spec.min_trainers))])
-    delta, size = contribution(model, batch, step).vector, PERTURBATION[spec.precision]
-    if not (change := next(probe(model, batch, delta, b"calibration", size, step=step))) <= MAX_LOCAL_SENSITIVITY:
+    if not (spec.local and spec.audit_rate):
+        return 0.0
+    step, size = min(spec.steps - 1, spec.optimizer.warmup // spec.inner_steps), PERTURBATION[spec.precision]
+    batch = samples.select(Sampler(spec.seed, len(samples)), [(0, typical_share(spec))])
+    delta = contribution(model, batch, step).vector
+    if not (change := next(probe(model, batch, delta, b"calibration", size, step=step))) <= limit:
         raise UnauditableJobError(
-            f"{spec.inner_steps} local steps amplify rounding errors to {change:.1%}, which could hide cheating",
-            expected=f"at most {MAX_LOCAL_SENSITIVITY:.0%}",
-            remedy="use fewer --local-steps, a larger --batch or a lower --lr",
+            f"{spec.inner_steps} local steps amplify rounding errors to {change:.1%}, so audits could not verify them",
+            expected=f"at most {limit:.0%}",
+            remedy="the job needs fewer --local-steps, a larger --batch or a lower --lr",
         )
-    accept = float(f"{min(max(change, spec.min_tolerance.accept), MAX_LOCAL_ACCEPT):.0e}")
-    return Tolerance(accept=accept, reject=round(5 * accept, 6))
+    return change
 
 
 def check_calibration(model: FlatModel, samples: SampleSource) -> None:

@@ -18,6 +18,13 @@ from hydra_node.training.engine.muon import Muon
 from hydra_node.training.optim import optimizers
 from hydra_node.training.optim.optimizers import Optimizer
 
+TYPICAL_TRAINERS = 4
+
+
+def typical_share(spec: TrainingSpec) -> int:
+    """Return the samples of one contribution to plan for. Small ones are the least reproducible and efficient."""
+    return -(-spec.global_batch // max(spec.min_trainers, TYPICAL_TRAINERS))
+
 
 def local_batch(
     spec: TrainingSpec, samples: SampleSource, sampler: Sampler, ranges: Iterable[tuple[int, int]]
@@ -49,7 +56,7 @@ def contribution(
     if spec.local is None or not len(samples):
         return gradient(samples.read_all())
     initial, first_step, loss = model.vector(), step * spec.inner_steps, 0.0
-    inner = _build_inner(model, first_step)
+    inner = build_inner(model, first_step)
     inner.slots.update({name: np.zeros_like(initial) for name in inner.slots})  # float64 in an auditor's reference
     # In float32, rounding a large weight after a small update would cause more error than the gradient does.
     current: Any = initial.astype(np.float64)
@@ -65,7 +72,8 @@ def contribution(
     return Gradient(initial, loss)
 
 
-def _build_inner(model: FlatModel, first_step: int) -> Optimizer:
+def build_inner(model: FlatModel, first_step: int) -> Optimizer:
+    """Create the inner optimizer with zeroed state, starting at the inner step `first_step`."""
     spec = model.task.spec
     if isinstance(spec.optimizer, MuonSpec):
         inner: Optimizer = Muon(spec.optimizer, spec.steps * spec.inner_steps, model, first_step)

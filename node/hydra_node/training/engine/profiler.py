@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 import psutil
@@ -17,6 +17,8 @@ from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine import data_parallel
 from hydra_node.training.engine.compute import MAX_MICRO_BATCH_SIZE, FlatModel, ModelFailedError, single_threaded
+from hydra_node.training.engine.diloco import build_inner, typical_share
+from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.base import Task
 
 MEASURE_SECONDS = 0.5
@@ -159,12 +161,25 @@ def activation_bytes(model: FlatModel, samples: Samples) -> int:
     return max(sum(saved.values()), 2 * operations.largest)
 
 
+def _inner_step_seconds(model: FlatModel) -> float:
+    """Return the time of a local step apart from its gradient. With Muon or small batches, it can dominate."""
+    gradient = model.vector()  # any vector takes as long
+    parameters, optimizer, times = gradient.astype(np.float64), build_inner(model, 0), []
+    for step in range(2):  # the first one faults in the optimizer's memory
+        started = time.perf_counter()
+        optimizer.update(step, cast("Vector", parameters), gradient)
+        model.load(gradient)
+        times.append(time.perf_counter() - started)
+    return min(times)
+
+
 def measure(model: FlatModel, spec: TrainingSpec, samples: SampleSource) -> Profile:
     """Measure single-threaded throughput with doubling batch sizes. Blocks for half a second or a few batches."""
     single_threaded()
     model.gradient(samples.draw_first(spec, 1))  # warmup: the first call includes torch's lazy initialization
     count, enough = 1, max(4, min(16, model.micro_batch_size))  # several, because samples differ in length
-    largest = min(len(samples), -(-spec.global_batch // spec.inner_steps))
+    per_step = -(-typical_share(spec) // spec.inner_steps) if spec.local else spec.global_batch
+    largest, overhead = min(len(samples), per_step), _inner_step_seconds(model) / per_step if spec.local else 0.0
     order, random = Sampler(spec.seed, len(samples)), np.random.default_rng()
     while True:
         # The sponsor could put short samples at any positions that it can predict.
@@ -174,5 +189,5 @@ def measure(model: FlatModel, spec: TrainingSpec, samples: SampleSource) -> Prof
         model.gradient(batch)
         busy = time.perf_counter() - started
         if (busy >= MEASURE_SECONDS / 2 and count >= enough) or count >= largest:
-            return Profile(count / max(busy, 1e-9), model.micro_batch_size)
+            return Profile(1 / max(busy / count + overhead, 1e-9), model.micro_batch_size)
         count = min(2 * count, largest)

@@ -24,7 +24,7 @@ from torch.overrides import TorchFunctionMode
 
 from hydra_node.collective.tensor.codec import CODECS, Codec
 from hydra_node.collective.tensor.packing import input_distance, quantize
-from hydra_node.training.config.spec import Tolerance
+from hydra_node.training.config.spec import MAX_TOLERANCE, Tolerance, TrainingSpec
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import FlatModel, Gradient, ModelFailedError
 from hydra_node.training.engine.diloco import contribution
@@ -53,7 +53,7 @@ class OutOfRangeError(ModelFailedError):
 class Comparison(NamedTuple):
     """The verdict on a gradient, and its relative L2 error."""
 
-    verdict: Literal["verified", "inconclusive", "contradicted"]
+    verdict: Literal["verified", "inconclusive", "diverged", "contradicted"]
     error: float
 
 
@@ -99,7 +99,7 @@ def verify(
     spec = model.task.spec
     replayed = contribution(model, batch, step).vector if replayed is None else replayed
     error = submitted.error(replayed)
-    if error <= spec.tolerance.accept / 2:
+    if error <= min(spec.tolerance.accept / 2, _max_error(spec)):
         return Comparison("verified", error)
     size = PERTURBATION[spec.precision]
     changes = probe(model, batch, replayed, seed, GROSS_SCALE * size, step=step)
@@ -112,8 +112,14 @@ def verify(
     # Quantized like the submission, because a sponsor could place a gradient exactly on the rounding boundaries.
     changes = (submitted.like(each).error(replayed) for each in probes)
     if found.verdict == "contradicted" and not all(2 * change < error for change in changes):
-        return Comparison("inconclusive", found.error)
-    return found
+        found = Comparison("inconclusive", found.error)
+    # A chaotic trajectory excuses any vector, but one that is this far off need not have been computed at all.
+    diverged = spec.local and found.verdict == "inconclusive" and found.error > MAX_TOLERANCE
+    return Comparison("diverged", found.error) if diverged else found
+
+
+def _max_error(spec: TrainingSpec) -> float:
+    return MAX_LOCAL_ERROR if spec.local else math.inf
 
 
 class Reference:
@@ -126,7 +132,7 @@ class Reference:
         double.load(model.vector())
         double.micro_batch_size = model.micro_batch_size
         self.gradient = _gradient(double, batch, 0, step)
-        self._max_error = MAX_LOCAL_ERROR if spec.local else math.inf
+        self._max_error = _max_error(spec)
         self._probe = partial(probe, double, batch, seed=seed, size=PERTURBATION[spec.precision], step=step)
         self._probes: Iterator[float] | None = None
         self._changes: list[float] = []

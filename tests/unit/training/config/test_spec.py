@@ -63,7 +63,7 @@ def test_rejects_non_canonical_encoding_with_matching_hash() -> None:
         ({"audit_rate": float("nan")}, "audit_rate"),
         ({"shares": "luck"}, "shares"),
         ({"codec": "int3"}, "codec"),
-        ({"codec": "int8"}, "exact gradients"),
+        ({"codec": "bf16"}, "codec"),
         ({"shape": []}, "shape"),
         ({"shape": [64]}, "a cnn needs a shape"),
         ({"shape": [2, 2], "model": {"family": "cnn", "channels": [4, 4, 4]}}, "below one pixel"),

@@ -54,6 +54,6 @@ def test_matches_torch_muon_and_adamw() -> None:
 
 
 def test_requires_local_steps() -> None:
-    assert make(**SPEC.model_dump()).optimizer == MUON
+    assert make(**SPEC.model_dump(exclude={"tolerance"})).optimizer == MUON
     with pytest.raises(InvalidSpecError, match=r"^invalid training spec: muon is not .* use it with local steps"):
         make(**(SPEC.model_dump() | {"local": None}))

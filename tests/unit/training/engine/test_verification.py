@@ -26,11 +26,11 @@ MODELS: dict[str, dict[str, Any]] = {
 }
 
 
-@pytest.fixture(autouse=True)
 def verify(model: FlatModel, batch: Samples, vector: np.ndarray, seed: bytes) -> Comparison:
     return verification.verify(model, batch, Submission(vector), seed)
 
 
+@pytest.fixture(autouse=True)
 def _seeded() -> None:
     torch.manual_seed(0)
 

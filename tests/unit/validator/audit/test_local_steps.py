@@ -1,5 +1,6 @@
 """Local steps with 4-bit vectors are audited and paid like any other work."""
 
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 
@@ -13,10 +14,10 @@ from hydra_node.testing.adversaries.gradients import ATTACKS, Adversary
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
 from hydra_node.training.config.spec import parameter_count
 from hydra_node.training.data.samples import for_spec
-from hydra_node.training.engine.calibration import UnauditableJobError, calibrate
+from hydra_node.training.engine.calibration import UnauditableJobError, calibrate, check_local_steps
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.diloco import contribution
-from hydra_node.training.engine.self_audit import SelfAudit
+from hydra_node.training.engine.self_audit import IrreproducibleGradientError, SelfAudit
 from hydra_node.training.engine.verification import Submission, verify
 from hydra_node.training.tasks.registry import load_task
 from tests.support.validator.audit_rounds import RATE, Audits
@@ -107,9 +108,27 @@ def test_relu_and_pooling_do_not_amplify_rounding_errors() -> None:
     assert calibrate(FlatModel(load_task(spec(**fields))), DATA) == SPEC.min_tolerance
 
 
-def test_chaotic_local_steps_are_refused() -> None:
+@pytest.mark.parametrize("check", [calibrate, check_local_steps], ids=["sponsor", "trainer and validator"])
+def test_chaotic_local_steps_are_refused(check: Callable[..., object]) -> None:
     with pytest.raises(UnauditableJobError, match="fewer --local-steps"):
-        calibrate(FlatModel(load_task(CHAOTIC)), DATA)
+        check(FlatModel(load_task(CHAOTIC)), DATA)
+
+
+def test_a_trainer_stops_when_its_local_steps_become_chaotic() -> None:
+    model, batch = FlatModel(load_task(CHAOTIC)), DATA.take(np.arange(120))
+    audit, delta = SelfAudit(model), contribution(model, batch, 0).vector
+    with pytest.raises(IrreproducibleGradientError):
+        for _ in range(20):
+            audit.confirm(batch, delta)
+
+
+def test_chaos_does_not_pay_for_zeros() -> None:
+    swarm = Swarm(
+        CHAOTIC.model_copy(update={"steps": 1, "global_batch": 120}), DATA, MEMBERS[2:], lambda *sent: 0 * sent[2]
+    )
+    swarm.train(1)
+    audits = Audits.of(swarm, min_capacity=0).post_all(swarm)
+    assert not audits.settle().penalties and audits.verdicts() == {"diverged": 1} and not audits.pay(EVE)
 
 
 def test_a_chaotic_trajectory_proves_neither_honesty_nor_cheating() -> None:
