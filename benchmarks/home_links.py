@@ -157,7 +157,7 @@ async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace
             "lr": 4e-3,
             "momentum": 0.6,
             "beta1": INNER_BETA1,
-            "eps": 1e-6,
+            "eps": 1e-5,
             "weight_decay": 0.01,
             "schedule": "linear",
             "warmup": steps // 10,

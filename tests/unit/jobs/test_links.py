@@ -38,7 +38,7 @@ def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int)
 
 def test_throughput_includes_the_inner_optimizer() -> None:
     """Validators size their windows by it, and Muon can take far longer than a small batch's gradient."""
-    muon = {"optimizer": {"name": "muon", "lr": 0.01, "eps": 1e-6}, "local": {"steps": 8}}
+    muon = {"optimizer": {"name": "muon", "lr": 0.01, "eps": 1e-5}, "local": {"steps": 8}}
     spec = make(**SPEC.model_dump(exclude={"tolerance"}) | muon)
     model, data = FlatModel(load_task(spec)), for_spec(spec, np.ones((8, 8, 8)), np.arange(8))
     with mock.patch.object(Muon, "update", side_effect=lambda *_: time.sleep(0.05)):

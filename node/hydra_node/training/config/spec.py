@@ -18,7 +18,7 @@ MAX_SPEC_BYTES = 64 * 1024
 MAX_EPOCHS = 100_000
 MAX_GLOBAL_BATCH = 1 << 20
 MAX_TOLERANCE = 0.5  # skipping half of a batch causes a relative error of about 1
-MIN_LOCAL_EPS = 1e-6  # below it, AdamW turns the rounding errors of vanishing gradients into full-size updates
+MIN_LOCAL_EPS = 1e-5  # below it, AdamW turns the rounding errors of vanishing gradients into full-size updates
 MAX_ROUND_STEPS = 1000  # keeps a journal segment within its size limit at the maximum of 64 members
 
 _Line = Annotated[str, Field(max_length=256, pattern=r"^\P{C}*$")]

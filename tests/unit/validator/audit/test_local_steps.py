@@ -28,7 +28,7 @@ FIELDS = {
     "shape": (8, 8),
     "classes": 10,
     "model": {"family": "mlp", "hidden": (48,)},
-    "optimizer": {"name": "adamw", "lr": 3e-3, "eps": 1e-6},
+    "optimizer": {"name": "adamw", "lr": 3e-3, "eps": 1e-5},
     "local": {"steps": 10, "lr": 1.0, "momentum": 0.5},
     "codec": "int4",
     "global_batch": 3 * 10 * 8,
@@ -47,7 +47,7 @@ CHAOTIC = spec(
     **FIELDS
     | {
         "model": {"family": "mlp", "hidden": (32, 32, 32)},
-        "optimizer": {"name": "adamw", "lr": 0.03, "eps": 1e-6},
+        "optimizer": {"name": "adamw", "lr": 0.03, "eps": 1e-5},
         "local": {"steps": 60},
     }
 )
