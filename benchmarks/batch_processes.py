@@ -1,8 +1,10 @@
-"""Step time of four real trainers under each batch policy: `python -m benchmarks.batch_processes [--json PATH]`.
+"""Job time and pay of four real trainers under each batch policy: `python -m benchmarks.batch_processes [--json PATH]`.
 
-Four processes on this machine train with the real All-Reduce, throttled to 40%, 20%, 15% and 40% of a core. The fourth
-is also three times slower for four of every sixteen steps. All contenders run repeatedly in the same processes, and the
-first fifteen steps of each run are warmup. The results are only meaningful on an idle machine.
+Four processes on this machine train with the real All-Reduce, each throttled to a fraction of a core. Every case runs
+with synchronous and with local steps, and all runs use the same processes. `job_time` includes the first step, in which
+nothing is known about the machines. `pay_spread` is the most samples credited to a trainer over the fewest, minus one.
+
+`--record PATH` instead writes the telemetry of identical trainers with equal shares: the noise of the simulator.
 """
 
 import argparse
@@ -11,11 +13,10 @@ import hashlib
 import itertools
 import json
 import os
-import statistics
 import sys
 import tempfile
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -23,20 +24,48 @@ from sklearn.datasets import load_digits
 
 from benchmarks.support import result
 from hydra_node import allocator
+from hydra_node.batching.planner import POLICIES
 from hydra_node.collective.options import Options
+from hydra_node.collective.protocol.record import Ranges
+from hydra_node.collective.protocol.workload import Contribution
 from hydra_node.collective.runtime.driver import Collective
 from hydra_node.host import Host
 from hydra_node.training.config.model_config import CnnSpec
 from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.config.spec import LocalSteps, TrainingSpec
 from hydra_node.training.data.samples import for_spec
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.training.tasks.registry import load_task
 
-CONTENDERS = ("equal", "throughput", "waterfill", "rl")
-LIMITS = (0.4, 0.2, 0.15, 0.4)
-WARMUP_STEPS = 15
-MODEL = CnnSpec(family="cnn", channels=(32, 48), depth=2)
-"""Large enough to be compute-bound. With a small model, scheduling delays dominate."""
+TRAINERS = 4
+CASES = {
+    "identical": (0.25, 0.25, 0.25, 0.25),
+    "small": (1.0, 1.0, 1.0, 1.0),  # identical too, with steps so short that scheduling delays dominate
+    "1:2:4:8": (0.05, 0.1, 0.2, 0.4),
+    "periodic": (0.4, 0.2, 0.15, 0.4),  # the last is three times slower for four of every sixteen steps
+}
+IDENTICAL = ("identical", "small")
+MODES = ("synchronous", "local")
+LOCAL_STEPS = 4
+MODEL = CnnSpec(family="cnn", channels=(32, 48), depth=2)  # large enough to be compute-bound
+
+
+@dataclass(frozen=True)
+class Run:
+    """One job of `steps` steps; with local steps, these are outer steps."""
+
+    case: str
+    mode: str
+    policy: str
+    steps: int
+
+    def spec(self, seed: int) -> TrainingSpec:
+        changes: dict[str, Any] = {"shares": self.policy}
+        if self.case != "small":
+            changes |= {"model": MODEL, "global_batch": 1024}
+        if self.mode == "local":
+            changes["local"] = LocalSteps(steps=LOCAL_STEPS)
+        return digits_spec("none", seed=seed, steps=self.steps, scale=1 / 16).model_copy(update=changes)
 
 
 @dataclass(frozen=True)
@@ -50,88 +79,132 @@ class ContendedOptions(WorkerOptions):
         return busy * (slower / self.cpu_limit - 1.0)
 
 
-async def train(options: dict[str, Any]) -> None:
-    """Run one member through all runs of all contenders, printing the step times in seconds."""
+class RecordingWorkload(TrainingWorkload):
+    """Keeps the compute time and overhead of each contribution, in seconds."""
+
+    timings: tuple[tuple[float, float], ...] = ()
+
+    async def contribute(self, step: int, ranges: Ranges) -> Contribution:
+        work = await super().contribute(step, ranges)
+        self.timings += ((work.telemetry.compute_seconds, work.telemetry.overhead_seconds),)
+        return work
+
+
+async def train(place: int, folder: str, bootstrap: str, runs: list[dict[str, Any]]) -> None:
+    """Run one member through all runs, printing a line of JSON for each."""
     digits = load_digits()
-    place = options["place"]
-    async with Host.start(Path(options["folder"]), bootstrap=options["bootstrap"]) as host:
-        for number, contender in enumerate(options["runs"]):
-            spec = digits_spec("none", seed=number, steps=options["steps"], scale=1 / 16).model_copy(
-                update={"global_batch": options["batch"], "shares": contender, "model": MODEL}
-            )
+    async with Host.start(Path(folder), bootstrap=[bootstrap]) as host:
+        for number, run in enumerate(Run(**fields) for fields in runs):
+            spec = run.spec(number)
             samples = for_spec(spec, digits.images, digits.target)
-            seconds: list[float] = []
-
-            def observe(report: StepReport, seconds: list[float] = seconds) -> None:
-                seconds.append(report.seconds)
-
-            throttle = ContendedOptions(LIMITS[place]) if place == len(LIMITS) - 1 else WorkerOptions(LIMITS[place])
-            with TrainingWorkload(
-                load_task(spec), samples, host.peer_id, options=throttle, observer=observe
-            ) as workload:
+            reports: list[StepReport] = []
+            contended = run.case == "periodic" and place == TRAINERS - 1
+            throttle = (ContendedOptions if contended else WorkerOptions)(CASES[run.case][place])
+            task = load_task(spec)
+            with RecordingWorkload(task, samples, host.peer_id, options=throttle, observer=reports.append) as workload:
                 swarm = hashlib.sha256(f"run {number}".encode()).digest()
-                members = Options(min_members=len(LIMITS), clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0)
+                members = Options(min_members=TRAINERS, clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0)
                 await Collective(host.node, host.identity, swarm, workload, members).run(spec.steps)
-            sys.stdout.write(json.dumps({"contender": contender, "seconds": seconds[WARMUP_STEPS:]}) + "\n")
-            sys.stdout.flush()
+            outcome = {
+                # The first report also covers finding the peers, so the first step counts with its slowest member.
+                "first": sum(workload.timings[0]),
+                "later": sum(report.seconds for report in reports[1:]),
+                "credited": reports[-1].credited,
+                "timings": workload.timings,
+            }
+            print(json.dumps(outcome), flush=True)
 
 
-async def measure(runs: list[str], steps: int, batch: int) -> dict[str, list[float]]:
-    """Return each run's mean step time in seconds, by contender."""
-    found: dict[str, list[float]] = {}
+async def measure(runs: list[Run]) -> list[list[dict[str, Any]]]:
+    """Return each member's outcome of each run."""
     members: list[asyncio.subprocess.Process] = []
+    outcomes = []
     with tempfile.TemporaryDirectory() as folder:
         async with Host.start(Path(folder, "first")) as host:
             try:
-                for place in range(len(LIMITS)):
-                    options = {
-                        "place": place,
-                        "folder": f"{folder}/{place}",
-                        "bootstrap": [str(host.address)],
-                        "runs": runs,
-                        "steps": steps,
-                        "batch": batch,
-                    }
+                for place in range(TRAINERS):
+                    options = [place, f"{folder}/{place}", str(host.address), [asdict(run) for run in runs]]
                     command = [sys.executable, "-m", "benchmarks.batch_processes", "--member", json.dumps(options)]
-                    output = asyncio.subprocess.PIPE if place == 0 else asyncio.subprocess.DEVNULL
                     # The limits are fractions of one core. More threads would exceed them and contend.
                     environment = {**os.environ, "OMP_NUM_THREADS": "1"}
-                    members.append(await asyncio.create_subprocess_exec(*command, stdout=output, env=environment))
-                first = members[0].stdout
-                assert first is not None
-                async for line in first:
-                    run = json.loads(line)
-                    found.setdefault(run["contender"], []).append(statistics.mean(run["seconds"]))
-                    print(
-                        f"{run['contender']:12}{found[run['contender']][-1] * 1000:8.1f} ms per step", file=sys.stderr
+                    members.append(
+                        await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE, env=environment)
                     )
+                for run in runs:
+                    lines = [json.loads(await member.stdout.readline()) for member in members if member.stdout]
+                    credited = [line["credited"] for line in lines]
+                    print(f"{run}: {job_time(lines):.1f} s, credited {credited}", file=sys.stderr)
+                    outcomes.append(lines)
             finally:
                 for member in members:
                     if member.returncode is None:
                         member.kill()
                     await member.wait()
-    return found
+    return outcomes
+
+
+def job_time(members: list[dict[str, Any]]) -> float:
+    return float(max(member["first"] for member in members) + members[0]["later"])
+
+
+def pay_spread(members: list[dict[str, Any]]) -> float:
+    credited = [member["credited"] for member in members]
+    return float(max(credited) / min(credited) - 1)
+
+
+def record(path: Path, steps: int) -> None:
+    """Write each trainer's compute times and overheads in units of 0.1 ms, one line per case and mode."""
+    runs = [Run(case, mode, "equal", steps) for case in IDENTICAL for mode in MODES]
+    lines = []
+    for run, members in zip(runs, asyncio.run(measure(runs)), strict=True):
+        timings = [[[max(1, round(1e4 * step[part])) for step in one["timings"]] for one in members] for part in (0, 1)]
+        trace = {"samples": run.spec(0).global_batch // TRAINERS, "compute": timings[0], "overhead": timings[1]}
+        lines.append(f'"{run.case} {run.mode}":{json.dumps(trace, separators=(",", ":"))}')
+    path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
+def compare(runs: list[Run], rounds: int) -> list[result.Row]:
+    """Return the job times, the speedups over equal shares in the same round, and identical trainers' pay spread."""
+    outcomes = asyncio.run(measure(runs * rounds))
+    found = {run: outcomes[index :: len(runs)] for index, run in enumerate(runs)}
+    rows = []
+    for run, repeats in found.items():
+        case, times = f"{run.case} {run.mode}", [job_time(members) for members in repeats]
+        rows.append(result.row(case, run.policy, "job_time", "s", times))
+        if run.policy == "equal":
+            continue
+        if equal := found.get(Run(run.case, run.mode, "equal", run.steps)):
+            speedups = [job_time(members) / seconds for members, seconds in zip(equal, times, strict=True)]
+            rows.append(result.row(case, run.policy, "speedup", "", speedups))
+        if run.case in IDENTICAL:
+            rows.append(result.row(case, run.policy, "pay_spread", "", [pay_spread(members) for members in repeats]))
+    return rows
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--policies", nargs="+", choices=CONTENDERS, default=list(CONTENDERS))
+    parser.add_argument("--cases", nargs="+", choices=list(CASES), default=[*IDENTICAL, "1:2:4:8"])
+    parser.add_argument("--modes", nargs="+", choices=MODES, default=MODES)
+    parser.add_argument("--policies", nargs="+", choices=list(POLICIES), default=["equal", "rl"])
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--steps", type=int, default=95)
-    parser.add_argument("--batch", type=int, default=1024)
+    parser.add_argument("--steps", type=int, default=20)
     parser.add_argument("--json", type=Path, help="write the results to this file")
+    parser.add_argument("--record", type=Path, help="write the timing noise of identical trainers to this file")
     parser.add_argument("--member", type=json.loads, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.member is not None:
         allocator.retain_freed_memory()
-        asyncio.run(train(options.member))
-        return
-    found = asyncio.run(measure(options.policies * options.rounds, options.steps, options.batch))
-    rows = [result.row("4 capped trainers", name, "step_time", "s", times) for name, times in found.items()]
-    print(f"{'policy':12}{'min':>9}{'median':>9}{'max':>9}  ms per step")
-    for row in rows:
-        print(f"{row['contender']:12}" + "".join(f"{row[key] * 1000:9.1f}" for key in ("min", "median", "max")))
-    result.write(options.json, "batch_processes", rows, ("torch",))
+        asyncio.run(train(*options.member))
+    elif options.record is not None:
+        record(options.record, options.steps)
+    else:
+        chosen = itertools.product(options.cases, options.modes, options.policies)
+        rows = compare([Run(*run, options.steps) for run in chosen], options.rounds)
+        print(f"{'case':24}{'policy':12}{'metric':12}{'min':>9}{'median':>9}{'max':>9}")
+        for row in rows:
+            figures = "".join(f"{row[key]:9.3f}" for key in ("min", "median", "max"))
+            print(f"{row['case']:24}{row['contender']:12}{row['metric']:12}{figures}")
+        result.write(options.json, "batch_processes", rows, ("torch",), steps=options.steps)
 
 
 if __name__ == "__main__":

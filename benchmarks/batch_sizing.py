@@ -42,10 +42,10 @@ class StaticProfile(WaterFill):
         super().__init__(shape)
         self._steps_left = 10
 
-    def observe(self, samples: IntArray, compute_seconds: FloatArray, overhead_seconds: FloatArray) -> None:
+    def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
         if self._steps_left:
             self._steps_left -= 1
-            super().observe(samples, compute_seconds, overhead_seconds)
+            super().observe(samples, compute, overhead, send)
 
 
 class RiskMargin(BatchPolicy):
@@ -106,7 +106,7 @@ def run(contender: str, scenarios: list[str], seeds: range, workers: int, batch:
         shares = pulled(costs, batch) if policy is None else policy.plan(batch, costs.present)
         seconds, seen = cluster.step(shares)
         if policy is not None:
-            policy.observe(shares, seen.compute_seconds, seen.overhead_seconds)
+            policy.observe(shares, seen.compute, seen.overhead, seen.send)
         if step >= WARMUP_STEPS:
             spent, least = spent + (best if contender == "oracle" else seconds), least + best
     return dict(zip(scenarios, (spent / least).reshape(len(scenarios), len(seeds)), strict=True))

@@ -6,7 +6,7 @@ differentiable in the batch sizes, so their gradient is pathwise. Excluding a wo
 with a leave-one-out baseline (Kool, van Hoof and Welling, Buy 4 REINFORCE samples, get a baseline for free, 2019).
 
 The learning curve (mean step time relative to the oracle, per round and scenario) is written next to the weights.
-Takes about ten minutes on one core.
+Takes about a minute on one core.
 """
 
 import argparse
@@ -34,13 +34,16 @@ FIRST_SEED = 2**32
 STEPS = 400
 SUBSAMPLE = 5
 """Train on every fifth step, because consecutive steps are highly correlated."""
+EARLY_STEPS = 20
+"""Train on each of these first steps too, because a job with local steps may have no others."""
 COST_SAMPLES = 4
 ACTION_SAMPLES = 4
 LOGIT_SCALE = 4.0
 ENTROPY_COEF = 0.003
+BOUND_COEF = 0.1
 LEARNING_RATE = 3e-3
 
-ROUNDS = ((8, 8, 30), (4, 4, 10), (16, 4, 10), (8, 8, 10), (32, 2, 10), (8, 8, 20))
+ROUNDS = ((8, 6, 20), (4, 4, 5), (2, 4, 5), (16, 3, 5), (32, 2, 10), (8, 6, 20))
 """(workers, episodes per scenario, epochs) of each round, starting with medium-sized clusters."""
 
 
@@ -51,6 +54,9 @@ class Rollouts:
     total: int
     features: torch.Tensor
     baseline: torch.Tensor
+    low: torch.Tensor
+    high: torch.Tensor
+    excludable: torch.Tensor
     limit: torch.Tensor
     present: torch.Tensor
     overhead: torch.Tensor
@@ -74,12 +80,15 @@ def collect(
         best = costs.best_seconds(total)
         observation = policy.observation(total, costs.present)
         change, exclude = policy_network.corrections(weights, observation.features, costs.present.astype(np.float64))
-        if step % SUBSAMPLE == 1:
+        if 0 < step < EARLY_STEPS or step % SUBSAMPLE == 1:
             draws = [costs, *(cluster.resample_costs(rng) for _ in range(COST_SAMPLES - 1))]
             kept.append(
                 (
                     observation.features,
                     observation.baseline,
+                    observation.low,
+                    observation.high,
+                    observation.excludable.astype(np.float64),
                     observation.limit,
                     costs.present.astype(np.float64),
                     np.stack([drawn.overhead for drawn in draws]),
@@ -88,12 +97,12 @@ def collect(
                     best[:, None],
                 )
             )
-        sizes = round_sizes(total, apply_corrections(observation, change, exclude))
+        sizes = policy.equalize(round_sizes(total, apply_corrections(observation, change, exclude)), observation)
         seconds, seen = cluster.step(sizes)
-        policy.observe(sizes, seen.compute_seconds, seen.overhead_seconds)
+        policy.observe(sizes, seen.compute, seen.overhead, seen.send)
         if step >= 20:
             spent, oracle = spent + seconds, oracle + best
-    axes = (0, 0, 0, 0, 1, 1, 0, 0)
+    axes = (0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0)
     parts = [
         torch.from_numpy(np.concatenate([step[index] for step in kept], axis=axis).astype(np.float32))
         for index, axis in enumerate(axes)
@@ -106,10 +115,12 @@ def loss(weights: Mapping[str, torch.Tensor], steps: Rollouts, chosen: torch.Ten
     """Return the minibatch's mean step time relative to the oracle, with the policy gradient attached."""
     present, baseline = steps.present[chosen], steps.baseline[chosen]
     change, exclude = policy_network.corrections(weights, steps.features[chosen], present)
-    targets = ((baseline + MIN_SIZE) * change.exp() - MIN_SIZE).clip(0.0) * present
+    excludable = steps.excludable[chosen] * present
+    bounded = change.clip(steps.low[chosen], steps.high[chosen])
+    targets = ((baseline + MIN_SIZE) * bounded.exp() - MIN_SIZE).clip(0.0) * present
     exclusion = torch.distributions.Bernoulli(logits=LOGIT_SCALE * (exclude - policy_network.EXCLUDE_THRESHOLD))
     excluded = exclusion.sample((ACTION_SAMPLES,))
-    kept = targets * (1.0 - excluded)
+    kept = targets * (1.0 - excluded * excludable)
     kept = torch.where(kept.sum(-1, keepdim=True) >= 1.0, kept, targets)
     sizes = steps.total * kept / kept.sum(-1, keepdim=True).clip(1e-3)
     for _ in range(2):
@@ -119,10 +130,12 @@ def loss(weights: Mapping[str, torch.Tensor], steps: Rollouts, chosen: torch.Ten
     times = torch.where(sizes > MIN_SIZE, overhead + per_sample * sizes * slower, 0.0)
     cost = (times.amax(-1) / steps.best[chosen, 0]).mean(0)
     others = (cost.sum(0) - cost) / (ACTION_SAMPLES - 1)
-    reinforce = ((cost - others).detach() * (exclusion.log_prob(excluded) * present).sum(-1)).mean()
+    reinforce = ((cost - others).detach() * (exclusion.log_prob(excluded) * excludable).sum(-1)).mean()
     # Without an entropy bonus, the policy collapses early to never excluding a worker.
-    entropy = (exclusion.entropy() * present).sum(-1).mean()
-    return cost.mean() + (reinforce - reinforce.detach()) - ENTROPY_COEF * (entropy - entropy.detach())
+    entropy = (exclusion.entropy() * excludable).sum(-1).mean()
+    # A clipped correction has no gradient of its own.
+    outside = BOUND_COEF * ((change - bounded) ** 2 * present).mean()
+    return cost.mean() + outside + (reinforce - reinforce.detach()) - ENTROPY_COEF * (entropy - entropy.detach())
 
 
 def apply_limits(limit: torch.Tensor, sizes: torch.Tensor) -> torch.Tensor:

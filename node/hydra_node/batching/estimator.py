@@ -5,19 +5,23 @@ import numpy as np
 from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray
 from hydra_node.batching.worker_index import WorkerIndexed
 
-WINDOW = 60  # steps of overhead history
+WINDOW = 60  # steps of history
 
 _MIN_COST = 1e-8
 _MIN_GAIN = 0.3
-_NOISE = 0.08
+_MIN_CHANGE, _MAX_CHANGE = 0.08, 0.6
+_MAX_JUMP = np.log(3.5)
+_OUTLIER_QUANTILE = 0.9
+_MAX_FIRST_DELAY = 0.5  # of the compute time
 _THRASHING = np.log(3.9)
 _LIMIT_RELAXATION = 1.0002
+_FIRST_LIMIT_TTL_STEPS = 1
 _LIMIT_TTL_STEPS = 8  # base lifetime of an inferred memory limit; afterwards larger batches are probed again
 _LIMIT_TTL_GROWTH = 3.0
 _MAX_STRIKES = 10
 _PRECISION = 0.06
 _PROBE_FRACTION = 0.3
-_IDLE_DECAY = 0.02
+_MIN_IDLE_DECAY = 0.02
 
 
 class CostEstimator(WorkerIndexed):
@@ -35,32 +39,63 @@ class CostEstimator(WorkerIndexed):
         self.limit = np.full(shape, np.inf)
         self._fitted = np.zeros(shape)
         self._too_large = np.full(shape, np.inf)
-        self._last_size = np.zeros(shape)
         self._strikes = np.zeros(shape)
         self._limit_expiry = np.zeros(shape)
-        self._overheads = np.full((*shape[:-1], WINDOW, shape[-1]), np.nan)
+        self._count = np.zeros(shape)
+        self._costs, self._overheads, self._sends, self._deviations = (
+            np.full((*shape[:-1], WINDOW, shape[-1]), np.nan) for _ in range(4)
+        )
         self._steps = 0
+        self._compute = np.zeros(shape)
         self._expected: tuple[FloatArray, FloatArray, FloatArray] | None = None
 
-    def observe(self, samples: IntArray, compute_seconds: FloatArray, overhead_seconds: FloatArray) -> None:
-        """Update the estimates from one step; NaN marks a missing measurement."""
-        worked = (samples > 0) & (compute_seconds > 0)
-        per_sample = np.where(worked, compute_seconds, 1.0) / np.maximum(samples, 1)
+    def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
+        """Update the estimates from one step's times in seconds; NaN marks a missing measurement."""
+        worked = (samples > 0) & (compute > 0)
+        per_sample = np.where(worked, compute, 1.0) / np.maximum(samples, 1)
         measured = np.log(np.maximum(per_sample, _MIN_COST))
         known = ~np.isnan(self.log_cost)
+        max_jump = np.where(self.innovation > _MAX_JUMP, np.inf, _MAX_JUMP)
         self.innovation = innovation = np.where(worked & known, measured - self.log_cost, 0.0)
         thrashes = (innovation > _THRASHING) & (samples > self._fitted)
         self._update_limit(samples, worked, thrashes, innovation < -_THRASHING)
 
-        # Adaptive gain: smooth small deviations as noise, but track large ones immediately.
+        # Adaptive gain: smooth deviations within the noise, but track large ones immediately. A drastic slowdown counts
+        # in full only when it repeats, so that the worker keeps enough samples to be measured again.
         learns = worked & ~thrashes
-        gain = np.maximum(_MIN_GAIN, innovation**2 / (innovation**2 + _NOISE**2))
-        self.log_cost = np.where(learns, np.where(known, self.log_cost + gain * innovation, measured), self.log_cost)
+        change = np.clip(4 * self.error, _MIN_CHANGE, _MAX_CHANGE)
+        gain = np.maximum(_MIN_GAIN, innovation**2 / (innovation**2 + change**2))
+        updated = np.where(known, self.log_cost + np.minimum(gain * innovation, max_jump), measured)
+        # A batch that thrashed says nothing about the cost, which follows the others' instead, as after their warm-up.
+        common = _quantile(np.where(learns, updated - self.log_cost, np.nan)[..., None], 0.5)[..., 0]
+        self.log_cost = np.where(learns, updated, self.log_cost + thrashes * np.nan_to_num(common))
         self.measured = np.where(learns, measured, self.measured)
+        self._count = self._count + learns
         self._decay_idle(worked)
-        self._overheads[..., self._steps % WINDOW, :] = overhead_seconds
+
+        row = self._steps % WINDOW
+        self._costs[..., row, :] = np.where(learns, measured, np.nan)
+        self._overheads[..., row, :], self._sends[..., row, :] = overhead, send
+        # Subtracting a neighbor's innovation removes changes that affect all workers alike.
+        compared = np.where(worked & known, innovation, np.nan)
+        self._deviations[..., row, :] = np.abs(compared - np.roll(compared, 1, axis=-1))
+        self._compute = np.where(worked, compute, 0.0)
         self._steps += 1
         self._expected = None
+
+    @property
+    def error(self) -> FloatArray:
+        """The standard error of the log costs (..., 1); zero until two workers have been measured twice.
+
+        It follows from the median deviation of the whole swarm, which outliers and single workers barely move. For
+        Gaussian noise, that median is about one standard deviation, and smoothing halves the error.
+        """
+        deviations = self._deviations[..., : max(self._steps, 1), :].reshape(*self.shape[:-1], -1, 1)
+        return 0.5 * np.nan_to_num(_quantile(deviations, 0.5)[..., 0])
+
+    def long_run(self) -> FloatArray:
+        """Return each worker's median seconds per sample in the window, or else the median of the others."""
+        return np.exp(_impute(_quantile(self._costs[..., : max(self._steps, 1), :], 0.5)[..., 0, :]))
 
     def _update_limit(self, samples: IntArray, worked: BoolArray, thrashes: BoolArray, recovers: BoolArray) -> None:
         """Infer memory limits: a batch larger than any that fit, and several times slower per sample, thrashed.
@@ -70,14 +105,11 @@ class CostEstimator(WorkerIndexed):
         strike expires quickly and each further strike triples the limit's lifetime.
         """
         fits = worked & ~thrashes
-        recovered = fits & recovers & (self._last_size > samples)
-        oversized = np.where(thrashes, samples, np.where(recovered, self._last_size, np.inf))
-        self._too_large = np.minimum(self._too_large * _LIMIT_RELAXATION, oversized)
+        self._too_large = np.minimum(self._too_large * _LIMIT_RELAXATION, np.where(thrashes, samples, np.inf))
         self._fitted = np.where(fits, np.where(recovers, samples, np.maximum(self._fitted, samples)), self._fitted)
-        strikes = np.isfinite(oversized)
-        self._strikes = np.minimum(self._strikes + strikes, _MAX_STRIKES)
-        expiry = self._steps + _LIMIT_TTL_STEPS * _LIMIT_TTL_GROWTH**self._strikes
-        self._limit_expiry = np.where(strikes, expiry, self._limit_expiry)
+        self._strikes = np.minimum(self._strikes + thrashes, _MAX_STRIKES)
+        ttl = np.where(self._strikes > 1, _LIMIT_TTL_STEPS * _LIMIT_TTL_GROWTH**self._strikes, _FIRST_LIMIT_TTL_STEPS)
+        self._limit_expiry = np.where(thrashes, self._steps + ttl, self._limit_expiry)
         disproved = self._too_large <= self._fitted
         self._strikes = np.where(disproved, 0.0, self._strikes)
         expired = disproved | (self._steps >= self._limit_expiry)
@@ -86,41 +118,50 @@ class CostEstimator(WorkerIndexed):
         self.limit = np.where(
             between > _PRECISION * self._fitted + 1, self._fitted + between * _PROBE_FRACTION, self._fitted
         )
-        self._last_size = np.where(worked, samples, self._last_size)
 
     def _decay_idle(self, worked: BoolArray) -> None:
-        """Decay the cost of slow, idle workers toward the mean, so that they are eventually tried again."""
+        """Decay the cost of slow, idle workers toward the mean, the faster the fewer measurements support it."""
         known = ~np.isnan(self.log_cost)
         counts = known.sum(axis=-1, keepdims=True)
         average = np.where(known, self.log_cost, 0.0).sum(axis=-1, keepdims=True) / np.maximum(counts, 1)
         slow = known & ~worked & (self.log_cost > average)
-        self.log_cost = np.where(slow, self.log_cost + _IDLE_DECAY * (average - self.log_cost), self.log_cost)
+        decay = np.maximum(_MIN_IDLE_DECAY, 0.5**self._count)
+        self.log_cost = np.where(slow, self.log_cost + decay * (average - self.log_cost), self.log_cost)
 
     def expected(self) -> tuple[FloatArray, FloatArray, FloatArray]:
         """Return the log cost per sample, the mean overhead and the recent overheads (..., steps, workers).
 
-        Missing values are imputed; an unobserved worker gets the median of the others.
+        Overheads include the send time. An unobserved worker gets the median of the others.
         """
         if self._expected is None:
-            recent, mean = self._recent()
-            mean = _impute(mean)
-            gapless = np.where(np.isnan(recent), mean[..., None, :], recent)
-            self._expected = _impute(self.log_cost), mean, gapless
+            steps = max(self._steps, 1)
+            recent = self._clean(self._overheads[..., :steps, :]) + self._clean(self._sends[..., :steps, :])
+            self._expected = _impute(self.log_cost), recent.mean(axis=-2), recent
         return self._expected
 
     def _reindex(self, indices: IntArray, fresh: WorkerIndexed) -> None:
         super()._reindex(indices, fresh)
         self._expected = None
 
-    def _recent(self) -> tuple[FloatArray, FloatArray]:
-        """Return the recent overheads (..., steps, workers) and their means; NaN for unobserved workers."""
-        recent = self._overheads[..., : min(max(self._steps, 1), WINDOW), :]
-        seen = ~np.isnan(recent)
-        if seen.all():
-            return recent, recent.mean(axis=-2)
-        counts = seen.sum(axis=-2)
-        means = np.where(seen, recent, 0.0).sum(axis=-2) / np.where(counts, counts, np.nan)
-        return np.where(seen, recent, means[..., None, :]), means
+    def _clean(self, history: FloatArray) -> FloatArray:
+        """Return times (..., steps, workers) without outliers and gaps.
+
+        A worker's largest times are lowered to its next ones (winsorized). A worker with only one is compared with the
+        other workers instead.
+        """
+        seen = ~np.isnan(history)
+        counts = seen.sum(axis=-2, keepdims=True)
+        ceiling = _quantile(history, _OUTLIER_QUANTILE)
+        plausible = _quantile((ceiling + _MAX_FIRST_DELAY * self._compute[..., None, :]).swapaxes(-1, -2), 0.5)
+        history = np.minimum(history, np.where(counts > 1, ceiling, plausible))
+        means = np.where(seen, history, 0.0).sum(axis=-2, keepdims=True) / np.where(counts, counts, np.nan)
+        return np.where(seen, history, _impute(means))
+
+
+def _quantile(values: FloatArray, fraction: float) -> FloatArray:
+    """Return the lower quantile of the non-NaN values along the second last axis, which is kept."""
+    last = np.maximum((~np.isnan(values)).sum(axis=-2, keepdims=True) - 1, 0)
+    return np.take_along_axis(np.sort(values, axis=-2), (fraction * last).astype(np.int64), axis=-2)
 
 
 def _impute(values: FloatArray) -> FloatArray:

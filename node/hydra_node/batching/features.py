@@ -9,18 +9,38 @@ from hydra_node.batching.forecast import Forecast
 from hydra_node.batching.hedge import Hedge
 from hydra_node.batching.water_filling import ABSENT, BoolArray, FloatArray, water_fill_fractional
 
-FEATURES = 16
+FEATURES = 17
 MIN_SIZE = 0.5  # a fractional batch below this rounds to zero
+
+_MARGIN = 0.1  # on a log batch size, beyond the analytic plans
 
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """Presence mask, memory limits and water-filling sizes (..., workers), and features (..., workers, FEATURES)."""
+    """The network's input and the bounds on its output, as arrays of shape (..., workers).
+
+    Attributes:
+        total: Global batch size.
+        present: Mask of the available workers.
+        limit: Largest allowed local batch.
+        log_cost: Forecast log seconds per sample.
+        ahead: Water-filling batch sizes for that forecast.
+        baseline: Water-filling batch sizes for the current costs.
+        low: Smallest allowed log correction.
+        high: Largest allowed log correction.
+        excludable: Whether the worker's overhead varies by more than the others need for its samples.
+        features: Input of shape (..., workers, FEATURES).
+    """
 
     total: int
     present: BoolArray
     limit: FloatArray
+    log_cost: FloatArray
+    ahead: FloatArray
     baseline: FloatArray
+    low: FloatArray
+    high: FloatArray
+    excludable: BoolArray
     features: FloatArray
 
 
@@ -40,10 +60,11 @@ def build_observation(
 
     count = present.sum(axis=-1, keepdims=True)
     seconds = (baseline * now + mean).max(axis=-1, keepdims=True, where=baseline > 0, initial=1e-9)
+    plans = _log_ratio(hedged.sizes, baseline), _log_ratio(ahead, baseline)
+    delay = recent.max(axis=-2) - mean
     features = np.stack(
         [
-            _log_ratio(hedged.sizes, baseline),
-            _log_ratio(ahead, baseline),
+            *plans,
             hedged.excluded.astype(np.float64),
             20 * hedged.gain / seconds,
             5 * hedged.lateness,
@@ -53,16 +74,27 @@ def build_observation(
             mean / seconds,
             2 * hedge.margin / seconds,
             recent.std(axis=-2) / seconds,
-            (recent.max(axis=-2) - mean) / seconds,
+            delay / seconds,
             np.log((baseline + MIN_SIZE) * count / total),
             (baseline >= costs.limit).astype(np.float64),
             (baseline <= 0).astype(np.float64),
             np.broadcast_to(np.log(count / 8), baseline.shape),
+            np.broadcast_to(5 * costs.error, baseline.shape),
         ],
         axis=-1,
     )
-    clipped = np.minimum(np.maximum(features, -4.0), 4.0)
-    return Observation(total, present, costs.limit, baseline, np.where(present[..., None], clipped, 0.0))
+    return Observation(
+        total=total,
+        present=present,
+        limit=costs.limit,
+        log_cost=expected,
+        ahead=ahead,
+        baseline=baseline,
+        low=np.min(plans, axis=0, initial=0.0) - _MARGIN,
+        high=np.max(plans, axis=0, initial=0.0) + _MARGIN,
+        excludable=delay > baseline / (present / now).sum(axis=-1, keepdims=True),
+        features=np.where(present[..., None], features.clip(-4.0, 4.0), 0.0),
+    )
 
 
 def _log_ratio(sizes: FloatArray, baseline: FloatArray) -> FloatArray:

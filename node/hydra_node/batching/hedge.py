@@ -85,7 +85,8 @@ class _Times:
         `free` is the throughput of the workers with spare capacity, in samples per second.
         """
         second = np.where(self._last, 0.0, self._times).max(axis=-1, keepdims=True)
-        waited = (self._last * (self._slowest - second)).sum(axis=-2) / self._steps
+        alone = self._last & (self._last.sum(axis=-1, keepdims=True) == 1)
+        waited = (alone * (self._slowest - second)).sum(axis=-2) / self._steps
         others = free.sum(axis=-1, keepdims=True) - free
         possible = (sizes > 0) & (others > 1e-9)
         return np.where(possible, waited - sizes / np.where(possible, others, 1.0), 0.0)

@@ -22,6 +22,7 @@ POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {
 }
 
 MAX_SPEEDUP = 64.0
+MAX_HEAD_START = 0.4  # of the median compute time
 
 
 class UnknownPolicyError(HydraError):
@@ -59,7 +60,7 @@ class BatchPlanner:
 
         Args:
             total: Global batch size, in samples.
-            members: Peer IDs of the current members.
+            members: Peer IDs of the current members, starting with the leader.
             telemetry: Latest untrusted report by peer ID. A member that never reported gets the median cost.
 
         Returns:
@@ -74,7 +75,10 @@ class BatchPlanner:
             self._check.reindex(indices)
             self._latest = {member: self._latest[member] for member in members if member in self._latest}
             self._members = members
+        share = total / len(members)
+        self._policy.costs.limit = np.minimum(self._policy.costs.limit, np.ceil(self._check.cap * share))
         sizes = self._policy.plan(total, np.ones(len(members), dtype=bool))
+        self._check.largest = float(sizes.max()) / share
         log_cost, overhead, _ = self._policy.costs.expected()
         seconds = np.where(sizes > 0, overhead + np.exp(log_cost) * sizes, 0.0)
         return BatchPlan(
@@ -92,19 +96,25 @@ class BatchPlanner:
             return
         self._latest.update(new)
         reported = np.array([_FIELDS(new.get(member, _NO_REPORT)) for member in self._members], dtype=np.float64)
-        compute, overhead, wait = np.where(
+        compute, overhead, wait, send = np.where(
             (reported[:, 1:] >= 0) & (reported[:, 1:] <= MAX_SECONDS), reported[:, 1:], np.nan
         ).T
         usable = (reported[:, 0] > 0) & (reported[:, 0] <= MAX_SAMPLES) & (compute > 0)
         samples = np.where(usable, reported[:, 0], 0.0).astype(np.int64)
-        flagged = self._check.check(samples, compute, overhead, wait)
+        flagged = self._check.check(np.where(usable, compute, 0.0), overhead, wait, send)
         if flagged.any():
-            # Discard the history of workers caught misreporting.
-            self._policy.reindex(np.where(flagged, -1, np.arange(len(flagged))))
-        self._policy.observe(samples, _clamp_speed(samples, compute * self._check.factor), overhead)
+            # Discard the estimates of workers caught misreporting.
+            self._policy.costs.reindex(np.where(flagged, -1, np.arange(len(flagged))))
+        compute = _clamp_speed(samples, compute * self._check.factor)
+        # Where communication dominates, a false claim of a fast link would take all samples and barely delay the step.
+        head_start = MAX_HEAD_START * np.nan_to_num(median(compute))
+        overhead, send = (
+            np.maximum(times, median(times) - head_start) for times in (overhead, np.where(send > 0, send, np.nan))
+        )
+        self._policy.observe(samples, compute, overhead, send)
 
 
-_FIELDS = operator.attrgetter("samples", "compute_seconds", "overhead_seconds", "wait_seconds")
+_FIELDS = operator.attrgetter("samples", "compute_seconds", "overhead_seconds", "wait_seconds", "send_seconds")
 _NO_REPORT = Telemetry(0, math.nan, math.nan, math.nan)
 
 

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 import numpy as np
 
 from hydra_node.batching.estimator import CostEstimator
+from hydra_node.batching.fairness import Fairness
 from hydra_node.batching.water_filling import BoolArray, CostModel, FloatArray, IntArray, round_sizes, water_fill
 from hydra_node.batching.worker_index import WorkerIndexed
 
@@ -23,15 +24,16 @@ class BatchPolicy(WorkerIndexed, ABC):
         super().__init__(shape)
         self.costs = CostEstimator(shape)
 
-    def observe(self, samples: IntArray, compute_seconds: FloatArray, overhead_seconds: FloatArray) -> None:
-        """Update the policy from one step's measurements.
+    def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
+        """Update the policy from one step's measurements, in seconds; NaN marks a missing one.
 
         Args:
             samples: Local batch sizes.
-            compute_seconds: Time spent on those samples; NaN if not measured.
-            overhead_seconds: Time that does not depend on the batch size; NaN if not measured.
+            compute: Time spent on those samples.
+            overhead: Local time that does not depend on the batch size.
+            send: Upload time of the previous contribution.
         """
-        self.costs.observe(samples, compute_seconds, overhead_seconds)
+        self.costs.observe(samples, compute, overhead, send)
 
     @abstractmethod
     def plan(self, total: int, present: BoolArray) -> IntArray:
@@ -61,9 +63,9 @@ class Throughput(BatchPolicy):
         self._samples = np.zeros(shape)
         self._seconds = np.zeros(shape)
 
-    def observe(self, samples: IntArray, compute_seconds: FloatArray, overhead_seconds: FloatArray) -> None:
-        super().observe(samples, compute_seconds, overhead_seconds)
-        seconds = compute_seconds + overhead_seconds
+    def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
+        super().observe(samples, compute, overhead, send)
+        seconds = compute + overhead + np.nan_to_num(send)
         worked = (samples > 0) & (seconds > 0)
         self._samples = np.where(worked, _DECAY * self._samples + samples, self._samples)
         self._seconds = np.where(worked, _DECAY * self._seconds + seconds, self._seconds)
@@ -79,6 +81,10 @@ class Throughput(BatchPolicy):
 class WaterFill(BatchPolicy):
     """Local batches that equalize predicted finish times, within the memory limits if the global batch fits."""
 
+    def __init__(self, shape: tuple[int, ...]) -> None:
+        super().__init__(shape)
+        self._fairness = Fairness(shape)
+
     def plan(self, total: int, present: BoolArray) -> IntArray:
         log_cost, overhead, _ = self.costs.expected()
         sizes = np.zeros(present.shape, dtype=np.int64)
@@ -87,4 +93,4 @@ class WaterFill(BatchPolicy):
             models = [CostModel(float(overhead[swarm][index]), math.exp(log_cost[swarm][index])) for index in active]
             limits = np.minimum(self.costs.limit[swarm][active], total).astype(int).tolist()
             sizes[swarm][active] = water_fill(total, models, limits if sum(limits) >= total else None)
-        return sizes
+        return self._fairness.equalize(sizes, present, self.costs, log_cost)

@@ -7,6 +7,7 @@ import numpy as np
 from safetensors.numpy import load
 
 from hydra_node.batching import policy_network
+from hydra_node.batching.fairness import Fairness
 from hydra_node.batching.fallback import Fallback
 from hydra_node.batching.features import MIN_SIZE, Observation, build_observation
 from hydra_node.batching.forecast import Forecast
@@ -31,15 +32,16 @@ class Residual(BatchPolicy):
         self._weights = pretrained_weights() if weights is None else weights
         self._forecast = Forecast(shape)
         self._hedge = Hedge(shape)
+        self._fairness = Fairness(shape)
 
-    def observe(self, samples: IntArray, compute_seconds: FloatArray, overhead_seconds: FloatArray) -> None:
+    def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
         expected = self.costs.log_cost
-        super().observe(samples, compute_seconds, overhead_seconds)
-        worked = (samples > 0) & (compute_seconds > 0)
+        super().observe(samples, compute, overhead, send)
+        worked = (samples > 0) & (compute > 0)
         self._forecast.observe(self.costs.measured, expected, worked)
-        log_cost, overhead, _ = self.costs.expected()
-        per_sample = np.where(worked, compute_seconds / np.maximum(samples, 1), np.exp(log_cost))
-        self.fallback.update(per_sample, np.where(overhead_seconds >= 0, overhead_seconds, overhead))
+        log_cost, mean, _ = self.costs.expected()
+        per_sample = np.where(worked, compute / np.maximum(samples, 1), np.exp(log_cost))
+        self.fallback.update(per_sample, np.where(overhead >= 0, overhead + np.nan_to_num(send), mean))
 
     def observation(self, total: int, present: BoolArray) -> Observation:
         """Return the network's input for the next step. This also updates the hedging margins."""
@@ -50,13 +52,22 @@ class Residual(BatchPolicy):
         learned = apply_corrections(
             observation, *policy_network.corrections(self._weights, observation.features, present.astype(np.float64))
         )
-        return self.fallback.choose(round_sizes(total, learned), round_sizes(total, observation.baseline))
+        sizes = self.fallback.choose(round_sizes(total, learned), round_sizes(total, observation.baseline))
+        return self.equalize(sizes, observation)
+
+    def equalize(self, sizes: IntArray, observation: Observation) -> IntArray:
+        """Return `sizes` evened out between equal workers. Call it once per step."""
+        follows_forecast = np.abs(sizes - observation.ahead) + 1 < np.abs(sizes - observation.baseline)
+        log_cost = np.where(follows_forecast, observation.log_cost, self.costs.expected()[0])
+        return self._fairness.equalize(sizes, observation.present, self.costs, log_cost)
 
 
 def apply_corrections(observation: Observation, change: FloatArray, exclude: FloatArray) -> FloatArray:
     """Apply the network's output to the baseline and return fractional batch sizes (..., workers)."""
+    change = change.clip(observation.low, observation.high)
+    excluded = observation.excludable & (exclude > policy_network.EXCLUDE_THRESHOLD)
     targets = np.maximum((observation.baseline + MIN_SIZE) * np.exp(change) - MIN_SIZE, 0.0)
-    kept = np.where(observation.present & (exclude <= policy_network.EXCLUDE_THRESHOLD), targets, 0.0)
+    kept = np.where(observation.present & ~excluded, targets, 0.0)
     # Use the baseline if the network excluded every worker.
     any_active = kept.sum(axis=-1, keepdims=True) >= 1.0
     return scale_sizes(observation.total, np.where(any_active, kept, observation.baseline), observation.limit)

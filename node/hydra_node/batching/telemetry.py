@@ -15,9 +15,11 @@ class Telemetry:
         compute_seconds: Wall time spent on those samples, including CPU throttling.
         wait_seconds: Time spent waiting for other workers in the previous step.
         overhead_seconds: Time that does not depend on the batch size.
+        send_seconds: Time that the previous contribution took to reach its shard owners, without waiting for others.
     """
 
     samples: int
     compute_seconds: float
     wait_seconds: float = 0.0
     overhead_seconds: float = 0.0
+    send_seconds: float = 0.0

@@ -20,6 +20,7 @@ anything = st.builds(
     compute_seconds=st.floats(),
     wait_seconds=st.floats(),
     overhead_seconds=st.floats(),
+    send_seconds=st.floats(),
 )
 
 
@@ -125,7 +126,7 @@ def test_plan_predicts_durations() -> None:
 
 
 def test_telemetry_msgpack_round_trip() -> None:
-    seen = Telemetry(3, 0.25, 0.5, 0.125)
+    seen = Telemetry(3, 0.25, 0.5, 0.125, 0.375)
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(seen), type=Telemetry) == seen
 
 

@@ -12,7 +12,7 @@ from hydra_node.batching.residual import Residual, pretrained_weights
 from hydra_node.testing.batching.cluster import SCENARIOS, Cluster
 
 WORKERS, BATCH = 8, 512
-EVERYBODY = np.ones(WORKERS, dtype=bool)
+UNMEASURED = np.full(1, np.nan)
 
 
 def mean_seconds(policy: BatchPolicy, scenario: str, seeds: range, steps: int) -> np.ndarray:
@@ -22,7 +22,7 @@ def mean_seconds(policy: BatchPolicy, scenario: str, seeds: range, steps: int) -
         sizes = policy.plan(BATCH, cluster.costs.present)
         assert (sizes.sum(axis=-1) == BATCH).all()
         seconds, seen = cluster.step(sizes)
-        policy.observe(sizes, seen.compute_seconds, seen.overhead_seconds)
+        policy.observe(sizes, seen.compute, seen.overhead, seen.send)
         total += seconds if step >= 20 else 0.0
     return total
 
@@ -92,7 +92,7 @@ def test_batch_that_exceeds_memory_is_not_repeated() -> None:
     for _ in range(40):
         samples = np.array([size])
         tried.append(size)
-        costs.observe(samples, np.array([0.002 * size * (5 if size > 100 else 1)]), overhead)
+        costs.observe(samples, np.array([0.002 * size * (5 if size > 100 else 1)]), overhead, UNMEASURED)
         size = int(min(150, 2 * size, costs.limit[0]))
     assert sum(size > 100 for size in tried) <= 4
     assert all(90 <= size <= 100 for size in tried[-20:])
@@ -104,7 +104,7 @@ def test_memory_limit_from_a_transient_slowdown_expires() -> None:
     for step in range(40):
         size = int(min(100 + step, costs.limit[0]))
         slow = 6 if step == 5 else 1
-        costs.observe(np.array([size]), np.array([0.002 * size * slow]), np.array([0.01]))
+        costs.observe(np.array([size]), np.array([0.002 * size * slow]), np.array([0.01]), UNMEASURED)
         sizes.append(size)
     assert sizes[6] < 105
     assert sizes[-1] == 139

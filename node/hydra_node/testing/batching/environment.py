@@ -67,7 +67,7 @@ class HeteroCluster(gymnasium.Env[FloatArray, FloatArray]):
     def _simulate(self, sizes: FloatArray) -> float:
         rounded = round_sizes(self._batch, sizes)
         seconds, seen = self._cluster.step(rounded)
-        self._policy.observe(rounded, seen.compute_seconds, seen.overhead_seconds)
+        self._policy.observe(rounded, seen.compute, seen.overhead, seen.send)
         self._observation: Observation = self._policy.observation(self._batch, self._cluster.costs.present)
         self._done += 1
         return float(seconds[0])

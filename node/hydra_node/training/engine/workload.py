@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import itertools
 import logging
 import threading
 import time
@@ -263,11 +262,8 @@ class TrainingWorkload:
     def _warm_up(self) -> None:
         """Warm up torch, then measure the fixed overhead of a gradient computation."""
         self._compute(((0, min(self.spec.global_batch, self._model.micro_batch_size, 32)),))
-        times = [time.monotonic()]
-        for _ in range(3):
-            self._compute(((0, 1),))
-            times.append(time.monotonic())
-        self._overhead_seconds = min(after - before for before, after in itertools.pairwise(times))
+        # CPU time, because load during this one measurement would otherwise cost the trainer samples in every step.
+        self._overhead_seconds = min(_timed(lambda: self._compute(((0, 1),)))[1].cpu for _ in range(3))
 
     @model_errors()
     def _compute(self, ranges: Ranges) -> Gradient:

@@ -1,0 +1,142 @@
+"""Pay under the recorded noise of real processes, outliers and false reports."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+import pytest
+
+from hydra_node.batching.planner import BatchPlanner
+from hydra_node.batching.telemetry import Telemetry
+from hydra_node.batching.water_filling import FloatArray, IntArray
+from hydra_node.testing.batching.cluster import recorded_noise
+
+STEPS = 20
+SHARE = 64
+RECORDINGS = range(recorded_noise().shape[1])
+CALM, NOISY = 0, (2, 3)
+
+
+@dataclass(frozen=True)
+class Machine:
+    """Times in seconds. `unreported` does not depend on the batch size but is reported as compute time."""
+
+    per_sample: float = 1 / SHARE
+    overhead: float = 0.1
+    send: float = 0.1
+    unreported: float = 0.0
+    outlier: tuple[str, int] | None = None  # the time that is ten seconds longer in one step, and that step
+    lie: Callable[[Telemetry], Telemetry] = lambda report: report
+
+
+def job(
+    machines: Sequence[Machine], recording: int = CALM, *, start: int = 0, policy: str = "rl", steps: int = STEPS
+) -> tuple[IntArray, FloatArray]:
+    """Replay a recording; return the local batch sizes (steps, machines) and the step times."""
+    planner, names = BatchPlanner(policy), [str(index) for index in range(len(machines))]
+    reports: dict[str, Telemetry] = {}
+    waited = sent = np.zeros(len(machines))
+    sizes, seconds = [], []
+    for step in range(steps):
+        batch = np.array(list(planner.plan(SHARE * len(machines), names, reports).sizes.values()))
+        noise = recorded_noise()[:, recording, :, (start + step) % recorded_noise().shape[-1]]
+        compute, overhead, send = np.array(
+            [
+                [
+                    (machine.unreported + machine.per_sample * size) * slower * (size > 0)
+                    + 10 * (machine.outlier == ("compute", step)),
+                    machine.overhead * delayed + 10 * (machine.outlier == ("overhead", step)),
+                    machine.send + 10 * (machine.outlier == ("send", step)),
+                ]
+                for machine, size, slower, delayed in zip(machines, batch, noise[0], noise[1], strict=False)
+            ]
+        ).T
+        for index, machine in enumerate(machines):
+            report = Telemetry(int(batch[index]), compute[index], waited[index], overhead[index], sent[index])
+            reports[names[index]] = machine.lie(report)
+        sizes.append(batch)
+        seconds.append((compute + overhead + send).max() + 0.05 + 10 * (machines[0].outlier == ("network", step)))
+        waited, sent = seconds[-1] - compute - overhead, send
+    return np.array(sizes), np.array(seconds)
+
+
+def spread(sizes: IntArray) -> float:
+    pay = sizes.sum(axis=0)
+    return float(pay.max() / pay.min() - 1)
+
+
+@pytest.mark.parametrize("recording", RECORDINGS)
+@pytest.mark.parametrize("count", [2, 4])
+@pytest.mark.parametrize(
+    "machine", [Machine(), Machine(unreported=1.0), Machine(send=5.0)], ids=["compute", "unreported", "slow links"]
+)
+def test_identical_machines_are_paid_within_ten_percent(machine: Machine, count: int, recording: int) -> None:
+    for start in (0, 16, 32):
+        sizes, _ = job([machine] * count, recording, start=start)
+        assert spread(sizes) <= 0.1
+        assert sizes.min() > 0
+
+
+@pytest.mark.parametrize("recording", NOISY)
+@pytest.mark.parametrize("count", [2, 4])
+def test_scheduling_delays_do_not_starve_a_machine_with_a_small_batch(count: int, recording: int) -> None:
+    for start in (0, 16, 32):
+        sizes, _ = job([Machine(0.1 / SHARE, unreported=0.9)] * count, recording, start=start)
+        assert spread(sizes) <= 0.1
+
+
+@pytest.mark.parametrize("recording", RECORDINGS)
+def test_identical_machines_among_others_are_paid_within_ten_percent(recording: int) -> None:
+    sizes, _ = job([Machine(), Machine(), Machine(0.25 / SHARE), Machine(3 / SHARE)], recording)
+    assert spread(sizes[:, :2]) <= 0.1
+
+
+@pytest.mark.parametrize("step", [0, 1, 2, 7])
+@pytest.mark.parametrize("time", ["compute", "overhead", "send", "network"])
+@pytest.mark.parametrize("speeds", [(1, 1), (1, 1, 1, 1), (1, 2, 4, 8), (8, 4, 2, 1)], ids=str)
+def test_one_outlier_costs_less_than_the_pay_of_a_step(speeds: tuple[int, ...], time: str, step: int) -> None:
+    machines = [Machine(float(np.mean(speeds)) / speed / SHARE) for speed in speeds]
+    usual = job(machines)[0][:, 0]
+    sizes = job([replace(machines[0], outlier=(time, step)), *machines[1:]])[0][:, 0]
+    assert usual.sum() - sizes.sum() < usual.mean()
+
+
+@pytest.mark.parametrize("recording", RECORDINGS)
+def test_unequal_machines_finish_much_sooner_than_with_equal_shares(recording: int) -> None:
+    machines = [Machine(4 / speed / SHARE) for speed in (1, 2, 4, 8)]
+    sizes, seconds = job(machines, recording)
+    assert job(machines, recording, policy="equal")[1].sum() >= 1.5 * seconds.sum()
+    assert sizes[1, 3] > 4 * sizes[1, 0] > 0, "the second step does not follow the speeds"
+
+
+def test_a_slow_uplink_gets_fewer_samples_once_it_is_measured() -> None:
+    machines = [Machine(), Machine(), Machine(), Machine(send=0.9)]
+    sizes, seconds = job(machines)
+    assert (sizes[3:, 3] < 0.6 * SHARE).all()
+    assert job(machines, policy="equal")[1].sum() >= 1.2 * seconds.sum()
+
+
+def claims_speed(report: Telemetry) -> Telemetry:
+    return replace(report, compute_seconds=report.compute_seconds / 50)
+
+
+def claims_speed_and_wait(report: Telemetry) -> Telemetry:
+    return replace(claims_speed(report), wait_seconds=1e3)
+
+
+def claims_link(report: Telemetry) -> Telemetry:
+    return replace(report, send_seconds=1e-6)
+
+
+def inflates_wait(report: Telemetry) -> Telemetry:
+    return replace(report, wait_seconds=1e3)
+
+
+@pytest.mark.parametrize(("honest", "liars"), [(1, 1), (3, 1), (2, 2)])
+@pytest.mark.parametrize("lie", [claims_speed, claims_speed_and_wait, claims_link, inflates_wait])
+def test_false_reports_do_not_starve_honest_machines(
+    lie: Callable[[Telemetry], Telemetry], honest: int, liars: int
+) -> None:
+    machine = Machine(send=2.0 if lie is claims_link else 0.1)
+    sizes, _ = job([machine] * honest + [replace(machine, lie=lie)] * liars, steps=60)
+    assert sizes[:, :honest].mean(axis=0).min() >= 0.5 * SHARE
