@@ -28,7 +28,6 @@ from benchmarks.support.virtual_dht import World
 from benchmarks.support.virtual_swarm import Job, StalledError, Swarm
 from hydra_node.collective.options import Options
 from hydra_node.collective.runtime.driver import MAX_DISCOVERY_SECONDS
-from hydra_node.collective.tensor.sharding import MAX_GROUP_SIZE
 from hydra_node.demo.participants import TERMS
 from hydra_node.p2p.dht.record_store import MAX_PUBLISHERS
 
@@ -37,8 +36,9 @@ EVERY_STEP = Job()
 EVERY_500_STEPS = Job(samples=500 * EVERY_STEP.samples)
 JOBS = {"every step": EVERY_STEP, "every 500 steps": EVERY_500_STEPS}
 VALIDATORS = 3
-FAST = Device(down=1e9, up=1e9, last_mile=0.01, place=0, per_sample=1e-5)
 LOOKUPS = 100
+WARMUP = 3
+"""Steps in which the leader learns the speeds of machines and links."""
 TIMEOUT = 300.0
 """Seconds without a step after which a swarm counts as stuck."""
 
@@ -53,13 +53,13 @@ class Cost:
 
 
 def simulate(devices: Sequence[Device], job: Job, steps: int) -> Cost:
-    """Simulate the real protocol and return the mean cost per step, after one warmup step."""
+    """Simulate the real protocol and return the mean cost per step, after the warmup."""
     swarm = Swarm(devices, job, bounded=False)
-    swarm.run(1, TIMEOUT)
+    swarm.run(WARMUP, TIMEOUT)
     began, before = swarm.steps[-1].at, [machine.sent.total() for machine in swarm.machines.values()]
     swarm.run(steps, TIMEOUT)
     seconds = swarm.steps[-1].at - began
-    useful = sum(step.computed for step in swarm.steps[1:]) / seconds / len(devices)
+    useful = sum(step.computed for step in swarm.steps[WARMUP:]) / seconds / len(devices)
     sent = [
         (machine.sent.total() - earlier) / steps / 1e6
         for machine, earlier in zip(swarm.machines.values(), before, strict=True)
@@ -189,15 +189,6 @@ def chain_rows() -> list[result.Row]:
     return rows
 
 
-def commits(members: int) -> bool:
-    """Return whether a swarm of this size commits a step on fast machines, with all limits enforced."""
-    try:
-        Swarm([FAST] * members, EVERY_STEP).run(1, timeout=60)
-    except StalledError:
-        return False
-    return True
-
-
 def audited(members: int) -> float:
     """Return the expected vectors per step that an auditor fetches under the demo's terms: the result, plus the
     contributions sampled for gradient or aggregation checks (docs/explanation/audit.md)."""
@@ -210,7 +201,6 @@ def limit_rows(seed: int) -> list[result.Row]:
     links = sorted(device.up for device in devices)
     download = statistics.median(device.down for device in devices)
     limits = {
-        "one group agrees on a step": find_max(commits, MAX_GROUP_SIZE),
         "usual setting of max_members": Options().max_members,
         "members that the DHT keeps under a swarm's key": MAX_PUBLISHERS,
         "a decision fits into a message": find_max(lambda count: fits_limits(decision(count)), 1000),
@@ -245,7 +235,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--members", type=int, nargs="*", default=[8, 16, 27], help="swarm sizes to simulate")
     parser.add_argument("--nodes", type=int, nargs="*", default=[100, 1000], help="DHT sizes to simulate")
-    parser.add_argument("--steps", type=int, default=2, help="measured steps, after one warmup step")
+    parser.add_argument("--steps", type=int, default=2, help="measured steps, after the warmup")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()

@@ -3,9 +3,7 @@
 Traffic follows from the real sharding and message sizes from the real encoders. The model has no stragglers, heartbeats
 take no time, and each phase ends when its slowest member finishes. The step time is
 
-    plan + compute + reduce-scatter + decision + inter-group reduction + all-gather + votes
-
-With a single group, the decision overlaps with the all-gather.
+    plan + compute + reduce-scatter + max(decision, all-gather) + votes
 """
 
 from collections.abc import Callable, Sequence
@@ -22,7 +20,7 @@ from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.record import Commitment, StepRecord
-from hydra_node.collective.tensor.sharding import ShardLayout, choose_owners, layout
+from hydra_node.collective.tensor.sharding import LinkSpeeds
 from hydra_node.collective.tensor.vectors import MAX_CHUNKS
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
@@ -126,38 +124,20 @@ def estimate_step(devices: Sequence[Device], job: Job) -> StepEstimate:
     count = len(devices)
     members = names(count)
     up = np.array([device.up for device in devices])
-    groups = layout(members, choose_owners(count, members))
-    shards, onward, parts = (
-        np.array(sizes) * job.size / SIZE for sizes in zip(*_numbers(groups, members), strict=True)
-    )
+    speeds = LinkSpeeds()
+    for member, device in zip(members, devices, strict=True):
+        speeds.report(member, job.size / device.up)
+    chosen = speeds.assign(members, count)
+    shares = dict(zip(chosen.owners, chosen.shares, strict=True))
+    owned = np.array([shares.get(member, 0) for member in members]) * job.size / sum(chosen.shares)
+    shards, parts = job.size - owned, owned * (count - 1)
     told = [count * body(message) for message in (plan(count), decision(count))]
     votes = count * body(VOTE)
     hop = float(np.mean([one.delay(other) for one, other in pairwise(devices)]))
-    place = {peer: index for index, peer in enumerate(members)}
-    columns = [groups.column(owner) for owner in groups.groups[0].owners]
-    chain = max(sum(onward[place[owner]] / up[place[owner]] + hop for owner in column[:-1]) for column in columns)
     computing = count * job.samples / sum(1 / device.per_sample for device in devices)
     planning, deciding = (size / up[0] + hop for size in told)
     adding, giving = (float((sizes / up).max()) + hop for sizes in (shards, parts))
-    finishing = deciding + chain + giving if len(groups.groups) > 1 else max(deciding, giving)
-    seconds = planning + computing + adding + finishing + votes / float(up.min()) + hop
-    sent = shards + onward + parts + votes + heartbeat_rate(count) * seconds
+    seconds = planning + computing + adding + max(deciding + hop, giving) + votes / float(np.median(up)) + hop
+    sent = shards + parts + votes + heartbeat_rate(count) * seconds
     sent[0] += sum(told)
     return StepEstimate(float(seconds), computing, sent.tolist())
-
-
-def _numbers(groups: ShardLayout, members: Sequence[str]) -> list[tuple[int, int, int]]:
-    """Return the number of elements that each member sends as (shards, partial sums, results)."""
-    owned = {}
-    for group in groups.groups:
-        for owner in group.owners:
-            start, stop = groups.shard(owner, SIZE)
-            owned[owner] = stop - start
-    found = []
-    for peer in members:
-        column = groups.column(peer)
-        own = owned.get(peer, 0)
-        unfinished = own if column and peer != column[-1] else 0
-        results = own * len(groups.receivers(peer, column[-1])) if column else 0
-        found.append((SIZE - own, unfinished, results))
-    return found

@@ -2,7 +2,7 @@
 
 Large messages share a machine's link, and small ones take priority over them. Oversized messages are dropped as a real
 node would, unless `bounded` is false. Vectors of 64 chunks stand in for longer ones. Hashing, summation and signature
-verification take no time.
+verification take no time. Members have the options of a paid job, and a machine that leaves closes no connection.
 """
 
 import hashlib
@@ -12,6 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Literal
 
 import numpy as np
 
@@ -27,30 +28,40 @@ from hydra_node.collective.protocol.workload import Contribution
 from hydra_node.collective.runtime.result_buffer import reduce_shard
 from hydra_node.collective.runtime.send_queue import MIN_BULK_BYTES, RETRANSMIT_SECONDS
 from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.collective.tensor.packing import VectorFormat
 from hydra_node.collective.tensor.piece import Piece, measure
 from hydra_node.collective.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
 from hydra_node.testing.collective.invariants import FakeKeys
+from hydra_node.training.config.spec import TrainingSpec
 
 SIZE = MAX_CHUNKS * MIN_CHUNK
 VECTOR = SIZE * DTYPE.itemsize
 PIECE = 64 * 1024
-STATE = 3
-"""Vectors in the training state: the parameters and two AdamW moments."""
+MIN_LINK_SPEED = TrainingSpec.model_fields["min_link_speed"].default
 FP32 = CODECS["fp32"]
 SWARM = hashlib.sha256(b"virtual swarm").digest()
 PROTOCOL = f"collective/1/{SWARM.hex()}"
-HEARTBEAT_SECONDS = 2.0
-"""Heartbeat interval in seconds. It is four times the default, because heartbeats dominate the message count."""
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """`size` is the vector size in bytes; `samples` is the mean per machine between synchronizations."""
+    """`samples` is the mean per machine between synchronizations."""
 
-    size: int = 10_000_000
+    parameters: int = 2_500_000
     samples: int = 64
+    codec: Literal["fp32", "int8", "int4"] = "fp32"
+
+    @property
+    def size(self) -> int:
+        """The bytes of one vector on the wire."""
+        return VectorFormat(self.parameters, CODECS[self.codec]).width
+
+    @property
+    def state(self) -> int:
+        """The bytes of a snapshot: the parameters and up to two optimizer moments."""
+        return 3 * DTYPE.itemsize * self.parameters
 
 
 @dataclass(slots=True)
@@ -84,6 +95,7 @@ class Machine:
     member: Member
     up: Link
     down: Link
+    alive: bool = True
     step: int = 0
     busy_until: float = 0.0
     woken_for: float = float("inf")
@@ -93,7 +105,7 @@ class Machine:
     sending: bool = False
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Transfer:
     """A large message in transmission, with `rest` bytes still to send."""
 
@@ -105,7 +117,7 @@ class Transfer:
 
 @dataclass(slots=True)
 class Step:
-    """A committed step: completion time, contributor count and total compute seconds."""
+    """A committed step: time of its first application, contributor count and total compute seconds."""
 
     at: float
     contributors: int
@@ -132,30 +144,37 @@ class Swarm:
         self._order = itertools.count()
         self._newest: msg.Message | None = None
         self._size = 0
-        options = Options(
-            min_members=len(devices),
-            max_members=len(devices),
-            heartbeat_interval=HEARTBEAT_SECONDS,
-            history_bytes=Options().history_bytes * VECTOR // job.size,
-        )
-        for place, device in enumerate(devices):
-            name = name_of(place)
-            member = Member(name, 1_700_000_000_000_000_000, SWARM, FakeKeys(name), options)
-            self.machines[name] = Machine(name, device, member, Link(device.up), Link(device.down))
-        for machine in self.machines.values():
-            others = tuple(name for name in self.machines if name != machine.name)
-            self._at(0.0, partial(self._feed, machine, ev.Discovered(others)))
+        self._members = len(devices)
+        self._state = bytes(job.state)
+        for device in devices:
+            self.join(device)
+
+    def join(self, device: Device) -> None:
+        """Start a machine, which discovers the others."""
+        name, job = name_of(len(self.machines)), self._job
+        # As in `hydra_node.trainer.session`, for a job that requires all machines.
+        grace = Options().straggler_factor * job.samples * device.per_sample + job.size / (MIN_LINK_SPEED / 2)
+        # Without history a newcomer needs a snapshot, as it would late in a job.
+        options = Options(min_members=self._members, history_bytes=0, grace=grace)
+        member = Member(name, 1_700_000_000_000_000_000, SWARM, FakeKeys(name), options)
+        machine = self.machines[name] = Machine(name, device, member, Link(device.up), Link(device.down))
+        self.at(0.0, lambda: self._feed(machine, ev.Discovered(tuple(each.name for each in self.present))))
+
+    @property
+    def present(self) -> list[Machine]:
+        """The machines that have not left."""
+        return [machine for machine in self.machines.values() if machine.alive]
 
     def run(self, steps: int, timeout: float = 1800.0) -> None:
-        """Run until all members apply `steps` more steps. Raises StalledError after `timeout` seconds without one."""
+        """Run until `steps` more steps are committed. Raises StalledError after `timeout` seconds without one."""
         wanted = len(self.steps) + steps
         last = self.now
-        while any(machine.step < wanted for machine in self.machines.values()):
+        while len(self.steps) < wanted:
             self.now, _, action = heapq.heappop(self._queue)
             action()
             last = max(last, self.steps[-1].at if self.steps else 0.0)
             if self.now > last + timeout:
-                raise StalledError(f"{len(self.machines)} members stalled; oversized messages: {self.refused}")
+                raise StalledError(f"{self._members} members stalled; oversized messages: {self.refused}")
 
     # the network
 
@@ -177,7 +196,8 @@ class Swarm:
         except FrameTooLargeError:
             self.refused[kind] += 1
             return
-        if size >= MIN_BULK_BYTES:
+        expansion = DTYPE.itemsize * self._job.parameters / self._job.size
+        if payload * (expansion if isinstance(message, msg.VectorMessage) else 1) >= MIN_BULK_BYTES:
             source.waiting.append(Transfer(target, message, size, size))
             if not source.sending:
                 self._send_next(source)
@@ -191,14 +211,15 @@ class Swarm:
         source.sent[type(message).__name__] += size
         seconds = source.up.transmit(size, self.now, large=large) - self.now
         arrive = partial(self._arrive, source, target, message, size, large=large, last=last)
-        self._at(seconds + source.device.delay(target.device), arrive)
+        self.at(seconds + source.device.delay(target.device), arrive)
         return seconds
 
     def _send_next(self, source: Machine) -> None:
-        """Send one piece of the next large message, skipping unstarted parts of abandoned attempts."""
+        """Send one piece of the next large message, shards first, skipping unstarted parts of abandoned attempts."""
         source.sending = False
-        while source.waiting and not source.sending:
-            transfer = source.waiting.popleft()
+        while source.alive and source.waiting and not source.sending:
+            transfer = next((each for each in source.waiting if isinstance(each.message, msg.Shard)), source.waiting[0])
+            source.waiting.remove(transfer)
             message, target = transfer.message, transfer.target
             if transfer.rest == transfer.size and isinstance(message, msg.Part) and _outdated(message, source.member):
                 source.left.pop(_key(message, target.name), None)
@@ -207,7 +228,7 @@ class Swarm:
             transfer.rest -= piece
             source.sending = True
             seconds = self._send(source, target, message, piece, large=True, last=not transfer.rest)
-            self._at(seconds, partial(self._send_next, source))
+            self.at(seconds, partial(self._send_next, source))
             if transfer.rest:
                 source.waiting.append(transfer)
 
@@ -222,7 +243,9 @@ class Swarm:
         if key is not None:
             # A send completes when the receiver has read everything.
             source.left[key] = through
-        self._at(through - self.now, partial(self._feed, target, ev.Received(source.name, message)))
+        if isinstance(message, msg.Committed):
+            source.left.pop(key, None)
+        self.at(through - self.now, partial(self._feed, target, ev.Received(source.name, message)))
 
     def _header(self, message: msg.Message) -> int:
         """Return the encoded size without the payload, cached across the recipients of a broadcast."""
@@ -237,7 +260,7 @@ class Swarm:
         if isinstance(message, msg.VectorMessage):
             return round(len(message.payload) / SIZE * self._job.size)
         if isinstance(message, msg.Chunk):
-            return STATE * self._job.size
+            return sum(map(len, message.payload))
         if isinstance(message, msg.Committed):
             results, records = divmod(sum(map(len, message.payload)), VECTOR)
             return results * self._job.size + records
@@ -246,18 +269,20 @@ class Swarm:
     # member events and actions
 
     def _feed(self, machine: Machine, event: ev.Event) -> None:
+        if not machine.alive:
+            return
         for action in machine.member.handle(event, self.now):
             if isinstance(action, ev.Send):
                 self._transmit(machine, action)
             elif isinstance(action, ev.Sum):
                 total: Piece = reduce_shard(action, np.empty(action.length, DTYPE), FP32)
-                self._at(0.0, partial(self._feed, machine, ev.Summed(action, total)))
+                self.at(0.0, partial(self._feed, machine, ev.Summed(action, total)))
             else:
                 self._work(machine, action)
         wake = machine.member.wake_at
         if wake != machine.woken_for:
             machine.woken_for = wake
-            self._at(max(1e-4, wake - self.now), partial(self._tick, machine, wake))
+            self.at(max(1e-4, wake - self.now), partial(self._tick, machine, wake))
 
     def _tick(self, machine: Machine, wake: float) -> None:
         if machine.woken_for == wake:
@@ -280,17 +305,17 @@ class Swarm:
                 self._note(committed.record.contributors, committed.record.samples, committed.step)
                 event, seconds = ev.Applied(committed.step, _digest(committed.step + 1)), 0.0
             case ev.RequestSnapshot():
-                event, seconds = ev.SnapshotTaken(machine.step, bytes(8)), 0.0
+                event, seconds = ev.SnapshotTaken(machine.step, self._state), 0.0
             case ev.Restore(step, _):
                 machine.step = step
                 event, seconds = ev.Restored(step, _digest(step)), 0.0
             case ev.Send() | ev.Sum():
                 return
         machine.busy_until = max(machine.busy_until, self.now) + seconds
-        self._at(machine.busy_until - self.now, partial(self._feed, machine, event))
+        self.at(machine.busy_until - self.now, partial(self._feed, machine, event))
 
     def _plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
-        total = self._job.samples * len(self.machines)
+        total = self._job.samples * self._members
         shares = self._planner.plan(total, members, telemetry).sizes
         ends = itertools.accumulate(shares.values(), initial=step * total)
         return {
@@ -299,16 +324,15 @@ class Swarm:
         }
 
     def _note(self, contributors: tuple[str, ...], samples: tuple[int, ...], step: int) -> None:
-        """Record a step, which completes when the last member applies it."""
+        if step < len(self.steps):
+            return
         computed = sum(
             count * self.machines[name].device.per_sample for name, count in zip(contributors, samples, strict=True)
         )
-        if step == len(self.steps):
-            self.steps.append(Step(self.now, len(contributors), computed))
-        else:
-            self.steps[step].at = self.now
+        self.steps.append(Step(self.now, len(contributors), computed))
 
-    def _at(self, delay: float, action: Callable[[], None]) -> None:
+    def at(self, delay: float, action: Callable[[], None]) -> None:
+        """Call `action` after `delay` seconds of virtual time."""
         heapq.heappush(self._queue, (self.now + delay, next(self._order), action))
 
 
@@ -335,8 +359,10 @@ def _key(message: msg.Message, to: str) -> object:
         case msg.Shard():
             return to, message.commitment.step, message.start
         case msg.Part():
-            return to, message.height, message.view, message.attempt, message.owner
+            return to, message.height, message.view, message.attempt, message.owner, message.spec_id
         case msg.Value():
             return to, message.height, message.view, message.record.attempt
+        case msg.Committed():
+            return to, msg.Committed
         case _:
             return None

@@ -3,22 +3,20 @@
 import dataclasses
 import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
 import msgspec
 from blake3 import blake3
 
-from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.context import Context, SignedContribution
 from hydra_node.collective.protocol.events import Contributed, ResultPosition, Sum
 from hydra_node.collective.protocol.log import Log
 from hydra_node.collective.protocol.messages import Plan, Report, ShardReceipt
-from hydra_node.collective.protocol.record import Commitment, StepRecord, View
+from hydra_node.collective.protocol.record import Commitment, Range, StepRecord, View
 from hydra_node.collective.tensor import vectors
-from hydra_node.collective.tensor.piece import EMPTY_PIECE, Piece, join
-from hydra_node.collective.tensor.sharding import layout
+from hydra_node.collective.tensor.piece import Piece, join
 from hydra_node.collective.tensor.vectors import Vector
 
 T = TypeVar("T")
@@ -47,7 +45,7 @@ class ReduceSpec:
 class Round:
     """State of one all-reduce attempt.
 
-    An owner collects `shards` from `senders`, and the leader collects `reports`. `parts` maps owners to (spec ID, sum).
+    An owner collects `shards`, and the leader collects `reports`. `parts` maps owners to (spec ID, sum).
     `record` is the leader's proposal, still without a result digest, and determines `spec_id`.
     """
 
@@ -55,9 +53,6 @@ class Round:
         self.plan = plan
         self._context = context
         self._view = view
-        self.layout = layout(view.members, plan.owners)
-        group = self.layout.group(context.me)
-        self.senders = tuple(peer for peer in plan.participants if peer in group.members)
         self.started = now
         self.shards: dict[str, tuple[ShardReceipt, tuple[Vector, ...]]] = {}
         self.half_at: float | None = None
@@ -70,20 +65,31 @@ class Round:
         self.parts: dict[str, tuple[bytes, Piece]] = {}
         self.summing = b""
         self.shards_sent = self.staged = False
-        for peer in self.senders:
+        self._reported_at: dict[str, float] = {}
+        self._part_at: dict[str, float] = {}
+        self._working_done_at = math.inf
+        for peer in plan.participants:
             self.gather(peer)
+
+    def bounds(self, size: int) -> Mapping[str, Range]:
+        """Return the non-empty shards of a vector of `size` elements, by owner."""
+        return vectors.shards(size, self.plan.owners, self.plan.shares)
+
+    def shard(self, owner: str, size: int) -> Range:
+        """Return the range that `owner` reduces in a vector of `size` elements."""
+        return self.bounds(size).get(owner, (0, 0))
 
     # shard owner
 
     def gather(self, peer: str) -> None:
         """Collect this member's shard of `peer`'s contribution, including chunks received in earlier attempts."""
-        if peer not in self.senders:
+        if self._context.me not in self.plan.owners or peer not in self.plan.participants:
             return
         ranges = self.plan.ranges.get(peer, ())
         held = self._context.contributions.find(self.plan.step, peer, self._view.incarnation(peer), ranges)
         if held is None or (peer in self.shards and not held.fault):
             return
-        chunks = held.part(*self.layout.shard(self._context.me, held.commitment.size))
+        chunks = held.part(*self.shard(self._context.me, held.commitment.size))
         if held.fault:
             self.shards[peer] = (ShardReceipt.of(held.commitment, 0.0, held.fault), ())
         elif chunks is not None:
@@ -92,25 +98,41 @@ class Round:
             received = ShardReceipt.of(held.commitment, 0.0 if fault else norm, fault)
             self.shards[peer] = (received, tuple(values for values, _ in chunks))
 
-    def record_arrival(self, expected: int, now: float) -> None:
-        """Record when half of the remote contributions arrived; the local one says nothing about network latency."""
-        others = len(self.shards) - (self._context.me in self.shards)
-        if self.half_at is None and others and 2 * others >= expected - 1:
+    def straggler_deadline(self, now: float) -> float:
+        """Return the time at which this owner stops waiting for contributions. Call whenever one may have arrived."""
+        context, plan = self._context, self.plan
+        # The local contribution says nothing about network latency.
+        others = len(self.shards) - (context.me in self.shards)
+        if self.half_at is None and others and 2 * others >= len(plan.participants) - 1:
             self.half_at = now
+        missing = [peer for peer in plan.participants if peer not in self.shards and peer not in context.down]
+        if not missing:
+            return now
+        if not any(start < stop for peer in missing for start, stop in plan.ranges.get(peer, ())):
+            # Members without samples have no pay to lose, and the slowest links are among them.
+            self._working_done_at = min(self._working_done_at, now)
+        half = math.inf if self.half_at is None else self.half_at
+        slower_half = half + context.options.straggler_timeout(half - self.started)
+        return min(slower_half, self._working_done_at + context.options.min_timeout)
 
     def predict_spec(self) -> ReduceSpec | None:
         """Predict the spec if nobody is late, rejected or clipped, so that summing can start before the proposal.
 
-        Return None if the prediction is known to fail, or with multiple groups, where no owner sees every contribution.
+        Return None if the prediction is known to fail.
         """
-        if len(self.shards) < len(self.senders) or len(self.layout.groups) > 1:
+        senders = self.plan.participants
+        if len(self.shards) < len(senders):
             return None
-        held = [self.shards[peer][0] for peer in self.senders]
+        held = [self.shards[peer][0] for peer in senders]
         sizes = {received.size for received in held}
         if len(sizes) != 1 or any(received.fault for received in held):
             return None
         weights = vectors.weights([received.samples for received in held], (1.0,) * len(held))
-        return ReduceSpec(self.senders, tuple(received.digest for received in held), weights, *sizes)
+        return ReduceSpec(senders, tuple(received.digest for received in held), weights, *sizes)
+
+    def matches(self, record: StepRecord) -> bool:
+        """Return whether a proposal has this round's shards."""
+        return (record.owners, record.shares) == (self.plan.owners, self.plan.shares)
 
     def adopt(self, record: StepRecord, now: float) -> None:
         """Adopt the leader's proposal and discard sums computed under any other spec."""
@@ -131,14 +153,11 @@ class Round:
 
     def build_sum(self, spec: ReduceSpec, order: Sequence[str]) -> Sum | None:
         """Build the reduction of this member's shard; return None if the shard is empty or an input is missing."""
-        me = self._context.me
-        start, stop = self.layout.shard(me, spec.size)
-        predecessor = self.layout.predecessor(me)
-        if start == stop or self.missing_partial_sum():
+        start, stop = self.shard(self._context.me, spec.size)
+        if start == stop:
             return None
         weights = dict(zip(spec.contributors, spec.weights, strict=True))
         digests = dict(zip(spec.contributors, spec.digests, strict=True))
-        order = [peer for peer in order if peer in self.layout.group(me).members]
         for peer in order:
             held = self.shards.get(peer)
             if held is None or held[0].fault or (held[0].digest, held[0].size) != (digests[peer], spec.size):
@@ -150,20 +169,7 @@ class Round:
             stop - start,
             tuple(self.shards[peer][1] for peer in order),
             tuple(weights[peer] for peer in order),
-            self.parts[predecessor][1] if predecessor is not None else None,
-            partial=me not in self.layout.groups[-1].owners,
         )
-
-    def missing_partial_sum(self) -> tuple[str, ...]:
-        """Return this member's predecessor in its column if that owner's partial sum is still missing."""
-        if self.record is None or self.summing:
-            return ()
-        start, stop = self.layout.shard(self._context.me, self.record.size)
-        predecessor = self.layout.predecessor(self._context.me)
-        if predecessor is None or start == stop:
-            return ()
-        _, held = self.parts.get(predecessor, (b"", EMPTY_PIECE))
-        return () if len(held) == stop - start else (predecessor,)
 
     # all members
 
@@ -171,15 +177,36 @@ class Round:
         """Return the owners whose reduced shards have not arrived."""
         if self.record is None:
             return ()
-        return tuple(owner for owner in self.layout.results(self.record.size) if owner not in self.parts)
+        return tuple(owner for owner in self.record.shards if owner not in self.parts)
 
-    def parts_deadline(self, options: Options) -> float:
-        """Return the time at which the attempt is abandoned if a reduced shard is missing."""
-        return self.decided_at + options.straggler_timeout(self.decided_at - self.started)
+    @property
+    def transfer_seconds(self) -> float:
+        """The expected duration of the all-gather, according to the leader and to this member's own link."""
+        return max(self.plan.gather_seconds, self._context.pace)
 
-    def fallback_at(self, options: Options) -> float:
-        """Return the time after which missing parts are presumed lost and fallback senders retransmit them."""
-        return (self.decided_at + self.parts_deadline(options)) / 2
+    @property
+    def overdue_at(self) -> float:
+        """The time after which missing parts are presumed lost instead of in flight."""
+        return self.decided_at + 2 * self.transfer_seconds
+
+    def parts_deadline(self, now: float) -> float:
+        """Return the time at which the attempt is abandoned if a reduced shard is missing.
+
+        If the links are measured, the slower half of the owners is held to their speeds. A retry moves shards but
+        excludes no contribution, so `Options.grace` protects only the later attempts, and with them liveness.
+        """
+        options, half = self._context.options, self._parts_half_at(now)
+        allowed = options.straggler_factor * self.transfer_seconds
+        if half is not None and self.plan.gather_seconds and not self.plan.attempt:
+            return half + max(options.min_timeout, allowed, options.straggler_factor * (half - self.decided_at))
+        return self.decided_at + max(allowed, options.straggler_timeout(self.decided_at - self.started))
+
+    def _parts_half_at(self, now: float) -> float | None:
+        """Return when half of the parts had arrived, but no earlier than the proposal, on which owners may depend."""
+        self._part_at = {owner: self._part_at.get(owner, now) for owner in self.parts}
+        times = sorted(self._part_at.values())
+        middle = (len(times) + len(self.missing_parts()) - 1) // 2
+        return max(self.decided_at, times[middle]) if 0 <= middle < len(times) else None
 
     def result(self) -> tuple[bytes, Vector] | None:
         """Return the result's digest and vector, or None while a part is missing or has the wrong length."""
@@ -187,7 +214,7 @@ class Round:
         if record is None or self.missing_parts():
             return None
         chunk = vectors.chunk_length(record.size)
-        results = self.layout.results(record.size)
+        results = record.shards
         for owner, (start, stop) in results.items():
             _, part = self.parts[owner]
             if len(part) != stop - start or part.chunk != chunk:
@@ -200,8 +227,24 @@ class Round:
 
     def record_report(self, sender: str, report: Report, now: float) -> None:
         self.reports[sender] = report
-        if self.reports_half_at is None and 2 * len(self.reports) >= len(self.plan.owners):
+        if sender in self.plan.owners:
+            self._reported_at.setdefault(sender, now)
+        if self.reports_half_at is None and 2 * len(self._reported_at) >= len(self.plan.owners):
             self.reports_half_at = now
+
+    def observe_owners(self, now: float) -> None:
+        """Measure the owners that delayed this round, so that one that overstates its speed loses its share."""
+        record, half, speeds = self.record, self._parts_half_at(now), self._context.speeds
+        if record is None or half is None or self.reports_half_at is None:
+            return
+        slack = max(self.transfer_seconds, self._context.options.min_timeout / 2)
+        # The slowest contribution reaches the owners at different times.
+        skew = max(map(speeds.reported, self.plan.participants), default=0.0)
+        for owner, (start, stop) in record.shards.items():
+            late = max(0.0, self._reported_at.get(owner, 0.0) - self.reports_half_at - skew)
+            late += max(0.0, self._part_at.get(owner, now) - half)
+            if late > slack:
+                speeds.observe(owner, late * record.size / (stop - start) / max(1, len(record.members) - 1))
 
     def build_record(self, log: Log) -> StepRecord | None:
         """Choose the step's contributors, weights and clip factors; return None if the vector size is unknown.
@@ -247,6 +290,7 @@ class Round:
             contribution_signatures=tuple(received.signature for received in signed),
             rejected=rejected,
             owners=self.plan.owners,
+            shares=self.plan.shares,
             state_digest=state,
             previous_digest=log.head,
         )
@@ -257,8 +301,7 @@ class Round:
         arrived: dict[str, list[ShardReceipt]] = {}
         rejected: dict[str, str] = {}
         for peer in view.members:
-            owners = self.layout.group(peer).owners
-            held = [tables[owner][peer] for owner in owners if peer in tables[owner]]
+            held = [table[peer] for table in tables.values() if peer in table]
             faults = [received.fault for received in held if received.fault]
             if faults:
                 rejected[peer] = faults[0][:64]
@@ -268,7 +311,7 @@ class Round:
                 rejected[peer] = "values are not finite"
             elif held and not norm / vectors.NORM_SLACK <= held[0].norm < math.inf:
                 rejected[peer] = "the norm is larger than declared"
-            elif len(held) == len(owners):
+            elif len(held) == len(tables):
                 arrived[peer] = held
         return arrived, rejected
 
@@ -276,7 +319,7 @@ class Round:
 def sign_contribution(context: Context, done: Contributed, waited: float) -> SignedContribution:
     """Sign this member's contribution; `waited` is its idle time in the previous step, in seconds."""
     step, ranges, work, vector = done.step, done.ranges, done.contribution, done.measured
-    telemetry = dataclasses.replace(work.telemetry, wait_seconds=waited)
+    telemetry = dataclasses.replace(work.telemetry, wait_seconds=waited, send_seconds=context.send_seconds)
     bare = Commitment(
         context.swarm, step, context.me, context.incarnation, ranges, work.samples, len(vector), vector.digests
     )

@@ -10,6 +10,8 @@ workload actions in order and responds to every action other than `Send` with an
 import logging
 from collections.abc import Callable, Iterable
 
+import msgspec
+
 from hydra_node.collective import allreduce as rounds
 from hydra_node.collective.consensus.proposer import PassiveProposer, Proposer
 from hydra_node.collective.consensus.slot import Slot
@@ -182,7 +184,7 @@ class Member:
             self._heartbeat(now)
         if heartbeat_due or suspected:
             self._drain(now)
-        self.anti_entropy.request_repair(self.log, self.slot)
+        self.anti_entropy.request_repair(self.log, self.slot, now)
         self.wake_at = self._wake_time()
         return self._actions
 
@@ -303,6 +305,8 @@ class Member:
                     self.context.leaving.add(sender)
             case msg.Shard():
                 self._on_shard(sender, message)
+            case msg.ShardAck():
+                self._on_shard_ack(sender, message, now)
             case _:
                 self._on_consensus_message(sender, message, now)
 
@@ -358,8 +362,20 @@ class Member:
             return
         if 0 <= message.commitment.step - self.log.step <= 1:
             self.context.contributions.put(message.commitment, message.start, message.payload)
+            start, stop, signature = message.start, message.start + len(message.payload), message.commitment.signature
+            ack = msg.ShardAck(incarnation=self.context.incarnation, signature=signature, start=start, stop=stop)
+            self._send((sender,), ack)
             if self.slot is not None and self.slot.round is not None:
                 self.slot.round.gather(sender)
+
+    def _on_shard_ack(self, sender: str, ack: msg.ShardAck, now: float) -> None:
+        signed = self.context.contribution
+        if self.slot is None or signed is None or ack.signature != signed.commitment.signature:
+            return
+        if signed.upload.acknowledge((sender, ack.incarnation), (ack.start, ack.stop), now):
+            self.context.measure_upload(now)
+            # The leader may plan the next step before the next heartbeat.
+            self._send({self.slot.view.members[0]} - {self.context.me}, self._own_status())
 
     def _on_consensus_message(self, sender: str, message: msg.Fenced, now: float) -> None:
         """Route a consensus message. A non-voter uses it to learn the swarm's height."""
@@ -369,9 +385,6 @@ class Member:
             # The sender considers this incarnation a member of a view that it has not seen yet.
             self.learner.observe_height(message.height)
             self.learner.advance(self.log, self._own_status(), now)
-            if isinstance(message, msg.Plan):
-                # Send a heartbeat to avoid eviction before catching up to that view.
-                self._send((sender,), self._own_status())
         self.voter.receive(sender, message, self.log, now)
 
     # bootstrap and discovery
@@ -473,6 +486,10 @@ class Member:
     def _apply(self, record: StepRecord, entry: Entry, now: float) -> None:
         context, signed = self.context, self.context.contribution
         own = memoryview(b"")
+        context.measure_upload(now)
+        context.speeds.on_step(set(record.members))
+        if self.slot is not None and self.slot.round is not None:
+            self.slot.round.observe_owners(now)
         context.contribution = None
         if context.me in record.rejected:
             log.warning("contribution to step %d was rejected: %s", record.step, record.rejected[context.me])
@@ -589,7 +606,9 @@ class Member:
         self.context.faulty_proposers |= self.watchdog.deposed(self.log.view)
         moved = self.anti_entropy.has_advanced(self.log.height)
         if self._is_member():
-            self._send(self._peers(), self._own_status())
+            self._send(self._peers(), msgspec.structs.replace(self._own_status(), ping=True))
+            if self.slot is not None:
+                self.slot.resend_shards(now)
             if not moved and self.voter.proposer is not None:
                 self.voter.proposer.on_heartbeat()
             if self._leaving:
@@ -607,7 +626,7 @@ class Member:
 
     def _own_status(self) -> msg.Status:
         assert self.log is not None
-        return self.anti_entropy.status(self.log, self.slot)
+        return self.anti_entropy.status(self.log, self.slot, self.detector.now)
 
     def _on_status(self, sender: str, status: msg.Status, now: float) -> None:
         if self.log is None:
@@ -624,6 +643,7 @@ class Member:
         self.anti_entropy.observe(sender, status.height)
         if status.view == self.log.view.number and self._in_view(sender):
             self.watchdog.observe(sender, status.suspects)
+            self.context.speeds.report(sender, status.pace)
         if status.follow:
             self.donor.follow(sender, now)
         if status.ready and self.log.view.incarnation(sender) != status.incarnation:
@@ -632,12 +652,16 @@ class Member:
             self.donor.send_entries(self.log, sender, status.height, self._may_serve())
         elif status.height < self.log.height:
             self._send((sender,), self._own_status())
+        elif status.ping and status.view > self.log.view.number and not self._is_member() and not self._leaving:
+            # This member was admitted in a view that it has not seen yet, and must not be evicted meanwhile.
+            self._send((sender,), self._own_status())
         elif status.height > self.log.height and self._is_member() and not status.ready:
             # A learner awaiting admission may retain too little history to respond.
             self.anti_entropy.request_entries(sender, status.height, self.log, self.slot, now)
         same = status.height == self.log.height
         if same and self.voter.slot is not None and self.voter.proposer is not None and self._in_view(sender):
-            self.voter.proposer.record_promised(sender, status.promised)
+            self.voter.proposer.on_status(sender, status)
+            self.voter.slot.request_lost(sender, status)
             self.voter.slot.retransmit(sender, status, now)
 
     def _on_epoch_mismatch(self, sender: str, status: msg.Status, epoch: int, local_log: Log, now: float) -> None:

@@ -28,7 +28,7 @@ def test_small_messages_preempt_large_ones() -> None:
 
 
 def test_simulation_matches_the_analytical_model() -> None:
-    devices, job = [HOME] * 4, Job(samples=1000)
+    devices, job = [HOME] * 4, Job(parameters=250_000, samples=1000)
     driven = scale.simulate(devices, job, steps=2)
     computed = scale.compute(devices, job)
     assert driven.seconds == pytest.approx(computed.seconds, rel=0.1)
@@ -59,13 +59,13 @@ def test_a_settlement_round_is_a_post_for_each_trainer_and_a_vote() -> None:
 
 def test_parameter_server_transfers_vectors_sequentially() -> None:
     server = Device(down=4 * MEGABIT, up=4 * MEGABIT, last_mile=0.0, place=0, per_sample=1.0)
-    job = Job(size=round(MEGABIT), samples=1000)
+    job = Job(parameters=round(MEGABIT / 4), samples=1000)
     # 1 s of compute and 1 s of upload; the server needs 0.25 s for each further gradient and each copy of the sum.
     assert cost.parameter_server_time([HOME] * 4, server, job) == pytest.approx(1 + 1 + 3 / 4 + 4 / 4, abs=0.05)
 
 
 def test_cost_per_million_samples_matches_the_demo_terms() -> None:
-    prices = cost.prices(members=8, job=Job(size=1_000_000, samples=64))
+    prices = cost.prices(members=8, job=Job(parameters=250_000, samples=64))
     assert prices.trainers == 10_000
     assert prices.auditors == pytest.approx(1_000_000 / 512 / 30 * 3 * 5)
     assert prices.audited == pytest.approx(1_000_000 / 512 * 3 * (1 + 8 * 0.19) / 1000)

@@ -69,12 +69,12 @@ def test_an_owner_does_not_vote_for_a_sum_that_was_supplied_in_its_name(forged: 
             else:
                 current.parts.clear()  # as under a proposal that no owner predicted
                 super()._on_accept(sender, message, now)
-                for owner, (start, stop) in current.layout.results(made.size).items():
+                for owner, (start, stop) in made.shards.items():
                     where = {"owner": owner, "spec_id": current.spec_id, "start": start, "size": made.size}
                     self.receive(sender, msg.Part(**fence, **where, payload=measure(false[start:stop], made.size)), now)
                 self._stage(current)
             self._vote()
-            if self.context.me in current.layout.results(made.size):
+            if self.context.me in made.shards:
                 framed.append(self.acceptor.voted == whole)
                 pytest.fail("stop")  # not an Exception, so that the member does not handle it
             return None

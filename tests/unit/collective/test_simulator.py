@@ -216,34 +216,25 @@ def test_slow_links_exclude_no_contribution() -> None:
 
 
 @pytest.fixture
-def small_groups(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
-    """Shrink groups and chunks so that every member owns a shard."""
-    monkeypatch.setattr(sharding, "MAX_GROUP_SIZE", 2)
+def few_owners(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
+    """Make a small swarm behave like a large one, in which most members own no shard."""
+    monkeypatch.setattr(sharding, "MAX_OWNERS", 2)
     monkeypatch.setattr(vectors, "MIN_CHUNK", 256)
     vectors.shards.cache_clear()
-    sharding.layout.cache_clear()
     yield monkeypatch
     vectors.shards.cache_clear()
-    sharding.layout.cache_clear()
 
 
-@pytest.mark.usefixtures("small_groups")
-def test_invariants_hold_with_multiple_groups() -> None:
+@pytest.mark.usefixtures("few_owners")
+def test_invariants_hold_if_most_members_own_no_shard() -> None:
     for seed in range(60):
         run(Schedule.draw(seed, max_peers=7))
 
 
-@pytest.mark.usefixtures("small_groups")
-def test_partial_sums_are_forwarded_at_full_precision() -> None:
-    for seed in range(36, 40):
-        schedule = Schedule.draw(seed, max_peers=6)
-        run(schedule, options=replace(Simulator(schedule).options, codec="int8"))
-
-
 @pytest.mark.slow
-def test_128_members_reduce_in_groups_and_survive_a_crash(small_groups: pytest.MonkeyPatch) -> None:
-    small_groups.setattr(sharding, "MAX_GROUP_SIZE", 32)
-    small_groups.setattr(vectors, "MIN_CHUNK", 32)
+def test_128_members_survive_a_crash(few_owners: pytest.MonkeyPatch) -> None:
+    few_owners.setattr(sharding, "MAX_OWNERS", 32)
+    few_owners.setattr(vectors, "MIN_CHUNK", 32)
     crash = Crash(40, 700, False, None)
     sim = Simulator(Schedule(seed=1, peers=128, steps=3, crashes=(crash,)), options=Options(128, max_members=128))
     report = sim.run()

@@ -15,7 +15,6 @@ from hydra_node.collective.protocol.keys import DOMAIN
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.record import EPOCH_VIEWS, NO_DIGEST, Record, StepRecord, View, ViewRecord
 from hydra_node.collective.protocol.ruling import Ruling
-from hydra_node.collective.tensor.sharding import layout
 from hydra_node.p2p.identity import verify
 from hydra_validator.audit.carryover import Branch, Step
 
@@ -139,9 +138,9 @@ class Records:
         return self._voters[key]
 
     def accountable(self, made: StepRecord) -> tuple[str, ...]:
-        """Return the owners that summed a shard alone and voted for it in that attempt, so nobody else supplied it."""
-        shards, voters = layout(made.members, made.owners), self.voters(made, made.attempt)
-        return tuple(owner for owner in made.owners if owner in voters and shards.column(owner) == (owner,))
+        """Return the owners that voted for a sum in its attempt, so that nobody else supplied their shards."""
+        voters = self.voters(made, made.attempt)
+        return tuple(owner for owner in made.owners if owner in voters)
 
     def double_votes(self, branch: Branch) -> Iterator[tuple[str, int, tuple[str, ...]]]:
         """Yield the peer, height and view members (empty if unknown) of two votes with the same parent and attempt."""

@@ -13,7 +13,6 @@ import torch
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.packing import quantize, rounding_key
-from hydra_node.collective.tensor.sharding import layout
 from hydra_node.collective.tensor.vectors import Vector
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.training.data.sampler import Sampler
@@ -177,8 +176,7 @@ class Auditor:
                     vectors.sum_into(mean, [part], [weight], initial=mean)
             mean = quantize(mean, self._codec, rounding_key(made.step))
             wrong = mean != self._store.vector(step.result.cid, made.result_digest)
-            shards = layout(made.members, made.owners).results(len(mean))
-            self._sums[step.digest] = [owner for owner, shard in shards.items() if wrong[slice(*shard)].any()]
+            self._sums[step.digest] = [owner for owner, shard in made.shards.items() if wrong[slice(*shard)].any()]
         return self._sums[step.digest]
 
     def capacity_margin(self, index: int) -> float:

@@ -6,17 +6,17 @@ exist. Later attempts first collect promises from a quorum and re-propose the la
 
 import operator
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
+from hydra_node.batching.telemetry import MAX_SECONDS
 from hydra_node.collective.consensus.acceptor import MAX_ATTEMPT_GAP
 from hydra_node.collective.consensus.probation import next_members
 from hydra_node.collective.consensus.slot import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT, Slot
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.context import Context
-from hydra_node.collective.protocol.messages import Accept, Plan, Prepare, Promise, Report
+from hydra_node.collective.protocol.messages import Accept, Plan, Prepare, Promise, Report, Resend, Status
 from hydra_node.collective.protocol.record import Ranges, Record, StepRecord, View, ViewRecord
-from hydra_node.collective.tensor.sharding import choose_owners
 
 INFINITY = float("inf")
 MAX_ATTEMPT_JUMP = MAX_ATTEMPT_GAP // 16
@@ -29,7 +29,6 @@ class Proposal:
 
     attempt: int
     started: float
-    owners: tuple[str, ...] = ()
     promises: dict[str, Promise] = field(default_factory=dict)
     plan: Plan | None = None
     record: Record | None = None
@@ -48,6 +47,7 @@ class Proposer:
         self._outbid = -1
         self._peer_attempts: dict[str, int] = {}
         self._outbid_peers: set[str] = set()
+        self._late: set[str] = set()
         self._plan_requested = False
         self._planned: Mapping[str, Ranges] | None = None
 
@@ -65,11 +65,25 @@ class Proposer:
         elif proposal.plan is not None and self.slot.round is not None:
             self.slot.round.record_report(sender, message, now)
 
-    def record_promised(self, peer: str, attempt: int) -> None:
-        """Record a member's promised attempt, and outbid it if it is higher.
+    def resend(self, peer: str, request: Resend) -> None:
+        """Retransmit this attempt's plan and proposal to a member that has lost them."""
+        proposal = self.proposal
+        if proposal is None or request.attempt != proposal.attempt or peer not in self.view.members:
+            return
+        if request.plan and proposal.plan is not None:
+            self.context.send((peer,), proposal.plan)
+        if proposal.record is not None:
+            self.context.send((peer,), Accept(**self._fence(proposal), record=proposal.record))
 
-        Each peer can force this only once: it may be lying, and a quorum without it need not wait.
+    def on_status(self, peer: str, status: Status) -> None:
+        """Have an owner repeat a lost report, and outbid a member's promised attempt if it is higher.
+
+        Each peer can force the latter only once: it may be lying, and a quorum without it need not wait.
         """
+        attempt, current = status.promised, self.slot.round
+        plan = self.proposal.plan if self.proposal is not None else None
+        if plan is not None and current is not None and status.reported == plan.attempt and peer not in current.reports:
+            self.context.send((peer,), plan)
         self._peer_attempts[peer] = attempt
         if attempt > self._highest_attempt() and peer not in self._outbid_peers:
             self._outbid_peers.add(peer)
@@ -100,17 +114,13 @@ class Proposer:
             self._retry_at(proposal.started + self.context.options.min_timeout, now, ())
 
     def on_heartbeat(self) -> None:
-        """Retransmit this attempt's messages, which also makes members repeat their responses."""
+        """Retransmit `Prepare` to the members that have not promised. They ask for other lost messages themselves."""
         proposal = self.proposal
         if proposal is None or not self._is_leader():
             return
-        others = tuple(peer for peer in self.view.members if peer != self.context.me)
         if proposal.record is None and proposal.plan is None and proposal.attempt > 0:
-            self.context.send(others, Prepare(**self._fence(proposal)))
-        if proposal.plan is not None:
-            self.context.send(others, proposal.plan)
-        if proposal.record is not None:
-            self.context.send(others, Accept(**self._fence(proposal), record=proposal.record))
+            silent = (peer for peer in self.view.members if peer != self.context.me and peer not in proposal.promises)
+            self.context.send(silent, Prepare(**self._fence(proposal)))
 
     # leadership and quorum
 
@@ -125,11 +135,11 @@ class Proposer:
             down = down - set(self.context.joining)
         return sum(peer not in down for peer in self.view.members)
 
-    def _begin(self, now: float, owners: tuple[str, ...] = ()) -> Proposal:
-        """Start this member's next attempt; a non-empty `owners` restricts shard ownership."""
+    def _begin(self, now: float) -> Proposal:
+        """Start this member's next attempt."""
         highest = max(self._highest_attempt(), self.proposal.attempt if self.proposal is not None else -1)
         attempt = self._next_attempt(highest)
-        self.proposal = Proposal(attempt, now, owners)
+        self.proposal = Proposal(attempt, now)
         if attempt > 0:
             self.context.send(self.view.members, Prepare(**self._fence(self.proposal)))
         return self.proposal
@@ -257,12 +267,17 @@ class Proposer:
                 context.request_plan(step)
             return
         participants = tuple(peer for peer in self.view.members if peer not in context.down)
-        candidates = tuple(peer for peer in participants if not proposal.owners or peer in proposal.owners)
+        candidates = tuple(peer for peer in participants if peer not in self._late)
+        if not candidates:
+            self._late.clear()
+        shards = context.speeds.assign(candidates or participants, len(self.view.members))
         proposal.plan = Plan(
             **self._fence(proposal),
             step=step,
             participants=participants,
-            owners=choose_owners(len(self.view.members), candidates or participants),
+            owners=shards.owners,
+            shares=shards.shares,
+            gather_seconds=min(MAX_SECONDS, shards.seconds),
             ranges=dict(ranges),
         )
         context.send(self.view.members, proposal.plan)
@@ -297,7 +312,7 @@ class Proposer:
             options = self.context.options
             elapsed = current.reports_half_at - current.started
             deadline = current.reports_half_at + options.straggler_timeout(elapsed) + options.min_timeout
-            self._retry_at(deadline, now, tuple(current.reports))
+            self._retry_at(deadline, now, [owner for owner in plan.owners if owner not in current.reports])
 
     def _watch_proposal(self, proposal: Proposal, now: float) -> None:
         """Retry if the result is incomplete at the deadline or a higher attempt preempted this one."""
@@ -305,18 +320,21 @@ class Proposer:
         if self._highest_attempt() > proposal.attempt:
             self._retry_at(proposal.started + options.min_timeout, now, ())
         elif isinstance(proposal.record, StepRecord) and not proposal.record.result_digest and current is not None:
-            missing = {peer for owner in current.missing_parts() for peer in current.layout.column(owner)}
+            missing = current.missing_parts()
             if any(owner in self.context.down for owner in missing):
                 self._begin(now)
             elif missing:
-                candidates = tuple(owner for owner in current.plan.owners if owner not in missing)
-                self._retry_at(current.parts_deadline(options), now, candidates)
+                self._retry_at(current.parts_deadline(now), now, missing)
         else:
             self._retry_at(proposal.started + options.failure_timeout, now, ())
 
-    def _retry_at(self, deadline: float, now: float, owners: tuple[str, ...]) -> None:
+    def _retry_at(self, deadline: float, now: float, late: Collection[str]) -> None:
+        """Start the next attempt at the deadline. The `late` owners get no shard in it, nor in the next steps."""
         if now >= deadline:
-            self._begin(now, owners)
+            for owner in late:
+                self.context.speeds.observe(owner)
+            self._late.update(late)
+            self._begin(now)
         else:
             self.wake_at = min(self.wake_at, deadline)
 

@@ -1,7 +1,7 @@
 """One member's role in one log slot: contribute, reduce shards, stage the result, vote and commit.
 
 A slot lives until its entry is committed. It is driven by `receive` and `drive` and never blocks. Members advertise
-missing data in heartbeats, and `retransmit` resends it.
+missing data in heartbeats, and `retransmit` resends it. Shards are resent until their owners acknowledge them.
 """
 
 import logging
@@ -69,7 +69,7 @@ class Slot:
                 self._on_prepare(sender, message)
             case msg.Part():
                 self._on_part(sender, message)
-            case msg.Report() | msg.Promise():
+            case msg.Report() | msg.Promise() | msg.Resend():
                 """Handled by `proposer.Proposer`."""
 
     def reset_round(self) -> None:
@@ -83,7 +83,7 @@ class Slot:
     def _on_plan(self, sender: str, plan: msg.Plan, now: float) -> None:
         if sender != self.view.members[0] or sender != self.view.proposer(plan.attempt) or plan.step != self.log.step:
             return
-        if not set(plan.owners) <= set(self.view.members) or not plan.owners:
+        if not records.are_valid_owners(plan.owners, plan.shares, self.view.members):
             return
         self.acceptor.promise(plan.attempt)
         if self.round is not None and self.round.plan.attempt == plan.attempt:
@@ -123,19 +123,16 @@ class Slot:
         return signed and record.is_clipped_correctly(self.context.options.clip_slack)
 
     def _on_part(self, sender: str, part: msg.Part) -> None:
-        """Store and forward a reduced shard. Any member may relay one, since a quorum must vote for the same bytes."""
+        """Store a reduced shard. Any member may relay one, since a quorum must vote for the same bytes."""
         current = self.round
         if current is None or part.attempt > current.plan.attempt:
             self._buffer_early(sender, part)
             return
-        if part.attempt < current.plan.attempt or not current.layout.column(part.owner):
+        if part.attempt < current.plan.attempt or part.owner not in current.plan.owners:
             return
         # An owner's vote makes it liable for its shard, so only a stand-in, which cannot sum, takes it from a peer.
-        own = part.owner == self.context.me
-        if own and self.view.incarnation(part.owner) == self.context.incarnation:
-            return
-        if current.add_part(part.owner, part.spec_id, part.payload) and not own:
-            self.context.send(current.layout.receivers(self.context.me, part.owner), part)
+        if part.owner != self.context.me or self.view.incarnation(part.owner) != self.context.incarnation:
+            current.add_part(part.owner, part.spec_id, part.payload)
 
     def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
         record = message.record
@@ -160,14 +157,13 @@ class Slot:
             return
         self.acceptor.promise(message.attempt)
         if self.proposal is not None and self.proposal[0] == message.attempt:
-            self._repeat_vote(message.attempt)
             return
         self.proposal = (message.attempt, record)
         if isinstance(record, ViewRecord):
             self.staged[records.digest(record)] = (record, EMPTY_PIECE.values)
         elif not fresh:
             self._request_value(records.digest(record))
-        elif self.round is not None and self.round.record is None and record.owners == self.round.plan.owners:
+        elif self.round is not None and self.round.record is None and self.round.matches(record):
             self.round.adopt(record, now)
 
     def _on_prepare(self, sender: str, message: msg.Prepare) -> None:
@@ -235,13 +231,13 @@ class Slot:
         self.wake_at = float("inf")
         self._handle_deferred_prepare()
         if self.round is not None:
-            self._contribute(self.round)
+            self._contribute(self.round, now)
             self._reduce_shard(self.round, now)
             self._stage(self.round)
         self._vote()
         return self._committed()
 
-    def _contribute(self, current: Round) -> None:
+    def _contribute(self, current: Round, now: float) -> None:
         plan, context = current.plan, self.context
         if context.me not in plan.participants or not context.synced or current.shards_sent:
             return
@@ -254,9 +250,9 @@ class Slot:
                 context.request_contribution(plan.step, ranges)
             return
         current.shards_sent = True
-        for owner in current.layout.group(context.me).owners:
-            shard = current.layout.shard(owner, len(signed.vector))
-            self._send_shards(signed, owner, signed.unsent((owner, self.view.incarnation(owner)), shard))
+        for owner in plan.owners:
+            shard = current.shard(owner, len(signed.vector))
+            self._send_shards(signed, owner, signed.upload.start((owner, self.view.incarnation(owner)), shard, now))
         if context.me not in plan.owners:
             self._report(current)
 
@@ -284,7 +280,7 @@ class Slot:
         if current is None or (position.height, position.attempt) != (self.log.height, current.plan.attempt):
             return
         if work.spec_id == current.summing and current.add_part(me, work.spec_id, total):
-            self._send_part(current, me, position.size, current.layout.receivers(me, me))
+            self._send_part(current, me, position.size, self._others())
 
     def _send_part(self, current: Round, owner: str, size: int, to: Iterable[str]) -> None:
         spec, total = current.parts[owner]
@@ -292,9 +288,8 @@ class Slot:
             **self._fence(current),
             owner=owner,
             spec_id=spec,
-            start=current.layout.shard(owner, size)[0],
+            start=current.shard(owner, size)[0],
             size=size,
-            partial=owner not in current.layout.groups[-1].owners,
             payload=total,
         )
         self.context.send(to, part)
@@ -304,24 +299,13 @@ class Slot:
         return spec.contributors
 
     def _report_when_due(self, current: Round, now: float) -> None:
-        current.record_arrival(len(current.senders), now)
-        held = tuple(current.shards)
-        if held == current.reported:
+        deadline = current.straggler_deadline(now)
+        if len(current.shards) == len(current.reported):
             return
-        if not self._missing_shards(current) or current.reported or now >= self._straggler_deadline(current):
+        if current.reported or now >= deadline:
             self._report(current)
         else:
-            self.wake_at = min(self.wake_at, self._straggler_deadline(current))
-
-    def _straggler_deadline(self, current: Round) -> float:
-        """Return the time at which an owner stops waiting for the slower half."""
-        if current.half_at is None:
-            return float("inf")
-        return current.half_at + self.context.options.straggler_timeout(current.half_at - current.started)
-
-    def _missing_shards(self, current: Round) -> tuple[str, ...]:
-        down = self.context.down
-        return tuple(peer for peer in current.senders if peer not in current.shards and peer not in down)
+            self.wake_at = min(self.wake_at, deadline)
 
     def _report(self, current: Round) -> None:
         signed = self.context.contribution
@@ -419,34 +403,51 @@ class Slot:
 
     # retransmission
 
-    def status_fields(self) -> dict[str, object]:
-        """Return the `Status` fields that describe what this member is waiting for."""
+    def status_fields(self, now: float) -> dict[str, object]:
+        """Return the `Status` fields that describe what this member has and is waiting for."""
         current = self.round
-        owner = current is not None and self.context.me in current.plan.owners and current.record is None
         return {
             "promised": self.acceptor.promised,
-            "shards": self._missing_shards(current) if current is not None and owner else (),
-            "parts": (*current.missing_parts(), *current.missing_partial_sum()) if current is not None else (),
+            "planned": current.plan.attempt if current is not None else -1,
+            "reported": current.plan.attempt if current is not None and current.reported else -1,
+            "proposed": self.proposal[0] if self.proposal is not None else -1,
+            "parts": current.missing_parts() if current is not None and now >= current.overdue_at else (),
             "suspects": tuple(sorted(self.context.suspects)),
             "value": self.wanted,
-            "voted": self._own_vote is not None,
+            "pace": self.context.pace,
         }
+
+    def resend_shards(self, now: float) -> None:
+        """Resend the shards that are unacknowledged after twice the time that this member's link should need."""
+        current, signed, options = self.round, self.context.contribution, self.context.options
+        if current is None or signed is None or not current.shards_sent:
+            return
+        timeout = max(options.heartbeat_interval, 2 * self.context.pace or options.grace / options.straggler_factor)
+        limit = max(options.failure_timeout, options.grace)
+        for owner in current.plan.owners:
+            due = signed.upload.overdue((owner, self.view.incarnation(owner)), now, timeout, limit)
+            self._send_shards(signed, owner, due)
+
+    def request_lost(self, peer: str, status: msg.Status) -> None:
+        """Ask a proposer for the plan or proposal that it sent before this heartbeat, unless they have arrived."""
+        attempt = max(status.planned, status.proposed)
+        if attempt < 0 or peer != self.view.proposer(attempt) or self._is_stale(attempt):
+            return
+        plan = status.planned == attempt and (self.round is None or self.round.plan.attempt < attempt)
+        if plan or (status.proposed == attempt and (self.proposal is None or self.proposal[0] < attempt)):
+            fence = {"height": self.log.height, "view": self.view.number, "attempt": attempt}
+            self.context.send((peer,), msg.Resend(**fence, plan=plan))
 
     def retransmit(self, peer: str, status: msg.Status, now: float) -> None:
         """Resend the data that a member at the same height reports missing."""
-        current, signed = self.round, self.context.contribution
-        if current is not None and status.promised == current.plan.attempt:
-            if self.context.me in status.shards and current.shards_sent and signed is not None:
-                self._send_shards(signed, peer, signed.sent.get((peer, self.view.incarnation(peer)), ()))
-            overdue = now >= current.fallback_at(self.context.options)
-            is_fallback = self.context.me == current.layout.fallback_sender(peer) and overdue
-            # The offsets of early parts are unknown until the proposal arrives.
+        current, me = self.round, self.context.me
+        # The offsets of early parts are unknown until the proposal arrives.
+        if current is not None and current.record is not None and status.promised == current.plan.attempt:
+            # Parts are large, so the leader relays those of a live owner only after the owner has had its turn.
+            turn = max(current.transfer_seconds, self.context.options.heartbeat_interval)
+            relays = me == self.view.members[0] and now >= current.overdue_at + turn
             for owner in status.parts:
-                if current.record is None:
-                    break
-                # Parts are large, so limit the number of members that resend them.
-                mine = peer in current.layout.receivers(self.context.me, owner)
-                if owner in current.parts and (mine or is_fallback or owner in self.context.down):
+                if owner in current.parts and (owner == me or relays or owner in self.context.down):
                     self._send_part(current, owner, current.record.size, (peer,))
         record, result = self.staged.get(status.value, (None, EMPTY_PIECE.values))
         if isinstance(record, StepRecord):
@@ -465,10 +466,6 @@ class Slot:
         if digest not in self.staged:
             self.wanted = digest
             self.context.needs_repair = True
-
-    def _repeat_vote(self, attempt: int) -> None:
-        if self._own_vote is not None and self._own_vote.attempt == attempt:
-            self.context.send(self._others(), self._own_vote)
 
     def _others(self) -> tuple[str, ...]:
         return tuple(peer for peer in self.view.members if peer != self.context.me)

@@ -47,6 +47,8 @@ class VoterState:
             return
         if isinstance(message, msg.Promise | msg.Report):
             self.proposer.receive(sender, message, now)
+        elif isinstance(message, msg.Resend):
+            self.proposer.resend(sender, message)
         else:
             self.slot.receive(sender, message, now)
 

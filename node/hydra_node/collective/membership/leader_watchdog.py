@@ -79,7 +79,9 @@ class LeaderWatchdog:
         ignored |= set(next_members(context, slot.log, record.members, joining)) - set(record.members)
         for peer in {*record.members, *ignored}:
             unassigned = not any(start < stop for start, stop in record.ranges.get(peer, ()))
-            share = 1 / CENSORED_STEPS if peer in ignored else unassigned / UNASSIGNED_STEPS
+            # Only owners see a contribution arrive, and a leader could choose too few of them to form a quorum.
+            unseen = context.me not in record.owners
+            share = 1 / CENSORED_STEPS if peer in ignored else (unassigned or unseen) / UNASSIGNED_STEPS
             self._neglect[peer] = 0.0 if peer in served else self._neglect.get(peer, 0.0) + share
         self._context.suspects = {self._leader} & {record.members[0]} if self._censored() else set()
 

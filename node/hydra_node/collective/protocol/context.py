@@ -3,48 +3,32 @@
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from hydra_node.batching.telemetry import Telemetry
+from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol.contribution_buffer import ContributionBuffer
 from hydra_node.collective.protocol.events import Sum
 from hydra_node.collective.protocol.keys import Keys
 from hydra_node.collective.protocol.log import Log
 from hydra_node.collective.protocol.messages import Message
-from hydra_node.collective.protocol.record import Commitment, Range, Ranges
+from hydra_node.collective.protocol.record import Commitment, Ranges
 from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
+from hydra_node.collective.protocol.upload import Upload
 from hydra_node.collective.protocol.workload import StepConstraints
 from hydra_node.collective.tensor.piece import Piece
+from hydra_node.collective.tensor.sharding import LinkSpeeds
 from hydra_node.errors import HydraError
 
 
 @dataclass(frozen=True, slots=True)
 class SignedContribution:
-    """This member's signed contribution to a step. It outlives attempts and views, so no gradient is recomputed.
-
-    `sent` holds the ranges sent to each (owner, incarnation), so that resharding transfers only the remainder.
-    """
+    """This member's signed contribution to a step. It outlives attempts and views, so no gradient is recomputed."""
 
     step: int
     ranges: Ranges
     commitment: Commitment
     vector: Piece
     telemetry: Telemetry
-    sent: dict[tuple[str, int | None], list[Range]] = field(default_factory=dict)
-
-    def unsent(self, owner: tuple[str, int | None], shard: Range) -> list[Range]:
-        """Return the ranges of `shard` not yet sent to its owner, and mark them as sent."""
-        sent = self.sent.setdefault(owner, [])
-        if not sent:
-            # Send even an empty shard: it carries the signed commitment.
-            missing = [shard]
-        else:
-            missing, at = [], shard[0]
-            for start, stop in [*sorted(sent), (shard[1], shard[1])]:
-                if at < min(start, shard[1]):
-                    missing.append((at, min(start, shard[1])))
-                at = max(at, stop)
-        sent += missing
-        return missing
+    upload: Upload = field(default_factory=Upload)
 
 
 @dataclass(slots=True)
@@ -56,6 +40,7 @@ class Context:
     step's `constraints` (None if unknown). `assignment` is the latest plan: (step, ranges by peer). `synced` means that
     the workload is at the log's step, with `state_digest` (empty if unknown). `needs_repair` triggers anti-entropy.
     `contributors` have had samples in a step that this member applied. `suspects` seem to stall or censor.
+    `send_seconds` is the measured upload time of the latest contribution.
     """
 
     me: str
@@ -77,6 +62,8 @@ class Context:
     contributors: set[str] = field(default_factory=set)
     suspects: set[str] = field(default_factory=set)
     telemetry: dict[str, Telemetry] = field(default_factory=dict)
+    speeds: LinkSpeeds = field(default_factory=LinkSpeeds)
+    send_seconds: float = 0.0
     assignment: tuple[int, Mapping[str, Ranges]] | None = None
     contribution: SignedContribution | None = None
     requested: tuple[int, Ranges] | None = None
@@ -86,6 +73,19 @@ class Context:
     needs_repair: bool = False
     until: int | None = None
     get_ruling: RulingProvider = no_chain
+
+    @property
+    def pace(self) -> float:
+        """The measured seconds that this member needs to send one vector; 0 if unknown."""
+        return self.speeds.reported(self.me)
+
+    def measure_upload(self, now: float) -> None:
+        """Update `send_seconds` and `pace` from the acknowledgements of the current contribution."""
+        if self.contribution is not None:
+            seconds, elements = self.contribution.upload.measure(self.me, now, self.send_seconds)
+            if elements:
+                self.send_seconds = seconds
+                self.speeds.report(self.me, min(MAX_SECONDS, seconds * len(self.contribution.vector) / elements))
 
     def finished(self, log: Log) -> bool:
         """Return whether the final step is committed."""

@@ -186,8 +186,7 @@ class ResultPosition:
 class Sum:
     """Compute the ordered, weighted sum of `length` elements of each contribution, concurrently with the workload.
 
-    Contributions are given as chunks and added to `initial`. A `partial` sum is continued by another owner. `spec_id`
-    identifies the `ReduceSpec`.
+    Contributions are given as chunks. `spec_id` identifies the `ReduceSpec`.
     """
 
     spec_id: bytes
@@ -196,8 +195,6 @@ class Sum:
     length: int
     contributions: tuple[tuple[Vector, ...], ...]
     weights: tuple[float, ...]
-    initial: Piece | None = None
-    partial: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,18 +12,19 @@ from typing import Annotated, Self
 import msgspec
 import numpy as np
 
-from hydra_node.batching.telemetry import Telemetry
+from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import Commitment, Ranges, Record, StepRecord
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.codec import CODECS, Codec
-from hydra_node.collective.tensor.packing import count_packed, make_unpacker, pack
+from hydra_node.collective.tensor.packing import VectorFormat, count_packed, make_unpacker, pack
 from hydra_node.collective.tensor.piece import EMPTY_PIECE, Piece, measure
 from hydra_node.p2p.transport.frames import Buffer
 
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**62)]
 Square = Annotated[float, msgspec.Meta(ge=0)]
+Seconds = Annotated[float, msgspec.Meta(ge=0, le=MAX_SECONDS)]
 Name = Annotated[str, msgspec.Meta(max_length=128)]
 Names = Annotated[tuple[Name, ...], msgspec.Meta(max_length=256)]
 
@@ -73,12 +74,15 @@ class Welcome(_Message, frozen=True, tag=True, kw_only=True):
     entry: Entry
 
 
-class Status(_Message, frozen=True, tag=True, kw_only=True):
+class Status(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
     """Heartbeat with the sender's log position and retransmission requests.
 
-    `promised` is its current attempt (-1 if none). It is missing `shards` from these contributors, `parts` from these
-    owners, and the result of the record with digest `value`. `ask` requests missing entries, `follow` subscribes to new
-    ones, and `ready` requests admission after catch-up. `suspects` are leaders that seem to stall or censor.
+    `promised` is its current attempt. `planned`, `reported` and `proposed` are the latest attempts in which it has
+    the plan, has reported as an owner and has the proposal (-1 if none). A heartbeat follows these messages on the same
+    connection, so a receiver that lacks one knows that it is lost. The sender is missing `parts` from these owners, and
+    the result of the record with digest `value`. `ask` requests missing entries, `follow` subscribes to new ones, and
+    `ready` requests admission after catch-up. `suspects` are leaders that seem to stall or censor. `pace` is the
+    measured time to send one vector. `ping` requests a status from a peer that would otherwise send none.
     """
 
     incarnation: Count
@@ -86,14 +90,17 @@ class Status(_Message, frozen=True, tag=True, kw_only=True):
     height: Count
     view: Count
     promised: int = -1
-    shards: Names = ()
+    planned: int = -1
+    reported: int = -1
+    proposed: int = -1
     parts: Names = ()
     value: bytes = b""
-    voted: bool = False
     follow: bool = False
     ask: bool = False
     ready: bool = False
     suspects: Names = ()
+    pace: Seconds = 0.0
+    ping: bool = False
 
 
 class Committed(_Message, frozen=True, tag=True, kw_only=True):
@@ -153,12 +160,23 @@ class Leave(_Message, frozen=True, tag=True, kw_only=True):
 
 
 class Plan(_Fenced, frozen=True, tag=True, kw_only=True):
-    """The leader starts an attempt at a step by assigning samples and shard owners."""
+    """The leader starts an attempt at a step by assigning samples and shard owners.
+
+    `shares` are as in `StepRecord`. `gather_seconds` is the expected duration of the all-gather, or 0 if unknown.
+    """
 
     step: Count
     participants: Names
     owners: Names
     ranges: dict[Name, Ranges]
+    shares: tuple[int, ...] = ()
+    gather_seconds: Seconds = 0.0
+
+
+class Resend(_Fenced, frozen=True, tag=True, kw_only=True):
+    """Asks the proposer for this attempt's lost `Accept`, and for its `Plan` if `plan` is set."""
+
+    plan: bool
 
 
 class Shard(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
@@ -172,6 +190,15 @@ class Shard(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
     def size(self) -> int:
         """Number of elements in the full vector."""
         return self.commitment.size
+
+
+class ShardAck(_Message, frozen=True, tag=True, kw_only=True):
+    """The sender's `incarnation` holds elements `start` to `stop` of the contribution with this `signature`."""
+
+    incarnation: Count
+    signature: bytes
+    start: Count
+    stop: Count
 
 
 class ShardReceipt(msgspec.Struct, frozen=True, array_like=True):
@@ -208,16 +235,12 @@ class Accept(_Fenced, frozen=True, tag=True, kw_only=True):
 
 
 class Part(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
-    """All-gather: the shard reduced by `owner` under `spec_id`, at offset `start` of a vector of `size` elements.
-
-    A `partial` sum does not yet include later groups (see `sharding`).
-    """
+    """All-gather: the shard reduced by `owner` under `spec_id`, at offset `start` of a vector of `size` elements."""
 
     owner: Name
     spec_id: bytes
     start: Count
     size: Count
-    partial: bool = False
     payload: Piece = EMPTY_PIECE
 
 
@@ -273,7 +296,9 @@ Message = (
     | StateRelease
     | Leave
     | Plan
+    | Resend
     | Shard
+    | ShardAck
     | Report
     | Accept
     | Part
@@ -282,7 +307,7 @@ Message = (
     | Promise
     | Value
 )
-Fenced = Plan | Report | Accept | Part | Vote | Prepare | Promise | Value
+Fenced = Plan | Resend | Report | Accept | Part | Vote | Prepare | Promise | Value
 BytesMessage = Committed | StateOffer | Chunk
 VectorMessage = Shard | Part | Value
 
@@ -292,16 +317,11 @@ _entries = msgspec.msgpack.Decoder(list[tuple[Entry, Count]])
 _LENGTH = struct.Struct(">Q")
 
 
-def wire_codec(message: VectorMessage, codec: Codec) -> Codec:
-    """Return the codec of a message's payload. Partial sums are not quantized yet, so they use fp32."""
-    return CODECS["fp32"] if isinstance(message, Part) and message.partial else codec
-
-
 def encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
     """Serialize a message as (body, payload). The payload is copied only if the codec requires it."""
     if isinstance(message, VectorMessage):
         bare = msgspec.structs.replace(message, payload=EMPTY_PIECE)
-        return _encoder.encode(bare), (pack(message.payload.values, message.size, wire_codec(message, codec)),)
+        return _encoder.encode(bare), (pack(message.payload.values, message.size, codec),)
     if isinstance(message, BytesMessage):
         return _encoder.encode(msgspec.structs.replace(message, payload=())), message.payload
     return _encoder.encode(message), ()
@@ -320,10 +340,8 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
     """Decode a message and hash its payload, or raise MalformedMessageError."""
     message = decode_body(body)
     if isinstance(message, VectorMessage):
-        codec = wire_codec(message, codec)
         values = np.empty(count_packed(len(payload), message.start, message.size, codec), vectors.DTYPE)
-        source = io.BytesIO(payload)
-        fill = make_unpacker(source.readinto, codec)
+        fill = make_unpacker(io.BytesIO(payload).readinto, codec)
         measured = measure(values, message.size, fill, norms=isinstance(message, Shard))
         return msgspec.structs.replace(message, payload=measured)
     if isinstance(message, BytesMessage):
@@ -334,13 +352,30 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
 
 
 def pack_entries(entries: Sequence[Entry]) -> Buffers:
-    """Serialize entries for `Committed` or `StateOffer`: records and certificates, then the raw results."""
-    bare = [(Entry(entry.record, entry.certificate), len(entry.result)) for entry in entries]
+    """Serialize entries for `Committed` or `StateOffer`: records and certificates, then the packed results."""
+    results = [_pack_result(entry) for entry in entries]
+    bare = [(Entry(each.record, each.certificate), len(result)) for each, result in zip(entries, results, strict=True)]
     head = _encoder.encode(bare)
     # Align the results, which the receiver uses in place.
     padding = b"\0" * (-len(head) % _LENGTH.size)
     first = memoryview(_LENGTH.pack(len(head)) + head + padding)
-    return (first, *(entry.result for entry in entries if len(entry.result)))
+    return (first, *(result for result in results if len(result)))
+
+
+def _pack_result(entry: Entry) -> memoryview:
+    record = entry.record
+    if not isinstance(record, StepRecord) or not entry.result:
+        return entry.result
+    return pack(vectors.from_bytes(entry.result), record.size, CODECS[record.codec])
+
+
+def _unpack_result(record: Record, packed: memoryview) -> memoryview:
+    """Return a result as float32 bytes, in place if it was sent as such; raise MalformedMessageError."""
+    if not isinstance(record, StepRecord) or not packed:
+        return packed
+    if (codec := CODECS.get(record.codec)) is None:
+        raise MalformedMessageError(f"unknown codec {record.codec[:32]!r} in a committed entry")
+    return vectors.raw(VectorFormat(record.size, codec).unpack(packed))
 
 
 def unpack_entries(payload: Buffers) -> list[Entry]:
@@ -364,7 +399,7 @@ def unpack_state(payload: Buffers) -> tuple[list[Entry], memoryview]:
     entries = []
     at = _LENGTH.size + head + -head % _LENGTH.size
     for entry, length in headers:
-        entries.append(Entry(entry.record, entry.certificate, data[at : at + length]))
+        entries.append(Entry(entry.record, entry.certificate, _unpack_result(entry.record, data[at : at + length])))
         at += length
     if at > len(data):
         raise MalformedMessageError(f"committed entries need {at} bytes, but the payload has {len(data)}")

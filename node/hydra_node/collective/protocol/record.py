@@ -5,12 +5,12 @@ The canonical encoding is msgpack with sorted keys. A record's digest is the SHA
 
 import hashlib
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import msgspec
 
 from hydra_node.collective.errors import InvalidRecordError
-from hydra_node.collective.tensor.vectors import MAX_SIZE, clip_factors, combine
+from hydra_node.collective.tensor.vectors import MAX_SIZE, clip_factors, combine, shards
 
 Range = tuple[int, int]
 Ranges = tuple[Range, ...]
@@ -60,6 +60,7 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     `contribution_signatures` (see `Commitment`). `ranges` also covers members that did not contribute, and `rejected`
     gives the reason for each rejection. `state_digest` identifies the state before the step (empty if unknown).
     `norms` holds the signed L2 norm of each contribution, from which the clip factors follow; if empty, all are zero.
+    `shares` holds the relative size of each owner's shard; if empty, all are equal.
     """
 
     swarm: bytes
@@ -83,6 +84,12 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     codec: str = "fp32"
     result_digest: bytes = NO_DIGEST
     norms: tuple[float, ...] = ()
+    shares: tuple[int, ...] = ()
+
+    @property
+    def shards(self) -> Mapping[str, Range]:
+        """The range of the result that each owner summed, in order. Owners of empty shards are omitted."""
+        return shards(self.size, self.owners, self.shares)
 
     def norm_of(self, peer: str) -> float:
         """Return the norm that a contributor declared."""
@@ -172,6 +179,12 @@ def _check_view(view: View) -> None:
         raise InvalidRecordError("a view must list at least one member, each once and with its incarnation")
 
 
+def are_valid_owners(owners: Sequence[str], shares: Sequence[int], members: Collection[str]) -> bool:
+    """Return whether the owners are one or more distinct members, with positive shares if any are given."""
+    distinct = 0 < len(owners) == len(set(owners) & set(members))
+    return distinct and len(shares) in {0, len(owners)} and all(share > 0 for share in shares)
+
+
 def _check_step(record: StepRecord) -> None:
     _check_view(View(record.view, record.members, record.incarnations))
     count = len(record.contributors)
@@ -180,8 +193,8 @@ def _check_step(record: StepRecord) -> None:
         raise InvalidRecordError(
             "a step record must describe each contributor once", expected=f"{count} of each column"
         )
-    if not record.owners or len(set(record.owners) & set(record.members)) < len(record.owners):
-        raise InvalidRecordError("the shard owners of a step must be a non-empty subset of its members")
+    if not are_valid_owners(record.owners, record.shares, record.members):
+        raise InvalidRecordError("the shard owners of a step must be a non-empty subset of its members, with shares")
     if not 0 <= record.size <= MAX_SIZE:
         raise InvalidRecordError(f"invalid vector size {record.size} in step record", expected=f"at most {MAX_SIZE}")
     if any(samples < 0 for samples in record.samples) or any(not 0 <= clip <= 1 for clip in record.clip_factors):

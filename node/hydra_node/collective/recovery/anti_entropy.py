@@ -52,7 +52,7 @@ class AntiEntropy:
     def enter(self) -> None:
         self._grace = None
 
-    def status(self, log: Log, slot: Slot | None) -> msg.Status:
+    def status(self, log: Log, slot: Slot | None, now: float) -> msg.Status:
         """Build a `Status` with this member's log position and missing data."""
         base = msg.Status(
             incarnation=self._context.incarnation,
@@ -60,7 +60,7 @@ class AntiEntropy:
             height=log.height,
             view=log.view.number,
         )
-        return msgspec.structs.replace(base, **slot.status_fields()) if slot is not None else base
+        return msgspec.structs.replace(base, **slot.status_fields(now)) if slot is not None else base
 
     def observe(self, peer: str, height: int) -> None:
         self._heights[peer] = height
@@ -69,29 +69,32 @@ class AntiEntropy:
         """Return the peers not known to have reached `height`."""
         return tuple(peer for peer in peers if self._heights.get(peer, 0) < height)
 
-    def request_repair(self, log: Log | None, slot: Slot | None) -> None:
+    def request_repair(self, log: Log | None, slot: Slot | None, now: float) -> None:
         """Broadcast a status to the view if this member is known to be missing data."""
         if self._context.needs_repair and not self._requested and log is not None and slot is not None:
             self._requested = True
-            self._context.send([peer for peer in log.view.members if peer != self._context.me], self.status(log, slot))
+            peers = [peer for peer in log.view.members if peer != self._context.me]
+            self._context.send(peers, self.status(log, slot, now))
         self._context.needs_repair = False
 
     def request_entries(self, peer: str, height: int, log: Log, slot: Slot | None, now: float) -> None:
         """Request committed entries from `peer`, which is at `height`.
 
-        A just-committed step is probably still in flight and a duplicate would delay it, so it gets a grace period as
-        long as the round has taken so far.
+        A just-committed step is probably still in flight and a duplicate would delay it, so it gets a grace period:
+        twice the expected all-gather, or without measurements as long as the round has taken so far.
         """
         if self._requested:
             return
         if height == log.height + 1:
             if self._grace is None:
                 current = slot.round if slot is not None else None
-                elapsed = now - current.started if current is not None else 0.0
-                self._grace = max(self._context.options.heartbeat_interval, elapsed)
+                seconds = 0.0
+                if current is not None:
+                    seconds = 2 * current.transfer_seconds if current.plan.gather_seconds else now - current.started
+                self._grace = max(self._context.options.heartbeat_interval, seconds)
                 self._deadline = now + self._grace
             if now < self._deadline:
                 return
             self._deadline = now + self._grace
         self._requested = True
-        self._context.send((peer,), msgspec.structs.replace(self.status(log, slot), ask=True))
+        self._context.send((peer,), msgspec.structs.replace(self.status(log, slot, now), ask=True))

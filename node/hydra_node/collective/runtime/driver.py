@@ -326,15 +326,14 @@ class Collective:
         if self._eject(peer):
             return
         if isinstance(message, msg.VectorMessage):
-            codec = msg.wire_codec(message, self._codec)
-            length = count_packed(payload.size, message.start, message.size, codec)
-            if isinstance(message, msg.Part) and not message.partial:
+            length = count_packed(payload.size, message.start, message.size, self._codec)
+            if isinstance(message, msg.Part):
                 position = ev.ResultPosition(message.height, message.view, message.attempt, message.size, message.start)
                 values = self._results.take(position, length)
             else:
                 values = self._results.buffers.take(length)
             norms = isinstance(message, msg.Shard)
-            measured = measure(values, message.size, make_unpacker(payload.read_into, codec), norms=norms)
+            measured = measure(values, message.size, make_unpacker(payload.read_into, self._codec), norms=norms)
             message = msgspec.structs.replace(message, payload=measured)
         elif isinstance(message, msg.BytesMessage):
             if isinstance(message, msg.Committed):
@@ -343,8 +342,7 @@ class Collective:
         self._loop.call_soon_threadsafe(self._feed, ev.Received(peer, message))
 
     async def _reduce_shard(self, work: ev.Sum) -> None:
-        take = self._results.buffers.take
-        values = take(work.length) if work.partial else self._results.take(work.position, work.length)
+        values = self._results.take(work.position, work.length)
         total = await asyncio.to_thread(reduce_shard, work, values, self._codec)
         self._feed(ev.Summed(work, total))
 

@@ -48,15 +48,13 @@ class ResultBuffer:
 
 
 def reduce_shard(work: Sum, position: Vector, codec: Codec) -> Piece:
-    """Write the weighted sum to `out`, quantized unless it is partial. Bit-identical on every machine."""
+    """Write the weighted sum to `position` and quantize it. Bit-identical on every machine."""
 
     chunk_length = vectors.chunk_length(work.position.size)
 
     def fill(chunk: Vector, at: int) -> None:
-        before = work.initial.values[at : at + len(chunk)] if work.initial is not None else None
         parts = [chunks[at // chunk_length] for chunks in work.contributions]
-        vectors.sum_into(chunk, parts, work.weights, before)
-        if not work.partial:
-            codec.round(chunk, (rounding_key(work.step), work.position.start + at))
+        vectors.sum_into(chunk, parts, work.weights)
+        codec.round(chunk, (rounding_key(work.step), work.position.start + at))
 
     return measure(position, work.position.size, fill, norms=False)

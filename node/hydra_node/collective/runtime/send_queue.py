@@ -18,7 +18,8 @@ log = logging.getLogger(__name__)
 MAX_QUEUED = 512
 SEND_TIMEOUT_SECONDS = 60.0
 MIN_BULK_BYTES = 256 * 1024
-"""Payloads of at least this size use the bulk transport."""
+"""Payloads of at least this size use the bulk transport. Vectors count as float32: a codec implies slow links, on which
+a smaller payload delays heartbeats just as long."""
 MAX_CHUNKS = 8
 """Snapshot chunks queued per peer. All must belong to one snapshot, since each pins it in memory."""
 RETRANSMIT_SECONDS = 2.0
@@ -29,13 +30,15 @@ RETRANSMIT_SECONDS = 2.0
 class _Lane:
     """One queue to one peer. `keys` holds the enqueue times of deduplicated messages.
 
-    `newest` is the latest (view, height, attempt) of a queued part, which supersedes parts of earlier attempts.
+    `newest` is the latest (view, height, attempt) of a queued part, which supersedes parts of earlier attempts. `step`
+    is that of the latest queued shard.
     """
 
     queue: asyncio.Queue[msg.Message] = field(default_factory=lambda: asyncio.Queue(MAX_QUEUED))
     keys: dict[object, float] = field(default_factory=dict)
     sent_at: dict[object, float] = field(default_factory=dict)
     newest: tuple[int, int, int] = (0, 0, 0)
+    step: int = 0
 
     def add(self, message: msg.Message, now: float) -> None:
         """Enqueue a message unless the queue is full or the message is pending or was just sent."""
@@ -50,6 +53,8 @@ class _Lane:
             self.keys[key] = now
         if isinstance(message, msg.Part):
             self.newest = max(self.newest, (message.view, message.height, message.attempt))
+        if isinstance(message, msg.Shard):
+            self.step = message.commitment.step
         self.queue.put_nowait(message)
 
     def _exceeds_chunk_limit(self, chunk: msg.Chunk) -> bool:
@@ -58,7 +63,9 @@ class _Lane:
         return len(steps) >= MAX_CHUNKS or any(step != chunk.step for step in steps)
 
     def is_outdated(self, message: msg.Message) -> bool:
-        """Return whether a part belongs to an abandoned attempt or is superseded by a newer sum in the queue."""
+        """Return whether a shard or part is superseded by one of a later step, attempt or sum in the queue."""
+        if isinstance(message, msg.Shard):
+            return message.commitment.step != self.step
         if not isinstance(message, msg.Part):
             return False
         view, height, attempt = self.newest
@@ -198,7 +205,7 @@ def _key(message: msg.Message) -> object:
     """Return a message's deduplication key, or None if it is not deduplicated."""
     match message:
         case msg.Shard():
-            return msg.Shard, message.commitment.signature, message.start
+            return msg.Shard, message.commitment.signature, message.start, len(message.payload)
         case msg.Value():
             # Ignore the requesting attempt: on a slow link one transfer outlasts several attempts.
             return msg.Value, message.height, message.view, message.record.attempt

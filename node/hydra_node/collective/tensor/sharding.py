@@ -1,96 +1,77 @@
-"""Shard ownership and all-reduce topology.
+"""The leader's choice of shard owners, from the speeds of the members' links.
 
-Up to `MAX_GROUP_SIZE` members form one group: each owns a shard, reduces it and broadcasts the sum. A larger view is
-split into consecutive groups. The owners of one shard across groups form a column: each adds its group's contributions
-to its predecessor's partial sum, and the column distributes the final sum to the groups. The result is bit-identical to
-a single owner summing in view order.
+A link's *pace* is the seconds that it needs to send one vector. An owner sends its shard to every member, so shares
+that are inversely proportional to the paces let all owners finish together.
 """
 
 import math
-from collections.abc import Mapping
+import statistics
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 
-from hydra_node.collective.tensor import vectors
-
-MAX_GROUP_SIZE = 32
-
-EMPTY_SHARD = (0, 0)
+MAX_OWNERS = 32
+"""Bounds the number of peers with which a member exchanges vectors."""
+MIN_PACE = 0.25
+"""Shorter transfers measure latency and scheduling instead of bandwidth."""
+MEDIAN_SHARE, MAX_SHARE = 2, 8
+"""Shares are powers of two, so that noise rarely moves a shard. The cap limits the effect of a false report."""
+MAX_PENALTY = 16
+"""Bounds an observed pace, in multiples of the median. An owner that missed its deadline is assigned this value."""
+PENALTY_DECAY = 0.9
+"""Per step. After the largest penalty, a member owns no shard for 17 steps."""
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
-    """Consecutive `members` of the view, each of which sends a shard to each of the group's `owners`."""
+class Assignment:
+    """Shard `owners`, their relative `shares`, and the expected `seconds` of the all-gather (0 if unknown)."""
 
-    members: tuple[str, ...]
     owners: tuple[str, ...]
+    shares: tuple[int, ...]
+    seconds: float
 
 
-class ShardLayout:
-    """The groups of a view. All have the same number of owners, so shards align within a column."""
+class LinkSpeeds:
+    """The members' paces. Each reports its own, and this member's observations as a receiver override the reports."""
 
-    def __init__(self, groups: tuple[Group, ...]) -> None:
-        self.groups = groups
-        self._group = {peer: group for group in groups for peer in group.members}
-        columns = zip(*(group.owners for group in groups), strict=True)
-        self._column = {owner: column for column in columns for owner in column}
+    def __init__(self) -> None:
+        self._reported: dict[str, float] = {}
+        self._observed: dict[str, float] = {}
 
-    def group(self, peer: str) -> Group:
-        return self._group[peer]
+    def report(self, peer: str, pace: float) -> None:
+        """Record the pace that a member claims; 0 means that it has not measured one."""
+        if pace:
+            self._reported[peer] = max(MIN_PACE, pace)
 
-    def shard(self, owner: str, size: int) -> tuple[int, int]:
-        """Return the (start, stop) range that `owner` reduces in a vector of `size` elements."""
-        return vectors.shards(size, self._group[owner].owners).get(owner, EMPTY_SHARD)
+    def reported(self, peer: str) -> float:
+        """Return the pace that a member claims, or 0."""
+        return self._reported.get(peer, 0.0)
 
-    def results(self, size: int) -> Mapping[str, tuple[int, int]]:
-        """Return the owners of the final sums and their (start, stop) ranges, in order."""
-        return vectors.shards(size, self.groups[-1].owners)
+    def observe(self, peer: str, pace: float = math.inf) -> None:
+        """Record that an owner was late, so that its pace is at least `pace`."""
+        limit = MAX_PENALTY * statistics.median_low(self._reported.values() or (MIN_PACE,))
+        self._observed[peer] = max(self._observed.get(peer, 0.0), min(pace, limit))
 
-    def column(self, owner: str) -> tuple[str, ...]:
-        """Return the owners of the same shard in summation order; empty if the member owns no shard."""
-        return self._column.get(owner, ())
+    def on_step(self, members: Collection[str]) -> None:
+        """Age the observations, and forget the reports of former members. Rejoining does not clear a penalty."""
+        self._reported = {peer: pace for peer, pace in self._reported.items() if peer in members}
+        self._observed = {peer: PENALTY_DECAY * pace for peer, pace in self._observed.items() if pace > MIN_PACE}
 
-    def predecessor(self, owner: str) -> str | None:
-        """Return the owner whose partial sum `owner` continues, if any."""
-        column = self.column(owner)
-        return column[column.index(owner) - 1] if owner in column[1:] else None
+    def assign(self, candidates: Sequence[str], members: int) -> Assignment:
+        """Choose the owners for a view of `members`, in the order of `candidates`, which must not be empty.
 
-    def receivers(self, peer: str, owner: str) -> tuple[str, ...]:
-        """Return the members to which `peer` sends the sum computed by `owner`."""
-        column = self.column(owner)
-        if peer not in column:
-            return ()
-        if owner != column[-1]:
-            return (column[column.index(owner) + 1],) if peer == owner else ()
-        group = tuple(member for member in self._group[peer].members if member != peer)
-        return (*column[:-1], *group) if peer == owner else group
-
-    def fallback_sender(self, peer: str) -> str:
-        """Return the member that resends lost results to `peer`: the first of its group, or the leader."""
-        first = self._group[peer].members[0]
-        return first if first != peer else self.groups[0].members[0]
+        A member owns no shard if it is about three times slower than the median, or if only the others are measured.
+        """
+        measured = 2 * sum(peer in self._reported for peer in candidates) > len(candidates)
+        claims = (self._reported.get(peer, math.inf) if measured else MIN_PACE for peer in candidates)
+        paces = {peer: max(pace, self._observed.get(peer, 0.0)) for peer, pace in zip(candidates, claims, strict=True)}
+        median = statistics.median_low(paces.values())
+        fastest = sorted(candidates, key=paces.__getitem__)[:MAX_OWNERS]
+        shares = {peer: _share(median / paces[peer]) for peer in candidates if peer in fastest}
+        shares = {peer: share for peer, share in shares.items() if share}
+        slowest = max(paces[peer] * share for peer, share in shares.items()) / sum(shares.values())
+        return Assignment(tuple(shares), tuple(shares.values()), measured * (members - 1) * slowest)
 
 
-def count_groups(members: int, owners: int) -> int:
-    return min(math.ceil(members / MAX_GROUP_SIZE), owners)
-
-
-def choose_owners(members: int, candidates: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the longest prefix of the candidates that divides evenly among the groups."""
-    return candidates[: len(candidates) - len(candidates) % count_groups(members, len(candidates))]
-
-
-@lru_cache(maxsize=64)
-def layout(members: tuple[str, ...], owners: tuple[str, ...]) -> ShardLayout:
-    """Partition a view into groups with equal numbers of shard owners."""
-    candidates = tuple(peer for peer in members if peer in owners)
-    count = count_groups(len(members), len(candidates))
-    each = len(candidates) // count
-    firsts = [members.index(candidates[each * index]) for index in range(1, count)]
-    cuts = [0, *firsts, len(members)]
-    return ShardLayout(
-        tuple(
-            Group(members[cuts[index] : cuts[index + 1]], candidates[each * index : each * (index + 1)])
-            for index in range(count)
-        )
-    )
+def _share(speed: float) -> int:
+    """Return the share of a link with `speed` times the median bandwidth."""
+    return int(min(MAX_SHARE, MEDIAN_SHARE * 2.0 ** round(math.log2(speed)))) if speed else 0

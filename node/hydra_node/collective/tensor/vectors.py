@@ -9,6 +9,7 @@ import math
 import statistics
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
+from itertools import accumulate
 from types import MappingProxyType
 
 import numpy as np
@@ -61,11 +62,12 @@ def from_bytes(raw: bytes | bytearray | memoryview) -> Vector:
 
 
 @lru_cache(maxsize=64)
-def shards(size: int, peers: tuple[str, ...]) -> Mapping[str, tuple[int, int]]:
-    """Map peers to (start, stop) shards that differ by at most one chunk, omitting empty shards."""
+def shards(size: int, peers: tuple[str, ...], shares: tuple[int, ...] = ()) -> Mapping[str, tuple[int, int]]:
+    """Map peers to (start, stop) shards in proportion to `shares` (equal by default), omitting empty shards."""
     chunk = chunk_length(size)
     count = math.ceil(size / chunk)
-    cuts = [count * out // len(peers) for out in range(len(peers) + 1)]
+    ends = list(accumulate(shares or (1,) * len(peers), initial=0))
+    cuts = [count * end // ends[-1] for end in ends]
     bounds = ((cuts[i] * chunk, min(cuts[i + 1] * chunk, size)) for i in range(len(peers)))
     return MappingProxyType({peer: bound for peer, bound in zip(peers, bounds, strict=True) if bound[0] < bound[1]})
 

@@ -69,12 +69,12 @@ class InvariantChecker:
         self._heads: dict[tuple[int, int], bytes] = {}
         self._epoch = 0
 
-    def contributed(self, name: str, work: tuple[int, int, bytes, Ranges], vector: Vector) -> None:
-        """Check that no member repeats the same `work`: (incarnation, step, state digest, ranges)."""
+    def contributed(self, name: str, work: tuple[int, int, bytes, Ranges], vector: Vector, *, honest: bool) -> None:
+        """Check that no honest member repeats the same `work`: (incarnation, step, state digest, ranges)."""
         key = (name, *work)
         reliable = not (self._schedule.loss or self._schedule.partitions or self._schedule.pauses)
         again = any(done[:4] == key[:4] for done in self._done) if reliable else key in self._done
-        if again:
+        if again and honest:
             self._fail(f"{name} computed its gradient of step {work[1]} twice")
         self._done.add(key)
         digest = vector_digest(vector)

@@ -340,7 +340,7 @@ class Simulator:
         samples = sum(stop - start for start, stop in ranges)
         sent = measure(quantize(vector, self._codec, rounding_key(step, ranges)), len(vector))
         work = (machine.member.context.incarnation, step, machine.digest(), ranges)
-        self._invariants.contributed(machine.name, work, sent.values)
+        self._invariants.contributed(machine.name, work, sent.values, honest=machine.name not in self.byzantine)
         contribution = Contribution(sent.values, samples, Telemetry(samples, 0.1))
         return ev.Contributed(step, ranges, contribution, sent)
 

@@ -54,6 +54,7 @@ class EvictsAndIgnores(Proposer):
 def test_censoring_leader_is_replaced(censor: type[Proposer]) -> None:
     sim = led_by(Proposer, 30, peers=4)
     sim.machines[LEADER].member.proposer_class = censor
+    sim.byzantine.add(LEADER)  # it may compute a plan that the others no longer follow
     last = views(sim)[-1]
     assert last.members[0] != LEADER and VICTIM in last.members
 

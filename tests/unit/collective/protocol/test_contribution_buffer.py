@@ -32,7 +32,7 @@ def test_owner_receives_each_element_once_despite_resharding(cuts: list[list[int
     made, got = signed_contribution(), [0] * SIZE
     for first, last in cuts:
         shard = (min(first * CHUNK, SIZE), min(last * CHUNK, SIZE))
-        for start, stop in made.unsent(("b", 1), shard):
+        for start, stop in made.upload.start(("b", 1), shard, 0.0):
             got[start:stop] = [count + 1 for count in got[start:stop]]
         assert all(got[shard[0] : shard[1]]) and max(got, default=0) <= 1
 

@@ -6,7 +6,6 @@ from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.record import Commitment, StepRecord
 from hydra_node.collective.tensor.codec import CODECS
-from hydra_node.collective.tensor.sharding import MAX_GROUP_SIZE as GROUP
 from hydra_node.collective.tensor.vectors import MAX_CHUNKS
 from hydra_node.p2p.transport.frames import MAX_HEADER
 
@@ -51,13 +50,13 @@ LARGEST = [
     msg.Shard(commitment=commitment(MEMBERS[0])),
     msg.Report(
         **FENCE,
-        received=tuple(msg.ShardReceipt.of(commitment(peer), 0.123) for peer in MEMBERS[:GROUP]),
+        received=tuple(msg.ShardReceipt.of(commitment(peer), 0.123) for peer in MEMBERS),
         state_digest=DIGEST,
     ),
     msg.Accept(**FENCE, record=record()),
     msg.Promise(**FENCE, voted_attempt=99, voted=record(), ranges=dict.fromkeys(MEMBERS, RANGES)),
     msg.Value(**FENCE, record=record()),
-    msg.Status(incarnation=2**40, genesis=DIGEST, height=10**6, view=10**4, shards=MEMBERS, parts=MEMBERS),
+    msg.Status(incarnation=2**40, genesis=DIGEST, height=10**6, view=10**4, parts=MEMBERS),
 ]
 
 

@@ -1,7 +1,7 @@
 """A lagging member requests missing entries after a grace period, then retries."""
 
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import cast
 
 from hydra_node.collective.consensus.slot import Slot
 from hydra_node.collective.options import Options
@@ -15,7 +15,8 @@ def test_requests_are_retried_at_a_constant_interval() -> None:
     now = 10.0
     context = SimpleNamespace(incarnation=1, options=Options(), send=lambda *_: asked.append(now))
     own = SimpleNamespace(genesis=b"", height=5, view=SimpleNamespace(number=1))
-    slot = SimpleNamespace(round=SimpleNamespace(started=6.0), status_fields=dict[str, Any])
+    current = SimpleNamespace(started=6.0, plan=SimpleNamespace(gather_seconds=0.0))
+    slot = SimpleNamespace(round=current, status_fields=lambda _: {})
     others = AntiEntropy(cast(Context, context))
     while now < 30.0:
         others.on_heartbeat()

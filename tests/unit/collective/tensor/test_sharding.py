@@ -1,47 +1,55 @@
-"""With multiple groups, each contribution is summed once and each member receives each result once."""
+"""Whatever the members report, the owners are valid and bounded, and no report buys most of the vector."""
 
-from collections import Counter
-
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.collective.tensor.sharding import MAX_GROUP_SIZE, choose_owners, layout
+from hydra_node.collective.protocol.record import are_valid_owners
+from hydra_node.collective.protocol.upload import Upload
+from hydra_node.collective.tensor.sharding import MAX_OWNERS, Assignment, LinkSpeeds
 
 
-@st.composite
-def views(draw: st.DrawFn) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    members = tuple(f"p{index:03d}" for index in range(draw(st.integers(1, 200))))
-    slow = draw(st.sets(st.sampled_from(members), max_size=len(members) - 1))
-    return members, choose_owners(len(members), tuple(peer for peer in members if peer not in slow))
+def measured(*paces: float) -> LinkSpeeds:
+    speeds = LinkSpeeds()
+    for index, pace in enumerate(paces):
+        speeds.report(str(index), pace)
+    return speeds
 
 
-@given(views())
-def test_groups_divide_the_members_in_order(view: tuple[tuple[str, ...], tuple[str, ...]]) -> None:
-    members, owners = view
-    made = layout(members, owners)
-    assert tuple(peer for group in made.groups for peer in group.members) == members
-    assert tuple(peer for group in made.groups for peer in group.owners) == owners
-    assert len({len(group.owners) for group in made.groups}) == 1 and len(made.groups[0].owners) <= MAX_GROUP_SIZE
+def assign(speeds: LinkSpeeds, count: int) -> Assignment:
+    return speeds.assign([str(index) for index in range(count)], count)
 
 
-@given(views(), st.integers(1, 200_000))
-def test_every_result_reaches_every_member_once(view: tuple[tuple[str, ...], tuple[str, ...]], size: int) -> None:
-    members, owners = view
-    made = layout(members, owners)
-    for owner in made.results(size):
-        for index, earlier in enumerate(made.column(owner)[:-1]):
-            following = made.column(owner)[index + 1]
-            assert made.receivers(earlier, earlier) == (following,) and made.predecessor(following) == earlier
-            assert made.shard(earlier, size) == made.shard(owner, size)
-        got = Counter(peer for sender in members for peer in made.receivers(sender, owner))
-        assert got == Counter(peer for peer in members if peer != owner)
+@given(st.lists(st.floats(0, 86_400), min_size=1, max_size=80), st.sets(st.integers(0, 80)))
+def test_owners_are_valid_and_bounded(paces: list[float], late: set[int]) -> None:
+    speeds = measured(*paces)
+    for index in late:
+        speeds.observe(str(index))
+    made = assign(speeds, len(paces))
+    assert are_valid_owners(made.owners, made.shares, [str(index) for index in range(len(paces))])
+    assert len(made.owners) <= MAX_OWNERS
 
 
-@pytest.mark.parametrize(("count", "groups"), [(1, 1), (32, 1), (33, 2), (64, 2), (128, 4)])
-def test_a_swarm_is_one_group_up_to_32_members(count: int, groups: int) -> None:
-    members = tuple(f"p{index:03d}" for index in range(count))
-    made = layout(members, choose_owners(count, members))
-    assert len(made.groups) == groups
-    maximum = max(len(made.receivers(peer, owner)) for peer in members for owner in made.column(peer)[-1:])
-    assert maximum <= 34, "fan-out must stay close to the group size"
+def test_noise_on_fast_links_moves_no_shard() -> None:
+    assert assign(measured(0.001, 0.2, 0.03), 3).shares == (2, 2, 2)
+
+
+def test_a_false_report_buys_at_most_four_times_the_median_share() -> None:
+    assert assign(measured(1e-9, 10, 10, 10), 4).shares == (8, 2, 2, 2)
+
+
+def test_an_owner_that_missed_a_deadline_gets_another_chance() -> None:
+    speeds, owners = measured(1, 1, 1), []
+    speeds.observe("0")
+    for _ in range(20):
+        owners.append("0" in assign(speeds, 3).owners)
+        speeds.on_step({"0", "1", "2"})
+    assert owners == [False] * 17 + [True] * 3
+
+
+def test_one_owner_cannot_make_a_member_look_slow() -> None:
+    upload = Upload()
+    for index, owner in enumerate("abc"):
+        upload.start((owner, 1), (100 * index, 100 * index + 100), 5.0)
+    upload.acknowledge(("a", 1), (0, 100), 6.0)
+    upload.acknowledge(("b", 1), (100, 200), 6.0)
+    assert upload.measure("me", 60.0, 0.0) == (1.0, 300)

@@ -7,7 +7,6 @@ import pytest
 from msgspec.structs import replace as forge
 
 from hydra_node.collective.protocol import record
-from hydra_node.collective.tensor import sharding
 from hydra_node.training.data.samples import InvalidSamplesError, LazySamples, Samples
 from hydra_node.training.engine import verification
 from hydra_validator.committee.judge import WITNESS_TOLERANCE
@@ -167,16 +166,8 @@ def test_an_owner_that_evades_sum_audits_is_ejected() -> None:
     assert settled(swarm).document.ejected == (wallet_of(EVE),)
 
 
-@pytest.mark.parametrize("grouped", [False, True], ids=["without its vote", "summed by several groups"])
-def test_a_false_sum_that_another_member_may_have_supplied_convicts_nobody(
-    grouped: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sharding, "MAX_GROUP_SIZE", 2 if grouped else 32)
-    sharding.layout.cache_clear()
-    try:
-        audits = settled(trained(false_sums={EVE: 2}, silent_voter="" if grouped else EVE))
-    finally:
-        sharding.layout.cache_clear()
+def test_a_false_sum_that_another_member_may_have_supplied_convicts_nobody() -> None:
+    audits = settled(trained(false_sums={EVE: 2}, silent_voter=EVE))
     assert audits.verdicts()["false sum"] == 1 and not audits.facts.banned
 
 
