@@ -1,45 +1,46 @@
-"""Scalability: `python -m benchmarks.scale [--members 8 16 27] [--nodes 100 1000] [--json PATH]`.
+"""Scalability: `python -m benchmarks.scale [--members 27 64 256] [--nodes 100 1000] [--json PATH]`.
 
-Simulated volunteer machines (see `benchmarks.support.devices`) train a 2.5M-parameter model and synchronize every step
-or every 500 steps. `driven` rows run the real protocol in virtual time. `computed` rows come from an analytical model,
-which also covers 1,000 and 10,000 members. DHTs are simulated with real nodes and extrapolated. On-chain costs come
-from docs/reference/gas.md. The first rows give the swarm size that each limit allows; larger swarms are simulated with
-the limits lifted.
+Simulated volunteer machines (see `benchmarks.support.devices`) train a 2.5M-parameter model with 500 local steps and
+4-bit vectors. `driven` rows run the real protocol and batch policy in virtual time, with churn: machines vanish at the
+rate of the mean session length, and at least once per run, and each is replaced by a new one that needs a snapshot.
+`computed` rows come from an analytical model without churn, which also covers synchronous training and 1,000 and 10,000
+members. DHTs are simulated with real nodes and extrapolated. On-chain costs come from docs/reference/gas.md. The first
+rows give the swarm size that each limit allows.
 
 Useful work is the fraction of total machine time spent on committed samples.
 
-Not modeled: congestion, payload loss, relays, the protocol's CPU cost, churn within a step, and the effect of large
-batches on convergence.
+Not modeled: congestion, payload loss, relays, audit traffic, the protocol's CPU cost, noise in compute times, and the
+effect of large batches on convergence.
 """
 
 import argparse
 import asyncio
 import math
+import random
 import statistics
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from benchmarks.support import gas, result
-from benchmarks.support.computed_swarm import decision, estimate_step, find_max, fits_limits, heartbeat_rate, plan
+from benchmarks.support.computed_swarm import estimate_step, find_max, heartbeat_rate
 from benchmarks.support.devices import MEAN_SESSION_SECONDS, MEGABIT, Device, sample_devices
 from benchmarks.support.virtual_dht import World
 from benchmarks.support.virtual_swarm import Job, StalledError, Swarm
 from hydra_node.collective.options import Options
-from hydra_node.collective.runtime.driver import MAX_DISCOVERY_SECONDS
 from hydra_node.demo.participants import TERMS
-from hydra_node.p2p.dht.record_store import MAX_PUBLISHERS
 
-FULL = (100, 1_000, 10_000)
+FULL = (256, 1_000, 10_000)
 EVERY_STEP = Job()
-EVERY_500_STEPS = Job(samples=500 * EVERY_STEP.samples)
-JOBS = {"every step": EVERY_STEP, "every 500 steps": EVERY_500_STEPS}
+LOCAL_STEPS = Job(samples=500 * EVERY_STEP.samples, codec="int4")
+JOBS = {"every step": EVERY_STEP, "every 500 steps": LOCAL_STEPS}
 VALIDATORS = 3
 LOOKUPS = 100
 WARMUP = 3
 """Steps in which the leader learns the speeds of machines and links."""
-TIMEOUT = 300.0
+TIMEOUT = 900.0
 """Seconds without a step after which a swarm counts as stuck."""
 
 
@@ -52,19 +53,30 @@ class Cost:
     sent: Sequence[float]
 
 
-def simulate(devices: Sequence[Device], job: Job, steps: int) -> Cost:
-    """Simulate the real protocol and return the mean cost per step, after the warmup."""
-    swarm = Swarm(devices, job, bounded=False)
+def simulate(devices: Sequence[Device], job: Job, steps: int, churn_seed: int | None = None) -> Cost:
+    """Simulate the real protocol and return the mean cost per step, after the warmup. Without a seed, nobody leaves."""
+    swarm = Swarm(devices, job)
     swarm.run(WARMUP, TIMEOUT)
-    began, before = swarm.steps[-1].at, [machine.sent.total() for machine in swarm.machines.values()]
+    began, before = swarm.now, {machine.name: machine.sent.total() for machine in swarm.present}
+    if churn_seed is not None:
+        schedule_churn(swarm, steps * estimate_step(devices, job).computing, churn_seed)
     swarm.run(steps, TIMEOUT)
-    seconds = swarm.steps[-1].at - began
+    seconds = swarm.now - began
     useful = sum(step.computed for step in swarm.steps[WARMUP:]) / seconds / len(devices)
-    sent = [
-        (machine.sent.total() - earlier) / steps / 1e6
-        for machine, earlier in zip(swarm.machines.values(), before, strict=True)
-    ]
+    sent = [(machine.sent.total() - before.get(machine.name, 0)) / steps / 1e6 for machine in swarm.present]
     return Cost(seconds / steps, useful, sent)
+
+
+def schedule_churn(swarm: Swarm, seconds: float, seed: int) -> None:
+    """Replace random machines at random times in the next `seconds`, rounding the expected number up."""
+    rng, count = random.Random(seed), len(swarm.present)
+
+    def replace(device: Device) -> None:
+        rng.choice(swarm.present).alive = False
+        swarm.join(device)
+
+    for device in sample_devices(count + math.ceil(count * seconds / MEAN_SESSION_SECONDS), seed)[count:]:
+        swarm.at(rng.uniform(0, seconds), partial(replace, device))
 
 
 def compute(devices: Sequence[Device], job: Job) -> Cost:
@@ -80,9 +92,9 @@ def swarm_rows(members: Sequence[int], steps: int, seed: int) -> list[result.Row
         for name, job in JOBS.items():
             case = f"{count} members, {name}"
             costs = {"computed": compute(devices, job)}
-            if count in members:
+            if count in members and job is LOCAL_STEPS:
                 try:
-                    costs = {"driven": simulate(devices, job, steps), **costs}
+                    costs = {"driven": simulate(devices, job, steps, seed), **costs}
                 except StalledError:
                     rows.append(result.row(case, "driven", "stuck", "s without a step", [TIMEOUT]))
             for how, cost in costs.items():
@@ -168,11 +180,6 @@ def dht_rows(nodes: Sequence[int], seed: int) -> list[result.Row]:
                 for count in FULL
                 if count > many[0]
             ]
-    # All members of a swarm poll the same key for peer discovery.
-    rows += [
-        result.row(f"DHT of {count}", "counted", "search", "questions/s to a keeper", [count / MAX_DISCOVERY_SECONDS])
-        for count in FULL
-    ]
     return rows
 
 
@@ -201,16 +208,13 @@ def limit_rows(seed: int) -> list[result.Row]:
     links = sorted(device.up for device in devices)
     download = statistics.median(device.down for device in devices)
     limits = {
-        "usual setting of max_members": Options().max_members,
-        "members that the DHT keeps under a swarm's key": MAX_PUBLISHERS,
-        "a decision fits into a message": find_max(lambda count: fits_limits(decision(count)), 1000),
-        "a plan is accepted": find_max(lambda count: fits_limits(plan(count)), 1000),
+        "default max_members": Options().max_members,
         "members of an anchored view": gas.bound("TrainingRegistry", "MAX_MEMBERS"),
-        "signs of life leave room on 9 of 10 links": find_max(
-            lambda count: heartbeat_rate(count) < links[100], 100_000
+        "heartbeats take half of a median leader's uplink": find_max(
+            lambda count: heartbeat_rate(count, leads=True) < links[500] / 2, 100_000
         ),
         "an auditor at home keeps up with a step a minute": find_max(
-            lambda count: audited(count) * EVERY_STEP.size < 60 * download, 100_000
+            lambda count: audited(count) * LOCAL_STEPS.size < 60 * download, 100_000
         ),
         "a step of a minute passes without a departure": int(MEAN_SESSION_SECONDS / 60),
     }
@@ -233,9 +237,9 @@ def show(rows: Sequence[result.Row]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--members", type=int, nargs="*", default=[8, 16, 27], help="swarm sizes to simulate")
+    parser.add_argument("--members", type=int, nargs="*", default=[27, 64], help="swarm sizes to simulate")
     parser.add_argument("--nodes", type=int, nargs="*", default=[100, 1000], help="DHT sizes to simulate")
-    parser.add_argument("--steps", type=int, default=2, help="measured steps, after the warmup")
+    parser.add_argument("--steps", type=int, default=8, help="measured steps, after the warmup")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()

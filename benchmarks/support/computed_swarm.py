@@ -11,19 +11,17 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
+import msgspec
 import numpy as np
 
 from benchmarks.support.devices import Device
-from benchmarks.support.virtual_swarm import FP32, SIZE, SWARM, Job, name_of
-from hydra_node.batching.telemetry import Telemetry
-from hydra_node.collective.errors import MalformedMessageError
+from benchmarks.support.virtual_swarm import OVERHEAD, SIZE, SWARM, Job, name_of
+from hydra_node.collective.membership.heartbeats import MAX_MESH
 from hydra_node.collective.options import Options
+from hydra_node.collective.protocol import aliases
 from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.record import Commitment, StepRecord
-from hydra_node.collective.tensor.sharding import LinkSpeeds
-from hydra_node.collective.tensor.vectors import MAX_CHUNKS
-from hydra_node.p2p.errors import FrameTooLargeError
-from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
+from hydra_node.collective.protocol.record import StepRecord, View
+from hydra_node.collective.tensor.sharding import MAX_OWNERS, LinkSpeeds
 
 INCARNATION = 1_700_000_000_000_000_000
 STEP = 1000
@@ -37,13 +35,11 @@ def names(count: int) -> tuple[str, ...]:
     return tuple(name_of(place) for place in range(count))
 
 
-def commitment(peer: str) -> Commitment:
-    return Commitment(SWARM, STEP, peer, INCARNATION, RANGES, 64, SIZE, (DIGEST,) * MAX_CHUNKS, SIGNATURE)
-
-
 def plan(members: int) -> msg.Plan:
     everyone = names(members)
-    return msg.Plan(**FENCE, step=STEP, participants=everyone, owners=everyone, ranges=dict.fromkeys(everyone, RANGES))
+    owners, ranges = everyone[:MAX_OWNERS], dict.fromkeys(everyone, RANGES)
+    made = msg.Plan(**FENCE, step=STEP, participants=everyone, owners=owners, ranges=ranges)
+    return aliases.shorten(made, View(1, everyone, ()))
 
 
 def decision(members: int) -> msg.Accept:
@@ -63,17 +59,12 @@ def decision(members: int) -> msg.Accept:
         contribution_digests=(DIGEST,) * members,
         contribution_signatures=(SIGNATURE,) * members,
         rejected={},
-        owners=everyone,
+        norms=(1.5,) * members,
+        owners=everyone[:MAX_OWNERS],
         state_digest=DIGEST,
         previous_digest=DIGEST,
     )
-    return msg.Accept(**FENCE, record=record)
-
-
-def report(senders: int) -> msg.Report:
-    """Build a shard owner's report of `senders` contributions."""
-    received = tuple(msg.ShardReceipt.of(commitment(peer), 1.5) for peer in names(senders))
-    return msg.Report(**FENCE, received=received, state_digest=DIGEST, telemetry=Telemetry(64, 0.1, 0.1, 0.1))
+    return aliases.shorten(msg.Accept(**FENCE, record=record), View(1, everyone, ()))
 
 
 VOTE = msg.Vote(**FENCE, digest=DIGEST, signature=SIGNATURE)
@@ -81,19 +72,8 @@ STATUS = msg.Status(incarnation=INCARNATION, genesis=DIGEST, height=STEP, view=1
 
 
 def body(message: msg.Message) -> int:
-    """Return the size of a message without its payload, in bytes."""
-    return len(msg.encode(message, FP32)[0])
-
-
-def fits_limits(message: msg.Message) -> bool:
-    """Return whether a message is within the size limits of both sender and receiver."""
-    encoded, _ = msg.encode(message, FP32)
-    try:
-        encode_head(1, Head(MessageType.ONE_WAY, SWARM.hex(), 0, encoded, 0))
-        msg.decode_body(encoded)
-    except (FrameTooLargeError, MalformedMessageError):
-        return False
-    return True
+    """Return the size of a message without its payload, in bytes, with the transport's overhead."""
+    return len(msgspec.msgpack.encode(message)) + OVERHEAD
 
 
 def find_max(works: Callable[[int], bool], upper: int) -> int:
@@ -105,9 +85,10 @@ def find_max(works: Callable[[int], bool], upper: int) -> int:
     return low
 
 
-def heartbeat_rate(members: int) -> float:
+def heartbeat_rate(members: int, *, leads: bool) -> float:
     """Return a member's outgoing heartbeat traffic, in bytes per second."""
-    return (members - 1) * body(STATUS) / Options().heartbeat_interval
+    peers = members - 1 if leads or members <= MAX_MESH else 1
+    return peers * body(STATUS) / Options().heartbeat_interval
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +119,6 @@ def estimate_step(devices: Sequence[Device], job: Job) -> StepEstimate:
     planning, deciding = (size / up[0] + hop for size in told)
     adding, giving = (float((sizes / up).max()) + hop for sizes in (shards, parts))
     seconds = planning + computing + adding + max(deciding + hop, giving) + votes / float(np.median(up)) + hop
-    sent = shards + parts + votes + heartbeat_rate(count) * seconds
-    sent[0] += sum(told)
+    sent = shards + parts + votes + heartbeat_rate(count, leads=False) * seconds
+    sent[0] += sum(told) + (heartbeat_rate(count, leads=True) - heartbeat_rate(count, leads=False)) * seconds
     return StepEstimate(float(seconds), computing, sent.tolist())

@@ -1,12 +1,13 @@
 """A discrete-event simulation of real swarm members over links with limited bandwidth and latency.
 
 Large messages share a machine's link, and small ones take priority over them. Oversized messages are dropped as a real
-node would, unless `bounded` is false. Vectors of 64 chunks stand in for longer ones. Hashing, summation and signature
+node would. Vectors of 64 chunks stand in for longer ones. Hashing, summation and signature
 verification take no time. Members have the options of a paid job, and a machine that leaves closes no connection.
 """
 
 import hashlib
 import heapq
+import io
 import itertools
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
@@ -43,6 +44,8 @@ MIN_LINK_SPEED = TrainingSpec.model_fields["min_link_speed"].default
 FP32 = CODECS["fp32"]
 SWARM = hashlib.sha256(b"virtual swarm").digest()
 PROTOCOL = f"collective/1/{SWARM.hex()}"
+OVERHEAD = len(PROTOCOL) + 32
+"""Bytes that the transport adds to a message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,13 +134,12 @@ class StalledError(Exception):
 class Swarm:
     """A simulated swarm. `refused` counts oversized messages by type; `steps` lists the committed steps."""
 
-    def __init__(self, devices: Sequence[Device], job: Job, *, bounded: bool = True) -> None:
+    def __init__(self, devices: Sequence[Device], job: Job) -> None:
         self.now = 0.0
         self.steps: list[Step] = []
         self.refused: Counter[str] = Counter()
         self.machines: dict[str, Machine] = {}
         self._job = job
-        self._bounded = bounded
         self._vector = measure(np.ones(SIZE, DTYPE), SIZE)
         self._planner = BatchPlanner("rl")
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
@@ -250,10 +252,10 @@ class Swarm:
     def _header(self, message: msg.Message) -> int:
         """Return the encoded size without the payload, cached across the recipients of a broadcast."""
         if message is not self._newest:
-            body, _ = msg.encode(message, FP32)
-            if self._bounded:
-                encode_head(1, Head(MessageType.ONE_WAY, PROTOCOL, 0, body, 0))
-            self._newest, self._size = message, len(body) + len(PROTOCOL) + 32
+            body, payload = msg.encode(message, FP32)
+            _, long = msg.decode_body(body, sum(map(len, payload)), lambda out: io.BytesIO(payload[0]).readinto(out))
+            encode_head(1, Head(MessageType.ONE_WAY, PROTOCOL, 0, body, 0))
+            self._newest, self._size = message, len(body) + long + OVERHEAD
         return self._size
 
     def _payload(self, message: msg.Message) -> int:

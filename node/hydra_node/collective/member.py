@@ -20,6 +20,7 @@ from hydra_node.collective.errors import InvalidCertificateError, InvalidRecordE
 from hydra_node.collective.membership.bootstrap import Bootstrap
 from hydra_node.collective.membership.cold_restart import ColdRestart
 from hydra_node.collective.membership.failure_detector import FailureDetector
+from hydra_node.collective.membership.heartbeats import watched_peers
 from hydra_node.collective.membership.leader_watchdog import LeaderWatchdog
 from hydra_node.collective.membership.quorum_recovery import STAND_IN_VIEW, QuorumRecovery
 from hydra_node.collective.options import Options
@@ -115,6 +116,7 @@ class Member:
         self._warned_of_restart = False
         self._leaving = False
         self._lease_valid = True
+        self._reported_down: tuple[str, ...] = ()
 
     # status
 
@@ -155,6 +157,12 @@ class Member:
         return self._is_member()
 
     @property
+    def is_settled(self) -> bool:
+        """Whether this member need not look for peers. Without a chain, the leader still looks for rival swarms."""
+        leads = self.log is not None and self.log.view.members[0] == self.context.me
+        return self.role is Role.MEMBER and (self._has_chain or not leads)
+
+    @property
     def done(self) -> bool:
         """Whether the last step is committed and applied."""
         return self.log is not None and self.context.finished(self.log) and self.context.synced
@@ -184,7 +192,8 @@ class Member:
             self._heartbeat(now)
         if heartbeat_due or suspected:
             self._drain(now)
-        self.anti_entropy.request_repair(self.log, self.slot, now)
+        if self.slot is not None and self.anti_entropy.is_repair_due():
+            self._send_status(now)
         self.wake_at = self._wake_time()
         return self._actions
 
@@ -599,21 +608,23 @@ class Member:
         self._next_heartbeat = now + self.context.options.heartbeat_interval
         self.anti_entropy.on_heartbeat()
         if self.log is None:
-            self.bootstrap.on_heartbeat(sorted(self.discovered), now)
+            # A DHT key holds fewer peers than an anchored view may have.
+            anchor = self.context.get_ruling().anchor or frozenset()
+            self.bootstrap.on_heartbeat(sorted((self.discovered | anchor) - {self.context.me}), now)
             self._finish_bootstrap(now)
             return
         self.watchdog.on_heartbeat(self.slot if self.role is Role.MEMBER else None, now)
         self.context.faulty_proposers |= self.watchdog.deposed(self.log.view)
         moved = self.anti_entropy.has_advanced(self.log.height)
         if self._is_member():
-            self._send(self._peers(), msgspec.structs.replace(self._own_status(), ping=True))
+            watches_all = self._send_status(now)
             if self.slot is not None:
                 self.slot.resend_shards(now)
             if not moved and self.voter.proposer is not None:
                 self.voter.proposer.on_heartbeat()
             if self._leaving:
                 self._send(self.log.view.members, msg.Leave())
-            if self.anti_entropy.should_probe:
+            if watches_all and self.anti_entropy.should_probe:
                 self._send(sorted(self.discovered - set(self.log.view.members)), self._own_status())
         elif not self._leaving:
             self.learner.on_heartbeat(self.log, self.discovered, self._own_status(), now)
@@ -623,6 +634,16 @@ class Member:
             self.recovery.propose(self.log, now)
         self.transfer.on_heartbeat(now)
         self.snapshots.on_heartbeat(now)
+
+    def _send_status(self, now: float) -> bool:
+        """Send a heartbeat to the watched members and the owners of lost parts; return whether all are watched."""
+        assert self.log is not None
+        watched = watched_peers(self.context, self.log, {*self._reported_down, *self.watchdog.accusers})
+        self.detector.watch(watched, now)
+        status = self._own_status()
+        self._send(watched, msgspec.structs.replace(status, ping=True))
+        self._send((owner for owner in status.parts if owner not in {*watched, self.context.me}), status)
+        return len(watched) == len(self.log.view.members) - 1
 
     def _own_status(self) -> msg.Status:
         assert self.log is not None
@@ -644,18 +665,20 @@ class Member:
         if status.view == self.log.view.number and self._in_view(sender):
             self.watchdog.observe(sender, status.suspects)
             self.context.speeds.report(sender, status.pace)
+            if sender == self.log.view.members[0]:
+                self._reported_down = status.down
         if status.follow:
             self.donor.follow(sender, now)
         if status.ready and self.log.view.incarnation(sender) != status.incarnation:
             self.context.joining[sender] = status.incarnation
+        # A learner may have been admitted in a view that it has not seen yet, and must not be evicted meanwhile.
+        admitted = status.view > self.log.view.number and not self._leaving
+        answers = status.ping and (not self.detector.is_watched(sender) if self._is_member() else admitted)
         if status.ask:
             self.donor.send_entries(self.log, sender, status.height, self._may_serve())
-        elif status.height < self.log.height:
+        elif status.height < self.log.height or answers:
             self._send((sender,), self._own_status())
-        elif status.ping and status.view > self.log.view.number and not self._is_member() and not self._leaving:
-            # This member was admitted in a view that it has not seen yet, and must not be evicted meanwhile.
-            self._send((sender,), self._own_status())
-        elif status.height > self.log.height and self._is_member() and not status.ready:
+        if status.height > self.log.height and self._is_member() and not status.ready and not status.ask:
             # A learner awaiting admission may retain too little history to respond.
             self.anti_entropy.request_entries(sender, status.height, self.log, self.slot, now)
         same = status.height == self.log.height

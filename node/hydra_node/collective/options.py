@@ -33,7 +33,7 @@ class Options:
     heartbeat_interval: float = 0.5
     clip_slack: float = 4.0
     history_bytes: int = 64 * 1024 * 1024
-    max_members: int = 64
+    max_members: int = 256
     encrypted: bool = True
     codec: CodecName = "fp32"
     grace: float = 0.0

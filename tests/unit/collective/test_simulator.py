@@ -12,6 +12,7 @@ from hydra_node.collective.allreduce import ReduceSpec, Round
 from hydra_node.collective.consensus.proposer import Proposal, Proposer
 from hydra_node.collective.consensus.slot import Slot
 from hydra_node.collective.member import Member
+from hydra_node.collective.membership import heartbeats
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import certificate as certificates
 from hydra_node.collective.protocol import messages as msg
@@ -217,8 +218,9 @@ def test_slow_links_exclude_no_contribution() -> None:
 
 @pytest.fixture
 def few_owners(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
-    """Make a small swarm behave like a large one, in which most members own no shard."""
+    """Make a small swarm behave like a large one, in which most members own no shard and watch only the leader."""
     monkeypatch.setattr(sharding, "MAX_OWNERS", 2)
+    monkeypatch.setattr(heartbeats, "MAX_MESH", 2)
     monkeypatch.setattr(vectors, "MIN_CHUNK", 256)
     vectors.shards.cache_clear()
     yield monkeypatch
@@ -236,7 +238,7 @@ def test_128_members_survive_a_crash(few_owners: pytest.MonkeyPatch) -> None:
     few_owners.setattr(sharding, "MAX_OWNERS", 32)
     few_owners.setattr(vectors, "MIN_CHUNK", 32)
     crash = Crash(40, 700, False, None)
-    sim = Simulator(Schedule(seed=1, peers=128, steps=3, crashes=(crash,)), options=Options(128, max_members=128))
+    sim = Simulator(Schedule(seed=1, peers=128, steps=3, crashes=(crash,)), options=Options(128))
     report = sim.run()
     assert report.steps == 3 and report.views == 2 and report.seconds < 10
 

@@ -6,13 +6,14 @@ exist. Later attempts first collect promises from a quorum and re-propose the la
 
 import operator
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from hydra_node.batching.telemetry import MAX_SECONDS
 from hydra_node.collective.consensus.acceptor import MAX_ATTEMPT_GAP
 from hydra_node.collective.consensus.probation import next_members
 from hydra_node.collective.consensus.slot import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT, Slot
+from hydra_node.collective.protocol import aliases
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.messages import Accept, Plan, Prepare, Promise, Report, Resend, Status
@@ -71,9 +72,9 @@ class Proposer:
         if proposal is None or request.attempt != proposal.attempt or peer not in self.view.members:
             return
         if request.plan and proposal.plan is not None:
-            self.context.send((peer,), proposal.plan)
+            self._send((peer,), proposal.plan)
         if proposal.record is not None:
-            self.context.send((peer,), Accept(**self._fence(proposal), record=proposal.record))
+            self._send((peer,), Accept(**self._fence(proposal), record=proposal.record))
 
     def on_status(self, peer: str, status: Status) -> None:
         """Have an owner repeat a lost report, and outbid a member's promised attempt if it is higher.
@@ -83,7 +84,7 @@ class Proposer:
         attempt, current = status.promised, self.slot.round
         plan = self.proposal.plan if self.proposal is not None else None
         if plan is not None and current is not None and status.reported == plan.attempt and peer not in current.reports:
-            self.context.send((peer,), plan)
+            self._send((peer,), plan)
         self._peer_attempts[peer] = attempt
         if attempt > self._highest_attempt() and peer not in self._outbid_peers:
             self._outbid_peers.add(peer)
@@ -280,11 +281,17 @@ class Proposer:
             gather_seconds=min(MAX_SECONDS, shards.seconds),
             ranges=dict(ranges),
         )
-        context.send(self.view.members, proposal.plan)
+        self._send(self.view.members, proposal.plan)
 
     def _propose(self, proposal: Proposal, record: Record) -> None:
         proposal.record = record
-        self.context.send(self.view.members, Accept(**self._fence(proposal), record=record))
+        # Owners come first, since they may have to sum their shards again.
+        owners = proposal.plan.owners if proposal.plan is not None else ()
+        members = sorted(self.view.members, key=lambda peer: peer not in owners)
+        self._send(members, Accept(**self._fence(proposal), record=record))
+
+    def _send(self, to: Iterable[str], message: Plan | Accept) -> None:
+        self.context.send(to, aliases.shorten(message, self.view))
 
     # timeouts and retries
 

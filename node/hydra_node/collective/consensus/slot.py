@@ -12,6 +12,7 @@ import msgspec
 from hydra_node.collective.allreduce import ReduceSpec, Round
 from hydra_node.collective.consensus.acceptor import Acceptor
 from hydra_node.collective.errors import InvalidRecordError
+from hydra_node.collective.protocol import aliases
 from hydra_node.collective.protocol import certificate as certificates
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol import record as records
@@ -62,9 +63,9 @@ class Slot:
             case _ if self._is_stale(message.attempt) or sender in self.context.faulty_proposers:
                 return
             case msg.Plan():
-                self._on_plan(sender, message, now)
+                self._on_plan(sender, aliases.expand(message, self.view), now)
             case msg.Accept():
-                self._on_accept(sender, message, now)
+                self._on_accept(sender, aliases.expand(message, self.view), now)
             case msg.Prepare():
                 self._on_prepare(sender, message)
             case msg.Part():
@@ -140,7 +141,7 @@ class Slot:
             return
         fresh = isinstance(record, StepRecord) and not record.result_digest
         if fresh and (self.round is None or self.round.plan.attempt < message.attempt):
-            self._buffer_early(sender, message)
+            self._buffer_early(sender, aliases.shorten(message, self.view))
             return
         try:
             records.check_well_formed(record)
@@ -413,6 +414,7 @@ class Slot:
             "proposed": self.proposal[0] if self.proposal is not None else -1,
             "parts": current.missing_parts() if current is not None and now >= current.overdue_at else (),
             "suspects": tuple(sorted(self.context.suspects)),
+            "down": tuple(sorted(self.context.down)) if self.context.me == self.view.members[0] else (),
             "value": self.wanted,
             "pace": self.context.pace,
         }

@@ -1,5 +1,7 @@
 """Adaptive heartbeat failure detector."""
 
+from collections.abc import Collection
+
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.record import View
 
@@ -22,6 +24,7 @@ class FailureDetector:
         self._gaps: dict[str, float] = {}
         self._incarnations: dict[str, int] = {}
         self._restarted: dict[str, int] = {}
+        self._unwatched: set[str] = set()
         self.now = float("-inf")
         self.wake_at = float("-inf")
 
@@ -32,8 +35,8 @@ class FailureDetector:
         self.now = now
 
     def observe(self, peer: str, now: float) -> None:
-        """Record a message. Non-members send rarely, so their gaps are not tracked."""
-        if peer not in self._last_seen:
+        """Record a message. Non-members and unwatched members send rarely, so their gaps are not tracked."""
+        if peer not in self._last_seen or peer in self._unwatched:
             return
         # Exclude outages from the estimate, so that the next failure is detected just as fast.
         gap = 0.0 if peer in self._context.down else now - self._last_seen[peer]
@@ -56,11 +59,21 @@ class FailureDetector:
         self._last_seen = dict.fromkeys(self._last_seen, now)
         self._gaps.clear()
 
+    def watch(self, peers: Collection[str], now: float) -> None:
+        """Time out only these members. Those that were not watched before start with a full timeout."""
+        if resumed := self._unwatched.intersection(peers, self._last_seen):
+            self._last_seen |= dict.fromkeys(resumed, now)
+            self.wake_at = now
+        self._unwatched = self._last_seen.keys() - set(peers)
+
+    def is_watched(self, peer: str) -> bool:
+        return peer not in self._unwatched
+
     def check_timeouts(self, view: View, now: float) -> bool:
         """Mark timed-out members as down and return whether there are new ones."""
         if now < self.wake_at:
             return False
-        others = [peer for peer in view.members if peer != self._context.me]
+        others = [peer for peer in view.members if peer != self._context.me and self.is_watched(peer)]
         suspected = {peer for peer in others if now >= self._deadline(peer, now)} - self._context.down
         self._context.down |= suspected
         deadlines = (self._deadline(peer, now) for peer in others if peer not in self._context.down)

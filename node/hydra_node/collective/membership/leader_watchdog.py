@@ -35,6 +35,11 @@ class LeaderWatchdog:
         """Record whom a member of the view suspects."""
         self._reports[peer] = frozenset(suspects)
 
+    @property
+    def accusers(self) -> set[str]:
+        """The members whose latest heartbeat suspected a leader."""
+        return {peer for peer, suspects in self._reports.items() if suspects}
+
     def enter(self, view: View) -> None:
         """Forget the suspicions of removed leaders, so that they can rejoin."""
         self._context.suspects &= set(view.members)

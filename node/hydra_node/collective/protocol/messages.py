@@ -6,7 +6,7 @@ carries buffers that are sent in sequence without copying.
 
 import io
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Annotated, Self
 
 import msgspec
@@ -20,7 +20,7 @@ from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.codec import CODECS, Codec
 from hydra_node.collective.tensor.packing import VectorFormat, count_packed, make_unpacker, pack
 from hydra_node.collective.tensor.piece import EMPTY_PIECE, Piece, measure
-from hydra_node.p2p.transport.frames import Buffer
+from hydra_node.p2p.transport.frames import MAX_HEADER, Buffer
 
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**62)]
 Square = Annotated[float, msgspec.Meta(ge=0)]
@@ -29,6 +29,9 @@ Name = Annotated[str, msgspec.Meta(max_length=128)]
 Names = Annotated[tuple[Name, ...], msgspec.Meta(max_length=256)]
 
 
+MAX_BODY = MAX_HEADER - 1024
+"""Leaves room for the transport's own fields."""
+MAX_LONG_BODY = 512 * 1024
 ANY_STEP = -1
 Buffers = tuple[memoryview, ...]
 
@@ -82,7 +85,8 @@ class Status(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
     connection, so a receiver that lacks one knows that it is lost. The sender is missing `parts` from these owners, and
     the result of the record with digest `value`. `ask` requests missing entries, `follow` subscribes to new ones, and
     `ready` requests admission after catch-up. `suspects` are leaders that seem to stall or censor. `pace` is the
-    measured time to send one vector. `ping` requests a status from a peer that would otherwise send none.
+    measured time to send one vector. `ping` requests a status from a peer that would otherwise send none. A leader
+    lists the members that it considers `down`.
     """
 
     incarnation: Count
@@ -99,6 +103,7 @@ class Status(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
     ask: bool = False
     ready: bool = False
     suspects: Names = ()
+    down: Names = ()
     pace: Seconds = 0.0
     ping: bool = False
 
@@ -281,6 +286,12 @@ class Value(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
         return 0
 
 
+class LongBody(_Message, frozen=True, tag=True, kw_only=True):
+    """Replaces a body that exceeds a frame's header. The payload begins with the `length` bytes of that body."""
+
+    length: Annotated[int, msgspec.Meta(ge=0, le=MAX_LONG_BODY)]
+
+
 Message = (
     Hello
     | Genesis
@@ -312,13 +323,20 @@ BytesMessage = Committed | StateOffer | Chunk
 VectorMessage = Shard | Part | Value
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
-_decoder = msgspec.msgpack.Decoder(Message)
+_decoder = msgspec.msgpack.Decoder(Message | LongBody)
 _entries = msgspec.msgpack.Decoder(list[tuple[Entry, Count]])
 _LENGTH = struct.Struct(">Q")
 
 
 def encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
     """Serialize a message as (body, payload). The payload is copied only if the codec requires it."""
+    body, payload = _encode(message, codec)
+    if len(body) <= MAX_BODY:
+        return body, payload
+    return _encoder.encode(LongBody(length=len(body))), (memoryview(body), *payload)
+
+
+def _encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
     if isinstance(message, VectorMessage):
         bare = msgspec.structs.replace(message, payload=EMPTY_PIECE)
         return _encoder.encode(bare), (pack(message.payload.values, message.size, codec),)
@@ -327,18 +345,33 @@ def encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
     return _encoder.encode(message), ()
 
 
-def decode_body(body: bytes) -> Message:
-    """Decode a message without its payload, or raise MalformedMessageError."""
+def decode_body(body: bytes, size: int, read_into: Callable[[memoryview], object]) -> tuple[Message, int]:
+    """Decode a message without its payload, or raise MalformedMessageError.
+
+    Args:
+        size: Bytes in the payload.
+        read_into: Fills a buffer with the next bytes of the payload.
+
+    Returns:
+        The message, and the number of bytes that were read from the payload.
+    """
     try:
-        message: Message = _decoder.decode(body)
+        message: Message | LongBody = _decoder.decode(body)
+        long = bytearray(min(size, message.length) if isinstance(message, LongBody) else 0)
+        if long:
+            read_into(memoryview(long))
+            message = _decoder.decode(long)
     except (msgspec.DecodeError, RecursionError) as error:
         raise MalformedMessageError(f"cannot decode message: {error}") from error
-    return message
+    if isinstance(message, LongBody):
+        raise MalformedMessageError("a long message body is empty or nested")
+    return message, len(long)
 
 
 def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -> Message:
     """Decode a message and hash its payload, or raise MalformedMessageError."""
-    message = decode_body(body)
+    message, used = decode_body(body, len(payload), lambda out: io.BytesIO(payload).readinto(out))
+    payload = memoryview(payload)[used:]
     if isinstance(message, VectorMessage):
         values = np.empty(count_packed(len(payload), message.start, message.size, codec), vectors.DTYPE)
         fill = make_unpacker(io.BytesIO(payload).readinto, codec)

@@ -69,13 +69,11 @@ class AntiEntropy:
         """Return the peers not known to have reached `height`."""
         return tuple(peer for peer in peers if self._heights.get(peer, 0) < height)
 
-    def request_repair(self, log: Log | None, slot: Slot | None, now: float) -> None:
-        """Broadcast a status to the view if this member is known to be missing data."""
-        if self._context.needs_repair and not self._requested and log is not None and slot is not None:
-            self._requested = True
-            peers = [peer for peer in log.view.members if peer != self._context.me]
-            self._context.send(peers, self.status(log, slot, now))
-        self._context.needs_repair = False
+    def is_repair_due(self) -> bool:
+        """Return whether to send a heartbeat early, because this member is known to be missing data."""
+        due, self._context.needs_repair = self._context.needs_repair and not self._requested, False
+        self._requested |= due
+        return due
 
     def request_entries(self, peer: str, height: int, log: Log, slot: Slot | None, now: float) -> None:
         """Request committed entries from `peer`, which is at `height`.

@@ -29,6 +29,7 @@ class Learner:
         self._timeout = self._min_timeout = MIN_TIMEOUT_HEARTBEATS * context.options.heartbeat_interval
         self._head: int | None = None
         self._sent_ready = False
+        self._announced_at = 0
         self._epoch = 0
         self._receiving: set[str] = set()
 
@@ -104,10 +105,14 @@ class Learner:
         self.on_peer_down(peer)
 
     def _leaders(self, log: Log) -> set[str]:
-        """Return the leader and, if it is suspected (perhaps wrongly), its successor; or all, if they watch it."""
+        """Return the leader and, if it is suspected (perhaps wrongly), its successor.
+
+        If the members watch their leader for censorship, all of them are told once per height.
+        """
         others = [peer for peer in log.view.members if peer != self._context.me]
         present = [peer for peer in others if peer not in self._context.down]
-        return set(others) if self._context.options.grace else {*others[:1], *present[:1]}
+        announced, self._announced_at = self._announced_at == log.height, log.height
+        return set(others) if self._context.options.grace and not announced else {*others[:1], *present[:1]}
 
     def _choose_donor(self, log: Log, discovered: Iterable[str]) -> None:
         """Rotate to the next donor: followers in the latest known view, then its leader, then non-members."""

@@ -7,6 +7,7 @@ await collective.run(until_step=1000, eject=is_banned)
 import asyncio
 import contextlib
 import hashlib
+import io
 import logging
 import time
 from collections.abc import Callable, Sequence
@@ -306,9 +307,11 @@ class Collective:
 
     async def _receive(self, peer: PeerId, message: Message) -> None:
         """Handle a message from the node. A MalformedMessageError is reported back to the sender."""
-        # The view change that removes a peer may need its vote.
-        if self._eject(peer) and not isinstance(msg.decode_body(message.body), msg.Vote | msg.Promise):
-            return
+        if self._eject(peer):
+            bare, _ = msg.decode_body(message.body, len(message.payload), io.BytesIO(message.payload).readinto)
+            # The view change that removes a peer may need its vote.
+            if not isinstance(bare, msg.Vote | msg.Promise):
+                return
         try:
             if len(message.payload) > MAX_INLINE_BYTES:
                 decoded = await asyncio.to_thread(msg.decode, message.body, message.payload, self._codec)
@@ -322,11 +325,11 @@ class Collective:
     def _read(self, peer: PeerId, header: bytes, payload: Payload) -> None:
         """Read a large payload into its final buffer, hashing each chunk on arrival. Runs in a worker thread."""
         assert self._loop is not None
-        message = msg.decode_body(header)
+        message, used = msg.decode_body(header, payload.size, payload.read_into)
         if self._eject(peer):
             return
         if isinstance(message, msg.VectorMessage):
-            length = count_packed(payload.size, message.start, message.size, self._codec)
+            length = count_packed(payload.size - used, message.start, message.size, self._codec)
             if isinstance(message, msg.Part):
                 position = ev.ResultPosition(message.height, message.view, message.attempt, message.size, message.start)
                 values = self._results.take(position, length)
@@ -359,11 +362,14 @@ class Collective:
             self._feed(ev.PeerDown(peer))
 
     async def _discover(self) -> None:
-        """Announce this peer in the DHT and poll for other members."""
+        """Announce this peer in the DHT and poll for other members, unless the swarm needs no lookups from it."""
         address = str(self._node.address).encode()
         published = False
         backoff = MIN_DISCOVERY_SECONDS
         while True:
+            if published and self._member is not None and self._member.is_settled:
+                await asyncio.sleep(self._options.heartbeat_interval)
+                continue
             try:
                 if not published:
                     await self._node.dht.publish(self._key, address, ANNOUNCE_TTL)

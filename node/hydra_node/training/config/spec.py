@@ -19,7 +19,7 @@ MAX_EPOCHS = 100_000
 MAX_GLOBAL_BATCH = 1 << 20
 MAX_TOLERANCE = 0.5  # skipping half of a batch causes a relative error of about 1
 MIN_LOCAL_EPS = 1e-5  # below it, AdamW turns the rounding errors of vanishing gradients into full-size updates
-MAX_ROUND_STEPS = 1000  # keeps a journal segment within its size limit at the maximum of 64 members
+MAX_ROUND_STEPS = 1000  # a round of large records is posted in several segments
 
 _Line = Annotated[str, Field(max_length=256, pattern=r"^\P{C}*$")]
 Rate = Annotated[float, Field(ge=0.0, le=10.0, allow_inf_nan=False)]
@@ -158,7 +158,7 @@ class TrainingSpec(FrozenConfig):
     seed: int = Field(ge=0, lt=2**63)
     local: LocalSteps | None = None
     round_steps: int = Field(ge=1, le=MAX_ROUND_STEPS)
-    min_trainers: int = Field(default=2, ge=1, le=64)
+    min_trainers: int = Field(default=2, ge=1, le=256)
     audit_rate: float = Field(ge=0.0, le=1.0, allow_inf_nan=False)
     min_link_speed: int = Field(default=625_000, ge=10_000, le=10**11)
     shares: Literal["equal", "throughput", "waterfill", "rl"] = "rl"

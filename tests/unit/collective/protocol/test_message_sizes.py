@@ -1,10 +1,12 @@
 """Every message fits in a frame, even with the maximum swarm size and a large model."""
 
+import msgspec
 import pytest
 
 from hydra_node.collective.options import Options
+from hydra_node.collective.protocol import aliases
 from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.record import Commitment, StepRecord
+from hydra_node.collective.protocol.record import Commitment, StepRecord, View
 from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.vectors import MAX_CHUNKS
 from hydra_node.p2p.transport.frames import MAX_HEADER
@@ -56,10 +58,20 @@ LARGEST = [
     msg.Accept(**FENCE, record=record()),
     msg.Promise(**FENCE, voted_attempt=99, voted=record(), ranges=dict.fromkeys(MEMBERS, RANGES)),
     msg.Value(**FENCE, record=record()),
-    msg.Status(incarnation=2**40, genesis=DIGEST, height=10**6, view=10**4, parts=MEMBERS),
+    msg.Status(incarnation=2**40, genesis=DIGEST, height=10**6, view=10**4, parts=MEMBERS, down=MEMBERS),
 ]
 
 
 @pytest.mark.parametrize("message", LARGEST, ids=lambda message: type(message).__name__)
 def test_the_largest_message_fits(message: msg.Message) -> None:
-    assert len(msg.encode(message, CODECS["fp32"])[0]) <= MAX_HEADER
+    body, payload = msg.encode(message, CODECS["fp32"])
+    assert len(body) <= MAX_HEADER
+    assert msg.encode(msg.decode(body, b"".join(payload), CODECS["fp32"]), CODECS["fp32"]) == (body, payload)
+
+
+@pytest.mark.parametrize("message", [LARGEST[0], LARGEST[3]], ids=["Plan", "Accept"])
+def test_aliases_halve_a_broadcast_and_lose_nothing(message: msg.Plan | msg.Accept) -> None:
+    view = View(1, ("7", *MEMBERS[1:]), ())
+    short = aliases.shorten(message, view)
+    assert aliases.expand(short, view) == message
+    assert len(msgspec.msgpack.encode(short)) < len(msgspec.msgpack.encode(message)) / 2
