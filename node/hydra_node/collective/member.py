@@ -730,7 +730,7 @@ class Member:
         before = self.log.height
         for entry in msg.unpack_entries(message.payload):
             if entry.result:
-                self.learner.on_received(sender)
+                self.learner.on_received(sender, now)
             if entry.record.height != self.log.height:
                 continue
             if isinstance(entry.record, ViewRecord) and self._is_unknown_epoch(entry.record.next.epoch):

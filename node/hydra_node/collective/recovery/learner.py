@@ -1,6 +1,7 @@
 """Catch-up by replicating the log from one donor."""
 
 import hashlib
+import math
 from collections.abc import Iterable
 
 import msgspec
@@ -17,8 +18,9 @@ MAX_TIMEOUT_HEARTBEATS = 600
 class Learner:
     """Follows one donor at a time, preferably not the leader, and replaces it if it is unresponsive or faulty.
 
-    One request is in flight at a time. The donor responds with a batch of entries and pushes later commits. Once all
-    are applied, the learner asks the leader for admission to the next view.
+    One request is in flight at a time. The donor responds with a batch of entries and pushes later commits. The learner
+    asks the leader for admission once it can fetch the rest within `min_timeout`: if steps take about as long as their
+    results take to download, it catches up only when the swarm waits for it.
     """
 
     def __init__(self, context: Context) -> None:
@@ -30,6 +32,7 @@ class Learner:
         self._head: int | None = None
         self._sent_ready = False
         self._announced_at = 0
+        self._result_seconds = math.inf
         self._epoch = 0
         self._receiving: set[str] = set()
 
@@ -54,10 +57,12 @@ class Learner:
         self.advance(log, status, now)
 
     def advance(self, log: Log, status: Status, now: float) -> None:
-        """Request missing entries, or admission to the view once caught up."""
-        if self._head is None or log.height < self._head:
+        """Request missing entries, and admission to the view once nearly caught up."""
+        missing = math.inf if self._head is None else self._head - log.height
+        if missing > 0:
             self._request_entries(status, now)
-        elif self._context.synced and not self._sent_ready:
+        near = missing <= 0 or missing * self._result_seconds <= self._context.options.min_timeout
+        if near and self._context.synced and not self._sent_ready:
             self._sent_ready = True
             self._context.send(sorted(self._leaders(log)), msgspec.structs.replace(status, ready=True))
 
@@ -65,7 +70,10 @@ class Learner:
         """Record that entries from `peer` are in transit; requesting them elsewhere would only delay them."""
         self._receiving.add(peer)
 
-    def on_received(self, peer: str) -> None:
+    def on_received(self, peer: str, now: float) -> None:
+        """Record the arrival of a result."""
+        if peer == self._donor and self._requested_at is not None:
+            self._result_seconds = now - self._requested_at
         self._receiving.discard(peer)
 
     def observe(self, sender: str, head: int, log: Log, grew: bool, now: float) -> None:
