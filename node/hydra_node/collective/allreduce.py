@@ -3,9 +3,9 @@
 import dataclasses
 import math
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 from blake3 import blake3
@@ -42,10 +42,44 @@ class ReduceSpec:
         return blake3(msgspec.msgpack.encode((self.contributors, self.digests, self.weights, self.size))).digest()
 
 
+def sum_message(swarm: bytes, step: int, spec_id: bytes, start: int, digests: Sequence[bytes]) -> bytes:
+    """Return what an owner signs: that these inputs sum to the chunks with `digests`, at offset `start`.
+
+    The statement is true or false by itself, whatever record it later appears in.
+    """
+    return msgspec.msgpack.encode(("hydra-sum/1", swarm, step, spec_id, start, digests))
+
+
+def sum_messages(record: StepRecord, digests: Sequence[bytes]) -> dict[str, bytes]:
+    """Return what each owner of a non-empty shard must sign, given the chunk `digests` of the whole result."""
+    spec_id, chunk = ReduceSpec.of(record).id, vectors.chunk_length(record.size)
+    return {
+        owner: sum_message(record.swarm, record.step, spec_id, start, digests[start // chunk : -(-stop // chunk)])
+        for owner, (start, stop) in record.shards.items()
+    }
+
+
+def unsigned_shards(
+    record: StepRecord, digests: Sequence[bytes], verify: Callable[[str, bytes, bytes], bool]
+) -> list[str]:
+    """Return the owners that did not sign their shard of a result. No honest member votes unless there are none."""
+    signatures = dict(zip(record.shards, record.sum_signatures, strict=False))
+    messages = sum_messages(record, digests)
+    return [owner for owner, message in messages.items() if not verify(owner, message, signatures.get(owner, b""))]
+
+
+class SignedSum(NamedTuple):
+    """An owner's reduced shard."""
+
+    spec_id: bytes
+    total: Piece
+    signature: bytes
+
+
 class Round:
     """State of one all-reduce attempt.
 
-    An owner collects `shards`, and the leader collects `reports`. `parts` maps owners to (spec ID, sum).
+    An owner collects `shards`, and the leader collects `reports`. `parts` maps owners to their sums.
     `record` is the leader's proposal, still without a result digest, and determines `spec_id`.
     """
 
@@ -62,7 +96,7 @@ class Round:
         self.record: StepRecord | None = None
         self.decided_at = now
         self.spec_id = b""
-        self.parts: dict[str, tuple[bytes, Piece]] = {}
+        self.parts: dict[str, SignedSum] = {}
         self.summing = b""
         self.shards_sent = self.staged = False
         self._reported_at: dict[str, float] = {}
@@ -139,16 +173,16 @@ class Round:
         self.record = record
         self.decided_at = now
         self.spec_id = ReduceSpec.of(record).id
-        self.parts = {owner: part for owner, part in self.parts.items() if part[0] == self.spec_id}
+        self.parts = {owner: part for owner, part in self.parts.items() if part.spec_id == self.spec_id}
         if self.summing != self.spec_id:
             self.summing = b""
 
-    def add_part(self, owner: str, spec: bytes, total: Piece) -> bool:
+    def add_part(self, owner: str, part: SignedSum) -> bool:
         """Store an owner's sum; return False if it is a duplicate or conflicts with the proposal."""
-        held = self.parts.get(owner)
-        if (held is not None and held[0] in {spec, self.spec_id}) or (self.spec_id and spec != self.spec_id):
+        held, spec = self.parts.get(owner), part.spec_id
+        if (held is not None and held.spec_id in {spec, self.spec_id}) or (self.spec_id and spec != self.spec_id):
             return False
-        self.parts[owner] = (spec, total)
+        self.parts[owner] = part
         return True
 
     def build_sum(self, spec: ReduceSpec, order: Sequence[str]) -> Sum | None:
@@ -208,20 +242,27 @@ class Round:
         middle = (len(times) + len(self.missing_parts()) - 1) // 2
         return max(self.decided_at, times[middle]) if 0 <= middle < len(times) else None
 
-    def result(self) -> tuple[bytes, Vector] | None:
-        """Return the result's digest and vector, or None while a part is missing or has the wrong length."""
+    def result(self) -> tuple[StepRecord, Vector] | None:
+        """Return the completed record and the result, or None while a part is missing or does not fit the record."""
         record = self.record
         if record is None or self.missing_parts():
             return None
         chunk = vectors.chunk_length(record.size)
-        results = record.shards
-        for owner, (start, stop) in results.items():
-            _, part = self.parts[owner]
-            if len(part) != stop - start or part.chunk != chunk:
+        for owner, (start, stop) in record.shards.items():
+            total = self.parts[owner].total
+            if len(total) != stop - start or total.chunk != chunk:
                 del self.parts[owner]
                 return None
-        parts = [self.parts[owner][1] for owner in results]
-        return vectors.combine(record.size, tuple(digest for part in parts for digest in part.digests)), join(parts)
+        parts = [self.parts[owner] for owner in record.shards]
+        digests = tuple(digest for part in parts for digest in part.total.digests)
+        signatures = tuple(part.signature for part in parts)
+        digest = vectors.combine(record.size, digests)
+        record = msgspec.structs.replace(record, result_digest=digest, sum_signatures=signatures)
+        # A part may be signed for another offset. Voters are liable, so they check exactly as an auditor does.
+        unsigned = unsigned_shards(record, digests, self._context.keys.verify)
+        for owner in unsigned:
+            del self.parts[owner]
+        return None if unsigned else (record, join([part.total for part in parts]))
 
     # leader
 

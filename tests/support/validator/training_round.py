@@ -8,14 +8,17 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+import msgspec
 import numpy as np
 
+from hydra_node.collective.allreduce import sum_messages
 from hydra_node.collective.protocol import certificate, record
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.keys import IdentityKeys
 from hydra_node.collective.protocol.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, Record, StepRecord, View, ViewRecord
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.packing import quantize, rounding_key
+from hydra_node.collective.tensor.piece import measure
 from hydra_node.p2p.identity import Identity
 from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.testing.adversaries.gradients import Adversary
@@ -89,6 +92,7 @@ class Swarm:
     cheats: dict[str, Adversary] = field(default_factory=dict)
     false_sums: dict[str, int] = field(default_factory=dict)  # shard owner -> step at which it forges its sum
     silent_voter: str = ""
+    framed: str = ""  # a shard owner whose sums the leader supplies
     entries: dict[str, list[JournalEntry]] = field(default_factory=dict)
     views: list[JournalView] = field(default_factory=list)
     head: bytes = b""
@@ -204,6 +208,11 @@ class Swarm:
             rejected={}, owners=peers, state_digest=self.state.digest(), previous_digest=self.head,
             result_digest=vectors.vector_digest(result),
         )  # fmt: skip
+        messages = sum_messages(made, measure(result, len(result)).digests)
+        owners = dict(zip(peers, here, strict=True))
+        signers = [here[0] if owner == self.framed else owners[owner] for owner in messages]
+        sums = tuple(IdentityKeys(who).sign(each) for who, each in zip(signers, messages.values(), strict=True))
+        made = msgspec.structs.replace(made, sum_signatures=sums)
         proof = self.certificate(made, here)
         before = self.state.digest()
         self.state.apply(result, self.state.sampler_state.after(ranges, peers, batch))

@@ -1,11 +1,12 @@
 """A single Byzantine member cannot halt the swarm."""
 
 import dataclasses
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 import pytest
 
+from hydra_node.collective.allreduce import Round, SignedSum, sum_message
 from hydra_node.collective.consensus.proposer import Proposal, Proposer
 from hydra_node.collective.consensus.slot import INVALID_PROPOSAL, Slot
 from hydra_node.collective.member import Member
@@ -15,7 +16,7 @@ from hydra_node.collective.protocol.events import Action, Contributed, Event, Se
 from hydra_node.collective.protocol.record import Ranges, Record, StepRecord
 from hydra_node.collective.tensor.piece import measure
 from hydra_node.testing.collective.schedule import Crash, Schedule
-from hydra_node.testing.collective.simulator import Simulator
+from hydra_node.testing.collective.simulator import SWARM, Simulator
 from tests.support.collective.records import bare_record
 
 LEADER, OTHER = "peer00", "peer02"
@@ -117,6 +118,25 @@ def test_invalid_squared_norm_does_not_halt_the_swarm(norm: float) -> None:
         return msgspec.structs.replace(message, received=received)
 
     finish(with_tampering(tamper))
+
+
+def test_owner_that_splits_the_votes_loses_its_shard() -> None:
+    class Splits(Slot):
+        def _send_part(self, current: Round, owner: str, size: int, to: Iterable[str]) -> None:
+            if owner != OTHER or self.context.me != OTHER:
+                return super()._send_part(current, owner, size, to)
+            spec_id, total, _ = true = current.parts[owner]
+            for peer in to:
+                false = measure(total.values + int(peer[-1]) + 1, size)
+                message = sum_message(SWARM, self.log.step, spec_id, current.shard(owner, size)[0], false.digests)
+                current.parts[owner] = SignedSum(spec_id, false, self.context.keys.sign(message))
+                super()._send_part(current, owner, size, (peer,))
+            current.parts[owner] = true
+            return None
+
+    sim = simulator_with(slot=Splits)
+    sim.byzantine.add(OTHER)
+    finish(sim)
 
 
 def test_sender_of_a_message_that_raises_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:

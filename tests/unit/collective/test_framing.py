@@ -51,7 +51,7 @@ def test_no_record_is_committed_that_auditors_would_not_pay(kind: str) -> None:
 
 
 @pytest.mark.parametrize("forged", ["parts", "result"])
-def test_an_owner_does_not_vote_for_a_sum_that_was_supplied_in_its_name(forged: str) -> None:
+def test_no_member_votes_for_a_sum_that_its_owner_did_not_sign(forged: str) -> None:
     framed = []
 
     class Framed(Slot):
@@ -74,11 +74,11 @@ def test_an_owner_does_not_vote_for_a_sum_that_was_supplied_in_its_name(forged: 
                     self.receive(sender, msg.Part(**fence, **where, payload=measure(false[start:stop], made.size)), now)
                 self._stage(current)
             self._vote()
-            if self.context.me in made.shards:
-                framed.append(self.acceptor.voted == whole)
+            framed.append(self.acceptor.voted is not None)
+            if len(framed) == 3:
                 pytest.fail("stop")  # not an Exception, so that the member does not handle it
             return None
 
     with pytest.raises(pytest.fail.Exception, match="stop"):
         committed(slot_class=Framed)
-    assert framed == [False]
+    assert framed == [False] * 3

@@ -63,6 +63,16 @@ def test_telemetry_reports_the_upload_time_without_waiting() -> None:
     assert telemetry[name_of(2)].send_seconds < 0.7
 
 
+def test_the_heartbeats_of_a_follower_do_not_grow_with_the_swarm() -> None:
+    rates = []
+    for count in (9, 18):
+        swarm = swarm_of([10] * count, Job(parameters=96_000, samples=1000, codec="int4"))
+        began, before = swarm.now, swarm.present[1].sent["Status"]
+        swarm.run(1)
+        rates.append((swarm.present[1].sent["Status"] - before) / (swarm.now - began))
+    assert rates[1] == pytest.approx(rates[0], rel=0.2)
+
+
 @pytest.mark.parametrize("lies", [False, True], ids=["a link slows down", "and its owner claims to be the fastest"])
 def test_a_slow_owner_loses_its_shard_within_one_step(lies: bool) -> None:
     swarm = swarm_of([10] * 5)

@@ -35,7 +35,7 @@ class Step(Struct):
         owed: Peers whose contributions have no verdict yet.
         result: The file with the aggregated gradient.
         sum_drawn: Whether the result is recomputed from the contributions.
-        accountable: If so, the shard owners that provably produced their part of it.
+        voters: If so, the members that provably voted for it.
         rollbacks: The number of rollbacks before the step's log, which changes the order of the samples.
         since: Chain time of the round that replayed the step.
         state: Digest of the replayed state before the step.
@@ -49,7 +49,7 @@ class Step(Struct):
     claims: dict[str, Claim] = {}
     result: Source = Source("", "")
     sum_drawn: bool = False
-    accountable: tuple[str, ...] = ()
+    voters: tuple[str, ...] = ()
     rollbacks: int = 0
     since: int = 0
     state: bytes = b""

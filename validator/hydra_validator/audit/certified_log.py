@@ -9,12 +9,15 @@ from itertools import accumulate
 
 from msgspec import msgpack, structs
 
+from hydra_node.collective.allreduce import unsigned_shards
 from hydra_node.collective.errors import CollectiveError
 from hydra_node.collective.protocol import certificate, record
 from hydra_node.collective.protocol.keys import DOMAIN
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.record import EPOCH_VIEWS, NO_DIGEST, Record, StepRecord, View, ViewRecord
 from hydra_node.collective.protocol.ruling import Ruling
+from hydra_node.collective.tensor.piece import measure
+from hydra_node.collective.tensor.vectors import Vector
 from hydra_node.p2p.identity import verify
 from hydra_validator.audit.carryover import Branch, Step
 
@@ -35,6 +38,11 @@ class _Verifier:
 _KEYS = _Verifier()
 
 
+def unsigned_sums(made: StepRecord, result: Vector) -> list[str]:
+    """Return the owners that did not sign their shard of a step's result."""
+    return unsigned_shards(made, measure(result, made.size, norms=False).digests, _KEYS.verify)
+
+
 class Records:
     """The posted records of a job with `steps` steps that name only its `trainers`, with unverified certificates.
 
@@ -50,7 +58,7 @@ class Records:
         self._by_digest: dict[bytes, list[Entry]] = {}
         self._unfiltered: dict[bytes, list[Entry]] = {}  # by digest: as trainers accept them, whoever they name
         self._seen: dict[tuple[bytes, bytes], Entry] = {}
-        self._voters: dict[tuple[bytes, int | None], set[str]] = {}
+        self._voters: dict[bytes, set[str]] = {}
         self.timely: set[bytes] = set()
         self.attested: dict[bytes, int] = {}
 
@@ -129,18 +137,12 @@ class Records:
             for made in (entries[0].record for entries in self._by_digest.values())
         )
 
-    def voters(self, made: Record, attempt: int | None = None) -> set[str]:
-        """Return the peers that provably voted for a record, in any attempt or the given one."""
-        if (key := (record.digest(made), attempt)) not in self._voters:
-            entries = self._after.get(made.previous_digest, {}).get(key[0], ())
-            matching = (each for each in entries if attempt in {None, each.certificate.attempt})
-            self._voters[key] = {peer for each in matching for peer in _voters(each)}
-        return self._voters[key]
-
-    def accountable(self, made: StepRecord) -> tuple[str, ...]:
-        """Return the owners that voted for a sum in its attempt, so that nobody else supplied their shards."""
-        voters = self.voters(made, made.attempt)
-        return tuple(owner for owner in made.owners if owner in voters)
+    def voters(self, made: Record) -> set[str]:
+        """Return the peers that provably voted for a record."""
+        if (digest := record.digest(made)) not in self._voters:
+            entries = self._after.get(made.previous_digest, {}).get(digest, ())
+            self._voters[digest] = {peer for each in entries for peer in _voters(each)}
+        return self._voters[digest]
 
     def double_votes(self, branch: Branch) -> Iterator[tuple[str, int, tuple[str, ...]]]:
         """Yield the peer, height and view members (empty if unknown) of two votes with the same parent and attempt."""

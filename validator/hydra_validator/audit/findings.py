@@ -261,7 +261,7 @@ class Findings:
         posts = {post.peer: post for post in hidden if made.step in post.steps and post.peer in made.members}
         seeds = [self.facts.seed(post.block) for post in (first, *posts.values())]
         step.since, step.sum_drawn = self.facts.time, drawn(seeds, made.step, "", self.spec.audit_rate, of="sum")
-        step.accountable = self.evidence.records.accountable(made) if step.sum_drawn else ()
+        step.voters = tuple(sorted(self.evidence.records.voters(made))) if step.sum_drawn else ()
         for peer in made.members:
             if peer not in made.contributors and made.ranges.get(peer):
                 count(self.account(peer).left_out, made.members[0])
@@ -456,11 +456,9 @@ class Findings:
         peers = [peer for peer, samples in zip(made.contributors, made.samples, strict=True) if samples]
         complete = peers and all(p in step.claims and has(step.claims[p].source, step.signed[p]) for p in peers)
         if step.sum_drawn and complete and has(step.result, made.result_digest):
-            for owner in auditor.false_shards(step):
-                count(self.account(owner).verdicts, "false sum")
-                self.account(owner).strikes += 1  # even without its vote, or it could go on without limit
-                if owner in step.accountable:
-                    self._convict_voter(owner, made.members, f"signed a false sum in step {made.step}")
+            for author in auditor.false_sum_authors(step):
+                count(self.account(author).verdicts, "false sum")
+                self._convict_voter(author, made.members, f"signed a false sum in step {made.step}")
 
     def _convict(self, peer: str, offence: str) -> None:
         self.account(peer).offence = self.account(peer).offence or offence

@@ -26,6 +26,7 @@ from hydra_node.training.engine.verification import Submission
 from hydra_node.training.tasks.base import Task
 from hydra_validator.audit import capacity
 from hydra_validator.audit.carryover import Step
+from hydra_validator.audit.certified_log import unsigned_sums
 from hydra_validator.audit.evidence import Store
 from hydra_validator.committee.judge import WITNESS_TOLERANCE
 
@@ -72,7 +73,7 @@ class Auditor:
         self._save(b"", TrainState.start(task.spec, self.model))
         self._digests: dict[bytes, bytes | None] = {}
         self._gradients: dict[tuple[bytes, str, bytes], Recomputed] = {}
-        self._sums: dict[bytes, list[str]] = {}
+        self._sums: dict[bytes, tuple[list[str], bool]] = {}
         self._margins: dict[bytes, float] = {}
         fraction = task.spec.min_capacity
         with compute.model_errors():
@@ -164,8 +165,11 @@ class Auditor:
         finally:
             self.model.load(initial)
 
-    def false_shards(self, step: Step) -> list[str]:
-        """Return the owners whose shard of a result is not the mean of the contributions, which must be fetched."""
+    def false_sum_authors(self, step: Step) -> list[str]:
+        """Return who is liable if a result is not the mean of the contributions, which must be fetched.
+
+        These are the owners that signed a false shard. If one is unsigned, they are the voters, who had to check that.
+        """
         made = step.record
         if step.digest not in self._sums:
             mean = np.zeros(self.model.size, vectors.DTYPE)
@@ -175,9 +179,13 @@ class Auditor:
                     part = self._store.vector(step.claims[peer].source.cid, step.signed[peer])
                     vectors.sum_into(mean, [part], [weight], initial=mean)
             mean = quantize(mean, self._codec, rounding_key(made.step))
-            wrong = mean != self._store.vector(step.result.cid, made.result_digest)
-            self._sums[step.digest] = [owner for owner, shard in made.shards.items() if wrong[slice(*shard)].any()]
-        return self._sums[step.digest]
+            result = self._store.vector(step.result.cid, made.result_digest)
+            wrong = (mean != result) & ~(np.isnan(mean) & np.isnan(result))  # a true sum may overflow
+            false = {owner for owner, shard in made.shards.items() if wrong[slice(*shard)].any()}
+            unsigned = false.intersection(unsigned_sums(made, result)) if false else set()
+            self._sums[step.digest] = sorted(false - unsigned), bool(unsigned)
+        owners, forged = self._sums[step.digest]
+        return sorted({*owners, *(step.voters if forged else ())})
 
     def capacity_margin(self, index: int) -> float:
         """Return the bits by which the capacity after a selected step exceeds the job's floor; NaN if unknown."""

@@ -332,6 +332,8 @@ class Proposer:
                 self._begin(now)
             elif missing:
                 self._retry_at(current.parts_deadline(now), now, missing)
+            elif now >= current.parts_deadline(now) and (equivocating := self.slot.find_equivocating_owners(now)):
+                self._retry_at(now, now, equivocating)
         else:
             self._retry_at(proposal.started + options.failure_timeout, now, ())
 

@@ -7,9 +7,7 @@ missing data in heartbeats, and `retransmit` resends it. Shards are resent until
 import logging
 from collections.abc import Iterable, Mapping
 
-import msgspec
-
-from hydra_node.collective.allreduce import ReduceSpec, Round
+from hydra_node.collective.allreduce import ReduceSpec, Round, SignedSum, sum_message, unsigned_shards
 from hydra_node.collective.consensus.acceptor import Acceptor
 from hydra_node.collective.errors import InvalidRecordError
 from hydra_node.collective.protocol import aliases
@@ -110,7 +108,7 @@ class Slot:
             self.context.faulty_proposers.add(sender)
 
     def _is_auditable(self, record: StepRecord, attempt: int) -> bool:
-        """Return whether an audit would pay every contributor, and hold voters liable only for their own sums."""
+        """Return whether an audit would pay every contributor, and the record belongs to this attempt."""
         if not (record.attempt < attempt if record.result_digest else record.attempt == attempt):
             return False
 
@@ -124,16 +122,17 @@ class Slot:
         return signed and record.is_clipped_correctly(self.context.options.clip_slack)
 
     def _on_part(self, sender: str, part: msg.Part) -> None:
-        """Store a reduced shard. Any member may relay one, since a quorum must vote for the same bytes."""
+        """Store a reduced shard. Any member may relay one that its owner has signed."""
         current = self.round
         if current is None or part.attempt > current.plan.attempt:
             self._buffer_early(sender, part)
             return
         if part.attempt < current.plan.attempt or part.owner not in current.plan.owners:
             return
-        # An owner's vote makes it liable for its shard, so only a stand-in, which cannot sum, takes it from a peer.
-        if part.owner != self.context.me or self.view.incarnation(part.owner) != self.context.incarnation:
-            current.add_part(part.owner, part.spec_id, part.payload)
+        start, _ = current.shard(part.owner, part.size)
+        message = sum_message(self.context.swarm, self.log.step, part.spec_id, start, part.payload.digests)
+        if self.context.keys.verify(part.owner, message, part.signature):
+            current.add_part(part.owner, SignedSum(part.spec_id, part.payload, part.signature))
 
     def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
         record = message.record
@@ -212,7 +211,8 @@ class Slot:
         digest = records.digest(record)
         if digest != self.wanted or len(result) != record.size:
             return
-        if vectors.combine(record.size, result.digests) == record.result_digest:
+        intact = vectors.combine(record.size, result.digests) == record.result_digest
+        if intact and not unsigned_shards(record, result.digests, self.context.keys.verify):
             self.staged[digest] = (record, result.values)
             self.wanted = b""
 
@@ -280,17 +280,20 @@ class Slot:
         current, position, me = self.round, work.position, self.context.me
         if current is None or (position.height, position.attempt) != (self.log.height, current.plan.attempt):
             return
-        if work.spec_id == current.summing and current.add_part(me, work.spec_id, total):
+        message = sum_message(self.context.swarm, work.step, work.spec_id, position.start, total.digests)
+        part = SignedSum(work.spec_id, total, self.context.keys.sign(message))
+        if work.spec_id == current.summing and current.add_part(me, part):
             self._send_part(current, me, position.size, self._others())
 
     def _send_part(self, current: Round, owner: str, size: int, to: Iterable[str]) -> None:
-        spec, total = current.parts[owner]
+        spec, total, signature = current.parts[owner]
         part = msg.Part(
             **self._fence(current),
             owner=owner,
             spec_id=spec,
             start=current.shard(owner, size)[0],
             size=size,
+            signature=signature,
             payload=total,
         )
         self.context.send(to, part)
@@ -325,8 +328,7 @@ class Slot:
         result = current.result()
         if result is None:
             return
-        digest, vector = result
-        record = msgspec.structs.replace(current.record, result_digest=digest)
+        record, vector = result
         self.staged[records.digest(record)] = (record, vector)
         current.staged = True
         if self.proposal is not None and self.proposal[0] == current.plan.attempt:
@@ -385,6 +387,20 @@ class Slot:
             return ()
         voters = tuple(self._votes.get((attempt, records.digest(record)), ()))
         return voters if 2 * len(voters) >= len(self.view.members) else ()
+
+    def find_equivocating_owners(self, now: float) -> list[str]:
+        """Return the owners that split this attempt's votes by signing different sums; fetch the proof if needed."""
+        current = self.round
+        if current is None or current.record is None or not current.staged:
+            return []
+        completed = (record for record, _ in self.staged.values() if isinstance(record, StepRecord))
+        signed = [record.sum_signatures for record in completed if record.proposal == current.record.proposal]
+        rivals = [each for attempt, each in self._votes if attempt == current.plan.attempt and each not in self.staged]
+        if rivals:
+            # A vote may name a record that does not exist, so try each in turn.
+            turn = max(self.context.options.min_timeout, 2 * current.transfer_seconds)
+            self._request_value(rivals[int(now / turn) % len(rivals)])
+        return [owner for owner, *each in zip(current.record.shards, *signed, strict=False) if len(set(each)) > 1]
 
     def _committed(self) -> Entry | None:
         for (attempt, digest), votes in self._votes.items():

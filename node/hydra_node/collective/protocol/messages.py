@@ -240,12 +240,16 @@ class Accept(_Fenced, frozen=True, tag=True, kw_only=True):
 
 
 class Part(_Fenced, frozen=True, tag=True, kw_only=True, omit_defaults=True):
-    """All-gather: the shard reduced by `owner` under `spec_id`, at offset `start` of a vector of `size` elements."""
+    """All-gather: the shard reduced by `owner` under `spec_id`, at offset `start` of a vector of `size` elements.
+
+    The owner's `signature` covers `allreduce.sum_message`, so any member may relay a part.
+    """
 
     owner: Name
     spec_id: bytes
     start: Count
     size: Count
+    signature: bytes = b""
     payload: Piece = EMPTY_PIECE
 
 

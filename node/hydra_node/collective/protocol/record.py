@@ -21,6 +21,7 @@ EPOCH_VIEWS = 2**32
 TAKEOVER_ATTEMPT = -1
 """Reserved: never used by Paxos."""
 NO_DIGEST = b""
+_SIGNATURE_BYTES = 64
 _BASE_BYTES, _MEMBER_BYTES = 8192, 640  # bound a record, so that a leader cannot make segments too large to post
 
 
@@ -60,7 +61,8 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     `contribution_signatures` (see `Commitment`). `ranges` also covers members that did not contribute, and `rejected`
     gives the reason for each rejection. `state_digest` identifies the state before the step (empty if unknown).
     `norms` holds the signed L2 norm of each contribution, from which the clip factors follow; if empty, all are zero.
-    `shares` holds the relative size of each owner's shard; if empty, all are equal.
+    `shares` holds the relative size of each owner's shard; if empty, all are equal. `sum_signatures` holds the
+    owners' signatures of the result's `shards`, in order (see `allreduce.unsigned_shards`).
     """
 
     swarm: bytes
@@ -85,11 +87,17 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     result_digest: bytes = NO_DIGEST
     norms: tuple[float, ...] = ()
     shares: tuple[int, ...] = ()
+    sum_signatures: tuple[bytes, ...] = ()
 
     @property
     def shards(self) -> Mapping[str, Range]:
         """The range of the result that each owner summed, in order. Owners of empty shards are omitted."""
         return shards(self.size, self.owners, self.shares)
+
+    @property
+    def proposal(self) -> "StepRecord":
+        """The record without the fields that voters add."""
+        return msgspec.structs.replace(self, result_digest=NO_DIGEST, sum_signatures=())
 
     def norm_of(self, peer: str) -> float:
         """Return the norm that a contributor declared."""
@@ -151,6 +159,7 @@ def check_well_formed(record: Record) -> None:
     if isinstance(record, StepRecord):
         _check_step(record)
         peers = len(record.members)
+        record = record.proposal  # or a leader could pad it so that the result takes it over the limit
     else:
         _check_view(record.next)
         peers = len(record.next.members) + min(len(record.removed), 64)
@@ -195,6 +204,9 @@ def _check_step(record: StepRecord) -> None:
         )
     if not are_valid_owners(record.owners, record.shares, record.members):
         raise InvalidRecordError("the shard owners of a step must be a non-empty subset of its members, with shares")
+    added = (record.result_digest, *record.sum_signatures)
+    if len(record.sum_signatures) > len(record.owners) or max(map(len, added)) > _SIGNATURE_BYTES:
+        raise InvalidRecordError("the result digest or the sum signatures of a step record are too long")
     if not 0 <= record.size <= MAX_SIZE:
         raise InvalidRecordError(f"invalid vector size {record.size} in step record", expected=f"at most {MAX_SIZE}")
     if any(samples < 0 for samples in record.samples) or any(not 0 <= clip <= 1 for clip in record.clip_factors):

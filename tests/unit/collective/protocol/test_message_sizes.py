@@ -41,6 +41,7 @@ def record() -> StepRecord:
         contribution_signatures=(b"s" * 64,) * count,
         rejected={},
         owners=MEMBERS,
+        sum_signatures=(b"s" * 64,) * 32,
         state_digest=DIGEST,
         previous_digest=DIGEST,
         result_digest=DIGEST,

@@ -166,9 +166,14 @@ def test_an_owner_that_evades_sum_audits_is_ejected() -> None:
     assert settled(swarm).document.ejected == (wallet_of(EVE),)
 
 
-def test_a_false_sum_that_another_member_may_have_supplied_convicts_nobody() -> None:
+def test_a_false_sum_convicts_its_owner_without_its_vote() -> None:
     audits = settled(trained(false_sums={EVE: 2}, silent_voter=EVE))
-    assert audits.verdicts()["false sum"] == 1 and not audits.facts.banned
+    assert audits.verdicts()["false sum"] == 1 and audits.facts.banned == {EVE}
+
+
+def test_a_false_sum_that_its_owner_did_not_sign_convicts_the_voters() -> None:
+    audits = settled(trained(false_sums={EVE: 2}, silent_voter=EVE, framed=EVE))
+    assert audits.facts.banned == {ANN, BEN} and not audits[EVE].offence
 
 
 def test_auditing_ahead_saves_work_and_does_not_change_the_result(monkeypatch: pytest.MonkeyPatch) -> None:
