@@ -22,7 +22,7 @@ import msgspec
 import numpy as np
 
 from hydra_node.p2p.bulk.encryption import KEY_SIZE, DecryptingReader, EncryptingWriter, Source, fill
-from hydra_node.p2p.congestion import prefer_bbr
+from hydra_node.p2p.congestion import tune_tcp
 from hydra_node.p2p.errors import FrameTooLargeError, HandshakeFailedError, WrongPeerError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import MAX_HEADER, Buffer
@@ -203,7 +203,7 @@ def _read(source: Source, size: int) -> bytes:
 
 def _prepare(connection: socket.socket) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    prefer_bbr(connection)
+    tune_tcp(connection)
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _MAX_UNSENT)
 

@@ -6,7 +6,7 @@ import socket
 import ssl
 from collections.abc import Callable
 
-from hydra_node.p2p.congestion import prefer_bbr
+from hydra_node.p2p.congestion import tune_tcp
 from hydra_node.p2p.dualstack import is_dualstack, unmap_ipv4
 from hydra_node.p2p.errors import HandshakeFailedError, PortUnavailableError
 from hydra_node.p2p.tasks import TaskOwner
@@ -54,7 +54,7 @@ class Listener:
         except OSError as error:
             raise PortUnavailableError.from_os_error(error, "TCP", host, port) from error
         listener.setblocking(False)
-        prefer_bbr(listener)  # accepted sockets inherit it
+        tune_tcp(listener)  # accepted sockets inherit it
         self._accepting = self._tasks.start(self._accept(listener))
         return int(listener.getsockname()[1])
 

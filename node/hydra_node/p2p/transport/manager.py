@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.backoff import Backoff
-from hydra_node.p2p.congestion import prefer_bbr
+from hydra_node.p2p.congestion import tune_tcp
 from hydra_node.p2p.errors import (
     HandshakeFailedError,
     NotAdmittedError,
@@ -71,7 +71,7 @@ async def connected_socket(host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     sock.setblocking(False)
-    prefer_bbr(sock)
+    tune_tcp(sock)
     try:
         await asyncio.get_running_loop().sock_connect(sock, (host, port))
     except BaseException:
