@@ -7,7 +7,8 @@ rate of the mean session length, and at least once per run, and each is replaced
 members. DHTs are simulated with real nodes and extrapolated. On-chain costs come from docs/reference/gas.md. The first
 rows give the swarm size that each limit allows.
 
-Useful work is the fraction of total machine time spent on committed samples.
+Useful work is the fraction of total machine time spent on committed samples. It is that of a running job: the batch
+policy starts with 30 steps of history, and keeps them if the leader changes.
 
 Not modeled: congestion, payload loss, relays, audit traffic, the protocol's CPU cost, noise in compute times, and the
 effect of large batches on convergence.
@@ -38,8 +39,8 @@ LOCAL_STEPS = Job(samples=500 * EVERY_STEP.samples, codec="int4")
 JOBS = {"every step": EVERY_STEP, "every 500 steps": LOCAL_STEPS}
 VALIDATORS = 3
 LOOKUPS = 100
-WARMUP = 3
-"""Steps in which the leader learns the speeds of machines and links."""
+WARMUP = 2
+"""Steps in which the leader learns the speeds of the links."""
 TIMEOUT = 900.0
 """Seconds without a step after which a swarm counts as stuck."""
 
@@ -239,7 +240,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--members", type=int, nargs="*", default=[27, 64], help="swarm sizes to simulate")
     parser.add_argument("--nodes", type=int, nargs="*", default=[100, 1000], help="DHT sizes to simulate")
-    parser.add_argument("--steps", type=int, default=8, help="measured steps, after the warmup")
+    parser.add_argument("--steps", type=int, default=12, help="measured steps, after the warmup")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()

@@ -15,7 +15,7 @@ import msgspec
 import numpy as np
 
 from benchmarks.support.devices import Device
-from benchmarks.support.virtual_swarm import OVERHEAD, SIZE, SWARM, Job, name_of
+from benchmarks.support.virtual_swarm import INCARNATION, OVERHEAD, SIZE, SWARM, Job, name_of
 from hydra_node.collective.membership.heartbeats import MAX_MESH
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import aliases
@@ -23,7 +23,6 @@ from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.record import StepRecord, View
 from hydra_node.collective.tensor.sharding import MAX_OWNERS, LinkSpeeds
 
-INCARNATION = 1_700_000_000_000_000_000
 STEP = 1000
 DIGEST = bytes(32)
 SIGNATURE = bytes(64)

@@ -24,7 +24,9 @@ from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import events as ev
 from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.record import Ranges
+from hydra_node.collective.protocol.certificate import Certificate, founding_ballot
+from hydra_node.collective.protocol.log import Entry
+from hydra_node.collective.protocol.record import Ranges, digest, genesis
 from hydra_node.collective.protocol.workload import Contribution
 from hydra_node.collective.runtime.result_buffer import reduce_shard
 from hydra_node.collective.runtime.send_queue import MIN_BULK_BYTES, RETRANSMIT_SECONDS
@@ -32,6 +34,7 @@ from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.packing import VectorFormat
 from hydra_node.collective.tensor.piece import Piece, measure
 from hydra_node.collective.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
+from hydra_node.p2p.dht.record_store import MAX_PUBLISHERS
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import Head, MessageType, encode_head
 from hydra_node.testing.collective.invariants import FakeKeys
@@ -41,6 +44,8 @@ SIZE = MAX_CHUNKS * MIN_CHUNK
 VECTOR = SIZE * DTYPE.itemsize
 PIECE = 64 * 1024
 MIN_LINK_SPEED = TrainingSpec.model_fields["min_link_speed"].default
+HISTORY_STEPS = 30
+INCARNATION = 1_700_000_000_000_000_000
 FP32 = CODECS["fp32"]
 SWARM = hashlib.sha256(b"virtual swarm").digest()
 PROTOCOL = f"collective/1/{SWARM.hex()}"
@@ -150,6 +155,30 @@ class Swarm:
         self._state = bytes(job.state)
         for device in devices:
             self.join(device)
+        self._prime_planner()
+        self._form_view()
+
+    def _form_view(self) -> None:
+        """Put all machines in one view, as in a running job. A real swarm starts smaller and grows."""
+        names = tuple(self.machines)
+        record = genesis(SWARM, names, (INCARNATION,) * len(names), 0)
+        votes = {name: FakeKeys(name).sign(founding_ballot(record)) for name in names}
+        entry = Entry(record, Certificate(digest(record), 0, record.view, 0, votes))
+        for machine in self.present:
+            machine.member.handle(ev.Received(names[0], msg.Genesis(record=record)), 0.0)
+            self._feed(machine, ev.Received(names[0], msg.Welcome(entry=entry)))
+
+    def _prime_planner(self) -> None:
+        """Give the batch policy the history of a running job. Simulating those steps would take most of the time."""
+        devices = {machine.name: machine.device for machine in self.present}
+        sends = {name: self._job.size / device.up for name, device in devices.items()}
+        waits, telemetry = dict(sends), dict[str, Telemetry]()
+        for _ in range(HISTORY_STEPS):
+            sizes = self._planner.plan(self._job.samples * self._members, tuple(devices), telemetry).sizes
+            seconds = {name: size * devices[name].per_sample for name, size in sizes.items()}
+            telemetry = {name: Telemetry(sizes[name], seconds[name], waits[name], 0.0, sends[name]) for name in sizes}
+            step = max(seconds[name] + sends[name] for name in sizes)
+            waits = {name: step - seconds[name] for name in sizes}
 
     def join(self, device: Device) -> None:
         """Start a machine, which discovers the others."""
@@ -158,9 +187,11 @@ class Swarm:
         grace = Options().straggler_factor * job.samples * device.per_sample + job.size / (MIN_LINK_SPEED / 2)
         # Without history a newcomer needs a snapshot, as it would late in a job.
         options = Options(min_members=self._members, history_bytes=0, grace=grace)
-        member = Member(name, 1_700_000_000_000_000_000, SWARM, FakeKeys(name), options)
+        member = Member(name, INCARNATION, SWARM, FakeKeys(name), options)
         machine = self.machines[name] = Machine(name, device, member, Link(device.up), Link(device.down))
-        self.at(0.0, lambda: self._feed(machine, ev.Discovered(tuple(each.name for each in self.present))))
+        self.at(
+            0.0, lambda: self._feed(machine, ev.Discovered(tuple(each.name for each in self.present[:MAX_PUBLISHERS])))
+        )
 
     @property
     def present(self) -> list[Machine]:

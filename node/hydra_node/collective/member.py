@@ -608,9 +608,7 @@ class Member:
         self._next_heartbeat = now + self.context.options.heartbeat_interval
         self.anti_entropy.on_heartbeat()
         if self.log is None:
-            # A DHT key holds fewer peers than an anchored view may have.
-            anchor = self.context.get_ruling().anchor or frozenset()
-            self.bootstrap.on_heartbeat(sorted((self.discovered | anchor) - {self.context.me}), now)
+            self.bootstrap.on_heartbeat(sorted(self.discovered), now)
             self._finish_bootstrap(now)
             return
         self.watchdog.on_heartbeat(self.slot if self.role is Role.MEMBER else None, now)

@@ -5,6 +5,9 @@ from typing import Literal
 
 CodecName = Literal["fp32", "int8", "int4"]
 
+MAX_FIRST_VIEW = 64
+"""Members that form a swarm; the others join it. A DHT key holds no more, and bootstrap traffic is quadratic."""
+
 
 @dataclass(frozen=True, slots=True)
 class Options:

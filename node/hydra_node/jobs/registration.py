@@ -8,7 +8,7 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.phases import current_phase
 from hydra_node.chain.enums import Role, State
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.collective.options import Options
+from hydra_node.collective.options import MAX_FIRST_VIEW
 from hydra_node.errors import HydraError
 from hydra_node.jobs.admission import sign_binding
 from hydra_node.p2p.identity import Identity
@@ -83,9 +83,11 @@ def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
             expected=f"{format_hydra(pay)} for its {samples:,} samples",
             remedy="join another job",
         )
-    if terms.min_trainers > (limit := Options().max_members):
+    if terms.min_trainers > MAX_FIRST_VIEW:
         raise RegistrationError(
-            f"job {job_id} needs {terms.min_trainers} trainers", expected=f"at most {limit}", remedy="join another job"
+            f"job {job_id} needs {terms.min_trainers} trainers",
+            expected=f"at most {MAX_FIRST_VIEW}",
+            remedy="join another job",
         )
 
 

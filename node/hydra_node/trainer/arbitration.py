@@ -25,7 +25,7 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
 from hydra_node.collective.membership.takeover import STRANDED, MemberProgress, rank_candidates, restart_quorum
-from hydra_node.collective.options import Options
+from hydra_node.collective.options import MAX_FIRST_VIEW
 from hydra_node.collective.protocol.events import Role
 from hydra_node.collective.protocol.record import View
 from hydra_node.collective.protocol.ruling import Ruling
@@ -137,7 +137,7 @@ class Arbitration:
         active, me, arbiter = self._monitor.active, self._client.address, self._client.arbiter
         responses = await self._broadcast(ArbiterRequest("standing"))
         online = [wallet for peer, wallet in active.items() if responses.get(peer) and self._refusals[wallet] < 3]
-        members = _ascending([me, *online][: Options().max_members])
+        members = _ascending([me, *online][:MAX_FIRST_VIEW])
         if len(members) < self._min_trainers:
             self._gathering_since = None
             self._refusals.clear()

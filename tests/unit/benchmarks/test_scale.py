@@ -41,7 +41,7 @@ def test_oversized_messages_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None
         raise FrameTooLargeError("everything is too large")
 
     monkeypatch.setattr(virtual_swarm, "encode_head", refuse)
-    with pytest.raises(StalledError, match="Hello"):
+    with pytest.raises(StalledError, match="Status"):
         Swarm([HOME] * 2, Job()).run(1, timeout=60)
 
 

@@ -158,7 +158,7 @@ class TrainingSpec(FrozenConfig):
     seed: int = Field(ge=0, lt=2**63)
     local: LocalSteps | None = None
     round_steps: int = Field(ge=1, le=MAX_ROUND_STEPS)
-    min_trainers: int = Field(default=2, ge=1, le=256)
+    min_trainers: int = Field(default=2, ge=1, le=64)
     audit_rate: float = Field(ge=0.0, le=1.0, allow_inf_nan=False)
     min_link_speed: int = Field(default=625_000, ge=10_000, le=10**11)
     shares: Literal["equal", "throughput", "waterfill", "rl"] = "rl"

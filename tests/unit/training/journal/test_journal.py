@@ -17,6 +17,8 @@ from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.training.config.spec import MAX_ROUND_STEPS
 from hydra_node.training.journal.journal import (
+    MAX_ENTRY_BYTES,
+    MAX_SEGMENT,
     InvalidJournalError,
     Journal,
     JournalEntry,
@@ -334,7 +336,7 @@ def test_rejects_segment_with_wrong_digest_or_encoding(tmp_path: Path) -> None:
         read_segment(noise, hashlib.sha256(noise).digest())
 
 
-def test_maximum_round_of_maximum_swarm_fits_in_a_segment() -> None:
+def test_a_segment_of_the_maximum_swarm_is_readable() -> None:
     members = tuple(f"12D3KooW{number:044}" for number in range(Options().max_members))
     each = len(members)
     step = StepRecord(
@@ -346,7 +348,11 @@ def test_maximum_round_of_maximum_swarm_fits_in_a_segment() -> None:
     )  # fmt: skip
     votes = Certificate(bytes(32), 2**40, 2**40, 2**20, dict.fromkeys(members, bytes(64)))
     entry = SegmentEntry(0, records.encode(step), certificates.encode(votes), True, bytes(32), bytes(32))
-    entries = tuple(msgspec.structs.replace(entry, step=number) for number in range(MAX_ROUND_STEPS))
+    size = len(msgspec.msgpack.encode(entry))
+    assert size < MAX_ENTRY_BYTES
+    # The journal starts a new segment at half of the limit.
+    count = min(MAX_ROUND_STEPS, MAX_SEGMENT // 2 // size + 1)
+    entries = tuple(msgspec.structs.replace(entry, step=number) for number in range(count))
     document = msgspec.msgpack.encode(SegmentDocument(1, "7", "12D3", 0, 999, (), entries, ("results",), ("sent",)))
     assert read_segment(document, hashlib.sha256(document).digest()).entries == entries
 
