@@ -3,7 +3,7 @@
 Simulated volunteer machines (see `benchmarks.support.devices`) train a 2.5M-parameter model with 500 local steps and
 4-bit vectors. `driven` rows run the real protocol and batch policy in virtual time, with churn: machines vanish at the
 rate of the mean session length, and at least once per run, and each is replaced by a new one that needs a snapshot.
-`computed` rows come from an analytical model without churn, which also covers synchronous training and 1,000 and 10,000
+`computed` rows come from an analytical model, which also covers synchronous training and 1,000 and 10,000
 members. DHTs are simulated with real nodes and extrapolated. On-chain costs come from docs/reference/gas.md. The first
 rows give the swarm size that each limit allows.
 
@@ -80,10 +80,18 @@ def schedule_churn(swarm: Swarm, seconds: float, seed: int) -> None:
         swarm.at(rng.uniform(0, seconds), partial(replace, device))
 
 
-def compute(devices: Sequence[Device], job: Job) -> Cost:
-    """Return the cost per step according to the analytical model."""
+def compute(devices: Sequence[Device], job: Job, *, churn: bool = False) -> Cost:
+    """Return the cost per step according to the analytical model.
+
+    A departure idles a machine for two steps and causes two view changes, counted as 2 s each. It also delays the step
+    if the leader and then the owners have not timed the machine out by the end of the computation.
+    """
     step = estimate_step(devices, job)
-    return Cost(step.seconds, step.computing / step.seconds, [size / 1e6 for size in step.sent])
+    departures = churn * len(devices) * step.seconds / MEAN_SESSION_SECONDS
+    detection = 4 * Options().failure_timeout
+    seconds = step.seconds + min(1.0, departures) * (2 * 2.0 + detection / 2 * min(1.0, detection / step.seconds))
+    useful = step.computing / seconds * max(0.0, 1 - 2 * departures / len(devices))
+    return Cost(seconds, useful, [size / 1e6 for size in step.sent])
 
 
 def swarm_rows(members: Sequence[int], steps: int, seed: int) -> list[result.Row]:
@@ -92,7 +100,7 @@ def swarm_rows(members: Sequence[int], steps: int, seed: int) -> list[result.Row
         devices = sample_devices(count, seed)
         for name, job in JOBS.items():
             case = f"{count} members, {name}"
-            costs = {"computed": compute(devices, job)}
+            costs = {"computed": compute(devices, job, churn=True)}
             if count in members and job is LOCAL_STEPS:
                 try:
                     costs = {"driven": simulate(devices, job, steps, seed), **costs}

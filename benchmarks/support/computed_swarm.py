@@ -4,6 +4,8 @@ Traffic follows from the real sharding and message sizes from the real encoders.
 take no time, and each phase ends when its slowest member finishes. The step time is
 
     plan + compute + reduce-scatter + max(decision, all-gather) + votes
+
+except that the batch policy gives members with slow uplinks fewer samples, so that all contributions arrive together.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,13 +22,13 @@ from hydra_node.collective.membership.heartbeats import MAX_MESH
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import aliases
 from hydra_node.collective.protocol import messages as msg
-from hydra_node.collective.protocol.record import StepRecord, View
+from hydra_node.collective.protocol.record import Ranges, StepRecord, View
 from hydra_node.collective.tensor.sharding import MAX_OWNERS, LinkSpeeds
 
 STEP = 1000
 DIGEST = bytes(32)
 SIGNATURE = bytes(64)
-RANGES = ((64 * STEP, 64 * STEP + 64),)
+RANGES: Ranges = ((64 * STEP, 64 * STEP + 64),)
 FENCE: dict[str, Any] = {"height": STEP, "view": 1, "attempt": 0}
 
 
@@ -116,7 +118,9 @@ def estimate_step(devices: Sequence[Device], job: Job) -> StepEstimate:
     hop = float(np.mean([one.delay(other) for one, other in pairwise(devices)]))
     computing = count * job.samples / sum(1 / device.per_sample for device in devices)
     planning, deciding = (size / up[0] + hop for size in told)
-    adding, giving = (float((sizes / up).max()) + hop for sizes in (shards, parts))
+    mean_upload = float(np.average(shards / up, weights=[1 / device.per_sample for device in devices]))
+    adding = max(mean_upload, float((shards / up).max()) - computing) + hop
+    giving = float((parts / up).max()) + hop
     seconds = planning + computing + adding + max(deciding + hop, giving) + votes / float(np.median(up)) + hop
     sent = shards + parts + votes + heartbeat_rate(count, leads=False) * seconds
     sent[0] += sum(told) + (heartbeat_rate(count, leads=True) - heartbeat_rate(count, leads=False)) * seconds

@@ -223,6 +223,14 @@ class Round:
         """The time after which missing parts are presumed lost instead of in flight."""
         return self.decided_at + 2 * self.transfer_seconds
 
+    @property
+    def relay_at(self) -> float:
+        """The time after which the leader resends others' parts. Without measurements they may take much longer."""
+        options = self._context.options
+        unmeasured = options.straggler_timeout(self.decided_at - self.started) / 2
+        turn = self.transfer_seconds if self.plan.gather_seconds else unmeasured
+        return self.overdue_at + max(turn, options.heartbeat_interval)
+
     def parts_deadline(self, now: float) -> float:
         """Return the time at which the attempt is abandoned if a reduced shard is missing.
 

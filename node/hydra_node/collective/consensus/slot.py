@@ -462,8 +462,7 @@ class Slot:
         # The offsets of early parts are unknown until the proposal arrives.
         if current is not None and current.record is not None and status.promised == current.plan.attempt:
             # Parts are large, so the leader relays those of a live owner only after the owner has had its turn.
-            turn = max(current.transfer_seconds, self.context.options.heartbeat_interval)
-            relays = me == self.view.members[0] and now >= current.overdue_at + turn
+            relays = me == self.view.members[0] and now >= current.relay_at
             for owner in status.parts:
                 if owner in current.parts and (owner == me or relays or owner in self.context.down):
                     self._send_part(current, owner, current.record.size, (peer,))
