@@ -16,6 +16,7 @@ import numpy as np
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import events as ev
+from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.events import Action, Event
 from hydra_node.collective.protocol.keys import DOMAIN, IdentityKeys
 from hydra_node.collective.protocol.log import Entry
@@ -174,6 +175,9 @@ class VirtualSwarm:
     def _perform(self, peer: str, trainer: Trainer, action: Action) -> None:
         match action:
             case ev.Send(to, message):
+                if (codec := trainer.workload.spec.codec) != "fp32" and isinstance(message, msg.VectorMessage):
+                    body, payload = msg.encode(message, CODECS[codec])
+                    message = msg.decode(body, b"".join(payload), CODECS[codec])
                 self._at(self._now + LATENCY_SECONDS, lambda: self._feed(to, ev.Received(peer, message)))
                 return
             case ev.Sum():

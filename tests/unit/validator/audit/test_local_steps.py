@@ -8,8 +8,12 @@ import numpy as np
 import pytest
 from sklearn.datasets import load_digits
 
+from hydra_node.collective.consensus.slot import Slot
+from hydra_node.collective.member import Member
+from hydra_node.collective.protocol.events import Sum
 from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.packing import quantize
+from hydra_node.collective.tensor.piece import Piece, measure
 from hydra_node.testing.adversaries.gradients import ATTACKS, Adversary
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
 from hydra_node.training.config.spec import parameter_count
@@ -78,6 +82,28 @@ def test_real_members_post_packed_evidence_that_settles_the_job(kind: str, tmp_p
             audits.post(Posted(document, files))
     assert audits.settle().last and audits.facts.banned == ({EVE} if kind else set())
     assert [audits.pay(peer) for peer in PEERS] == [FULL_PAY, FULL_PAY, 0 if kind else FULL_PAY]
+
+
+class OffGridSlot(Slot):
+    """Signs sums that the codec cannot represent, so that nobody could post the result as evidence."""
+
+    def summed(self, work: Sum, total: Piece) -> None:
+        super().summed(work, measure(total.values + np.float32(1e-6), work.position.size, norms=False))
+
+
+class OffGridOwner(VirtualTimeAdversary):
+    def member_class(self) -> type[Member]:
+        return type("OffGridMember", (Member,), {"slot_class": OffGridSlot})
+
+
+def test_an_owner_cannot_void_the_work_of_others_with_an_unpackable_sum(tmp_path: Path) -> None:
+    audits = Audits(SPEC, DATA, PEERS)
+    with VirtualSwarm(SPEC, DATA, SWARM, MEMBERS, tmp_path, {EVE: OffGridOwner("false-sum")}) as swarm:
+        swarm.train(SPEC.steps)
+        for segment in swarm.segments(0, SPEC.steps - 1):
+            audits.post(Posted(*segment))
+    audits.settle()
+    assert audits.pay(ANN) == audits.pay(BEN) == FULL_PAY
 
 
 def test_late_evidence_is_judged_from_the_retained_float32_parameters() -> None:
