@@ -14,7 +14,7 @@ from hydra_node.collective.protocol.context import Context, SignedContribution
 from hydra_node.collective.protocol.events import Contributed, ResultPosition, Sum
 from hydra_node.collective.protocol.log import Log
 from hydra_node.collective.protocol.messages import Plan, Report, ShardReceipt
-from hydra_node.collective.protocol.record import Commitment, Range, StepRecord, View
+from hydra_node.collective.protocol.record import Commitment, Range, StepRecord, View, commitment_message
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.piece import Piece, join
 from hydra_node.collective.tensor.vectors import Vector
@@ -121,7 +121,8 @@ class Round:
             return
         ranges = self.plan.ranges.get(peer, ())
         held = self._context.contributions.find(self.plan.step, peer, self._view.incarnation(peer), ranges)
-        if held is None or (peer in self.shards and not held.fault):
+        # A reported shard may be in the proposal, so its sender must not be able to take it back.
+        if held is None or (peer in self.shards and (peer in self.reported or not held.fault)):
             return
         chunks = held.part(*self.shard(self._context.me, held.commitment.size))
         if held.fault:
@@ -305,19 +306,19 @@ class Round:
         arrived, rejected = self._arrived(log.view)
         state = _most_common((r.state_digest for r in self.reports.values() if r.state_digest), context.state_digest)
         for peer in list(arrived):
-            if any(received.state not in {b"", state} for received in arrived[peer]):
+            if arrived[peer].state not in {b"", state}:
                 rejected[peer] = "computed from a different state"
                 del arrived[peer]
         sizes = (held.size for report in self.reports.values() for held in report.received)
         size = context.constraints.size if context.constraints is not None else 0
-        size = size or _most_common((held[0].size for held in arrived.values()), log.size) or _most_common(sizes, 0)
+        size = size or _most_common((held.size for held in arrived.values()), log.size) or _most_common(sizes, 0)
         for peer in list(arrived):
-            if arrived[peer][0].size != size:
+            if arrived[peer].size != size:
                 rejected[peer] = "vector size mismatch"
                 del arrived[peer]
         if size == 0:
             return None
-        signed = [held[0] for held in arrived.values()]
+        signed = list(arrived.values())
         samples = tuple(received.samples for received in signed)
         norms = tuple(received.norm for received in signed)
         return StepRecord(
@@ -344,10 +345,10 @@ class Round:
             previous_digest=log.head,
         )
 
-    def _arrived(self, view: View) -> tuple[dict[str, list[ShardReceipt]], dict[str, str]]:
-        """Return the receipts of fully delivered contributions in view order, and the rejection reasons by peer."""
+    def _arrived(self, view: View) -> tuple[dict[str, ShardReceipt], dict[str, str]]:
+        """Return a signed receipt per fully delivered contribution in view order, and the rejection reasons."""
         tables = {owner: {held.peer: held for held in self.reports[owner].received} for owner in self.plan.owners}
-        arrived: dict[str, list[ShardReceipt]] = {}
+        arrived: dict[str, ShardReceipt] = {}
         rejected: dict[str, str] = {}
         for peer in view.members:
             held = [table[peer] for table in tables.values() if peer in table]
@@ -358,11 +359,19 @@ class Round:
                 rejected[peer] = "equivocation: two different contributions"
             elif not math.isfinite(norm := math.sqrt(sum(received.squared_norm for received in held))):
                 rejected[peer] = "values are not finite"
-            elif held and not norm / vectors.NORM_SLACK <= held[0].norm < math.inf:
+            elif (signed := next(filter(self._is_signed, held), None)) is None:
+                continue  # voters would remove the leader for proposing what an owner has forged
+            elif not norm / vectors.NORM_SLACK <= signed.norm < math.inf:
                 rejected[peer] = "the norm is larger than declared"
             elif len(held) == len(tables):
-                arrived[peer] = held
+                arrived[peer] = signed
         return arrived, rejected
+
+    def _is_signed(self, receipt: ShardReceipt) -> bool:
+        peer, context = receipt.peer, self._context
+        work = (self._view.incarnation(peer) or 0, self.plan.ranges.get(peer, ()), receipt.samples, receipt.digest)
+        message = commitment_message(context.swarm, self.plan.step, peer, *work, receipt.state, norm=receipt.norm)
+        return context.keys.verify(peer, message, receipt.signature)
 
 
 def sign_contribution(context: Context, done: Contributed, waited: float) -> SignedContribution:

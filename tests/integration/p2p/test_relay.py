@@ -68,6 +68,14 @@ async def test_peer_dials_back_when_its_own_relay_brings_a_dialable_caller(adver
         assert (middle._relay._scheduler.sent < 1000) == (advertised and dialable)
 
 
+async def test_a_public_relay_cannot_direct_a_peer_to_its_own_machine() -> None:
+    async with peer() as middle, peer(middle) as far, peer(middle) as near:
+        await only_through(middle, far, near)
+        far._transport.addresses = [replace(address_of(middle), host="8.8.8.8").circuit_to(far.peer_id)]
+        await far._transport._reverse(middle.peer_id, address_of(near))
+        assert near.peer_id not in far.peers
+
+
 async def test_circuit_is_used_if_the_dial_back_fails() -> None:
     async with peer() as middle, peer(middle) as far, peer(middle) as near:
         await only_through(middle, far, near)

@@ -2,13 +2,14 @@
 
 import dataclasses
 from collections.abc import Callable, Iterable, Mapping
+from unittest import mock
 
 import msgspec
 import pytest
 
 from hydra_node.collective.allreduce import Round, SignedSum, sum_message
 from hydra_node.collective.consensus.proposer import Proposal, Proposer
-from hydra_node.collective.consensus.slot import INVALID_PROPOSAL, Slot
+from hydra_node.collective.consensus.slot import INVALID_PROPOSAL, MAX_BALLOTS, Slot
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import messages as msg
@@ -66,7 +67,9 @@ def test_leader_with_an_invalid_plan_is_replaced(bad: str) -> None:
     check_replaced(simulator_with(BadPlans))
 
 
-@pytest.mark.parametrize("tamper", [{"ranges": {"nobody": FAR}}, {"ranges": {LEADER: FAR}}, {"size": 5}], ids=str)
+@pytest.mark.parametrize(
+    "tamper", [{"ranges": {"nobody": FAR}}, {"ranges": {LEADER: FAR}}, {"size": 5}, {"size": 0}], ids=str
+)
 def test_leader_with_an_invalid_record_is_replaced(tamper: dict[str, object]) -> None:
     class BadRecords(Proposer):
         def _propose(self, proposal: Proposal, record: Record) -> None:
@@ -282,3 +285,85 @@ def test_donor_that_fails_to_deliver_is_replaced(tamper: str) -> None:
         sim = Simulator(schedule, Offering, Options(min_members=4, history_bytes=0))
         sim.byzantine.add(OTHER)
         assert sim.run().steps == 40
+
+
+def finish_under_the_first_leader(sim: Simulator) -> None:
+    sim.byzantine.add(OTHER)
+    sim.run()
+    log = sim.machines["peer01"].member.log
+    assert log is not None and log.step == 6 and log.view.members[0] == LEADER
+
+
+def test_junk_votes_do_not_hide_an_owner_that_signs_different_sums() -> None:
+    class Splitting(Slot):
+        def _send_part(self, current: Round, owner: str, size: int, to: Iterable[str]) -> None:
+            if not owner == self.context.me == OTHER or self.log.step < FIRST:
+                return super()._send_part(current, owner, size, to)
+            for attempt in range(10**6, 10**6 + 2 * MAX_BALLOTS):
+                junk = {"height": self.log.height, "view": self.view.number, "attempt": attempt, "digest": b""}
+                signature = self.context.keys.sign(self._ballot(attempt, b""))
+                self.context.send(self._others(), msg.Vote(**junk, signature=signature))
+            spec_id, total, _ = true = current.parts[owner]
+            for number, peer in enumerate(to, 1):
+                false = measure(total.values + number, size)
+                message = sum_message(SWARM, self.log.step, spec_id, current.shard(owner, size)[0], false.digests)
+                current.parts[owner] = SignedSum(spec_id, false, self.context.keys.sign(message))
+                super()._send_part(current, owner, size, (peer,))
+            current.parts[owner] = true
+            return None
+
+    finish_under_the_first_leader(simulator_with(slot=Splitting))
+
+
+def test_an_owner_cannot_depose_the_leader_with_forged_receipts() -> None:
+    class FirstOwner(Proposer):
+        def _send(self, to: Iterable[str], message: msg.Plan | msg.Accept) -> None:
+            if isinstance(message, msg.Plan) and self.proposal is not None:
+                owners = tuple(sorted(message.owners, key=lambda peer: peer != OTHER))
+                self.proposal.plan = message = msgspec.structs.replace(message, owners=owners)
+            super()._send(to, message)
+
+    class Forging(Slot):
+        def _report(self, current: Round) -> None:
+            for peer, (receipt, chunks) in current.shards.items() if self.context.me == OTHER else ():
+                current.shards[peer] = msgspec.structs.replace(receipt, signature=bytes(64)), chunks
+            super()._report(current)
+
+    finish_under_the_first_leader(simulator_with(FirstOwner, Forging))
+
+
+def test_a_contributor_cannot_take_back_a_reported_shard_to_make_its_owners_late(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Round, "predict_spec", lambda _: None)  # as when another member is late
+    attempts = set()
+
+    class Retracting(Slot):
+        def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
+            attempts.add(message.attempt)
+            held = self.context.contributions.find(self.log.step, OTHER, self.view.incarnation(OTHER), self._ranges())
+            if held is not None and self.round is not None:
+                held.fault = "shard has the wrong length"  # as after a malformed retransmission
+                self.round.gather(OTHER)
+            super()._on_accept(sender, message, now)
+
+        def _ranges(self) -> Ranges:
+            return self.round.plan.ranges.get(OTHER, ()) if self.round is not None else ()
+
+    finish_under_the_first_leader(simulator_with(slot=Retracting))
+    assert attempts == {0}
+
+
+def test_resend_requests_are_answered_once_per_heartbeat() -> None:
+    answers: list[int] = []
+
+    class Flooded(Proposer):
+        def _propose(self, proposal: Proposal, record: Record) -> None:
+            super()._propose(proposal, record)
+            with mock.patch.object(self, "_send") as send:
+                for _ in range(10):
+                    self.resend(OTHER, msg.Resend(**self._fence(proposal), plan=False))
+            answers.append(send.call_count)
+
+    finish_under_the_first_leader(simulator_with(Flooded))
+    assert max(answers) == 1

@@ -261,6 +261,7 @@ class Findings:
         posts = {post.peer: post for post in hidden if made.step in post.steps and post.peer in made.members}
         seeds = [self.facts.seed(post.block) for post in (first, *posts.values())]
         step.since, step.sum_drawn = self.facts.time, drawn(seeds, made.step, "", self.spec.audit_rate, of="sum")
+        step.sum_drawn |= self.spec.audit_rate > 0 and not any(made.samples)  # free to check, and nobody's pay backs it
         step.voters = tuple(sorted(self.evidence.records.voters(made))) if step.sum_drawn else ()
         for peer in made.members:
             if peer not in made.contributors and made.ranges.get(peer):
@@ -454,7 +455,7 @@ class Findings:
     def _check_sum(self, auditor: Auditor, step: Step) -> None:
         made, has = step.record, self.evidence.has
         peers = [peer for peer, samples in zip(made.contributors, made.samples, strict=True) if samples]
-        complete = peers and all(p in step.claims and has(step.claims[p].source, step.signed[p]) for p in peers)
+        complete = all(p in step.claims and has(step.claims[p].source, step.signed[p]) for p in peers)
         if step.sum_drawn and complete and has(step.result, made.result_digest):
             for author in auditor.false_sum_authors(step):
                 count(self.account(author).verdicts, "false sum")

@@ -100,7 +100,7 @@ class Auditor:
         return state
 
     def state_digest(self, index: int) -> bytes | None:
-        """Return the digest of the state before a selected step, or None if its plan or clip factors are invalid."""
+        """Return the digest of the state before a selected step, or None if its plan, size or clipping is invalid."""
         step = self._steps[index]
         if step.digest not in self._digests:
             state = self.state(index)
@@ -109,7 +109,7 @@ class Auditor:
             except InvalidPlanError:
                 self._digests[step.digest] = None
             else:
-                valid = step.record.is_clipped_correctly(self._spec.clip)
+                valid = step.record.size == self.model.size and step.record.is_clipped_correctly(self._spec.clip)
                 self._digests[step.digest] = state.digest() if valid else None
         return self._digests[step.digest]
 

@@ -49,6 +49,7 @@ class Proposer:
         self._peer_attempts: dict[str, int] = {}
         self._outbid_peers: set[str] = set()
         self._late: set[str] = set()
+        self._answered: set[str] = set()  # since the last heartbeat, because a plan is far larger than its request
         self._plan_requested = False
         self._planned: Mapping[str, Ranges] | None = None
 
@@ -71,6 +72,9 @@ class Proposer:
         proposal = self.proposal
         if proposal is None or request.attempt != proposal.attempt or peer not in self.view.members:
             return
+        if peer in self._answered:
+            return
+        self._answered.add(peer)
         if request.plan and proposal.plan is not None:
             self._send((peer,), proposal.plan)
         if proposal.record is not None:
@@ -84,7 +88,7 @@ class Proposer:
         attempt, current = status.promised, self.slot.round
         plan = self.proposal.plan if self.proposal is not None else None
         if plan is not None and current is not None and status.reported == plan.attempt and peer not in current.reports:
-            self._send((peer,), plan)
+            self.resend(peer, Resend(height=plan.height, view=plan.view, attempt=plan.attempt, plan=True))
         self._peer_attempts[peer] = attempt
         if attempt > self._highest_attempt() and peer not in self._outbid_peers:
             self._outbid_peers.add(peer)
@@ -116,6 +120,7 @@ class Proposer:
 
     def on_heartbeat(self) -> None:
         """Retransmit `Prepare` to the members that have not promised. They ask for other lost messages themselves."""
+        self._answered.clear()
         proposal = self.proposal
         if proposal is None or not self._is_leader():
             return

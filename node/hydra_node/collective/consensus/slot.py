@@ -199,12 +199,15 @@ class Slot:
         return sender == self.context.me or all(self.context.should_remove(peer) for peer in before)
 
     def _on_vote(self, sender: str, vote: msg.Vote) -> None:
-        key = (vote.attempt, vote.digest)
-        if key not in self._votes and len(self._votes) >= MAX_BALLOTS:
+        """Count one vote per sender and attempt. The limit is per sender, so that junk displaces no other's vote."""
+        key, cast = (vote.attempt, vote.digest), [each for each, votes in self._votes.items() if sender in votes]
+        if vote.attempt in dict(cast) or not self.context.keys.verify(sender, self._ballot(*key), vote.signature):
             return
-        votes = self._votes.setdefault(key, {})
-        if sender not in votes and self.context.keys.verify(sender, self._ballot(*key), vote.signature):
-            votes[sender] = vote.signature
+        if len(cast) >= MAX_BALLOTS:
+            del self._votes[oldest := min(cast)][sender]
+            if not self._votes[oldest]:
+                del self._votes[oldest]
+        self._votes.setdefault(key, {})[sender] = vote.signature
 
     def _on_value(self, value: msg.Value) -> None:
         record, result = value.record, value.payload

@@ -207,7 +207,7 @@ def _check_step(record: StepRecord) -> None:
     added = (record.result_digest, *record.sum_signatures)
     if len(record.sum_signatures) > len(record.owners) or max(map(len, added)) > _SIGNATURE_BYTES:
         raise InvalidRecordError("the result digest or the sum signatures of a step record are too long")
-    if not 0 <= record.size <= MAX_SIZE:
+    if not 0 < record.size <= MAX_SIZE:
         raise InvalidRecordError(f"invalid vector size {record.size} in step record", expected=f"at most {MAX_SIZE}")
     if any(samples < 0 for samples in record.samples) or any(not 0 <= clip <= 1 for clip in record.clip_factors):
         raise InvalidRecordError("step record has a negative sample count or a clip factor outside [0, 1]")

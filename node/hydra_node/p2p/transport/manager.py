@@ -6,6 +6,7 @@ rejects the inbound connection while its own dial is pending or established, and
 
 import asyncio
 import contextlib
+import ipaddress
 import logging
 import secrets
 import socket
@@ -17,6 +18,7 @@ from dataclasses import dataclass, field
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.backoff import Backoff
 from hydra_node.p2p.congestion import tune_tcp
+from hydra_node.p2p.dualstack import is_unicast_ip
 from hydra_node.p2p.errors import (
     HandshakeFailedError,
     NotAdmittedError,
@@ -43,6 +45,9 @@ from hydra_node.p2p.transport.tunnel import Tunnels
 
 log = logging.getLogger(__name__)
 
+MAX_DIAL_BACKS = 32
+"""Concurrent dials that relays have asked for. Further peers stay on their circuits."""
+
 SHUTDOWN_SECONDS = 1.0
 
 
@@ -64,6 +69,11 @@ class TransportOptions:
     max_buffered: int = 2 << 30
     connection: ConnectionOptions = field(default_factory=ConnectionOptions)
     admit: Callable[[PeerId], bool] | None = None
+
+
+def _is_global(host: str) -> bool:
+    """Return whether a host is on the public internet. Names count as such."""
+    return not is_unicast_ip(host) or ipaddress.ip_address(host).is_global
 
 
 async def connected_socket(host: str, port: int) -> socket.socket:
@@ -112,6 +122,7 @@ class Transport:
         self._connections: dict[PeerId, Connection] = {}
         self._committed: set[PeerId] = set()
         self._connect_waiters: dict[PeerId, set[asyncio.Future[None]]] = {}
+        self._dial_backs = asyncio.Semaphore(MAX_DIAL_BACKS)
         self._locks: weakref.WeakValueDictionary[PeerId, asyncio.Lock] = weakref.WeakValueDictionary()
         self._backoff = Backoff()
         self._disconnect_callbacks: list[Callable[[PeerId], None]] = []
@@ -373,11 +384,13 @@ class Transport:
 
         The request is unauthenticated, so only this node's own relays are heeded, and a failure causes no backoff.
         """
-        if all(own.relay != relay for own in self.addresses):
+        # A relay on the internet must not be able to point this node at its own machine or network.
+        hosts = [own.host for own in self.addresses if own.relay == relay]
+        if not hosts or (_is_global(hosts[0]) and not _is_global(address.host)) or self._dial_backs.locked():
             return
         lock = self._locks.setdefault(address.peer_id, asyncio.Lock())
         try:
-            async with asyncio.timeout(self._options.connect), lock:
+            async with self._dial_backs, asyncio.timeout(self._options.connect), lock:
                 if self.connection(address.peer_id) is None:
                     await self._dial(address)
         except (PeerError, OSError) as error:

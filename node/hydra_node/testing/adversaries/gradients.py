@@ -60,7 +60,9 @@ def _random(inputs: StepInputs) -> Gradient:
 
 
 def _label_flip(inputs: StepInputs) -> Gradient:
-    labels = inputs.samples.labels
+    spec, features, labels = inputs.model.task.spec, inputs.samples.features, inputs.samples.labels
+    if spec.model.family == "gpt":  # its tokens are its labels
+        return inputs.compute(inputs.parameters, replace(inputs.samples, features=spec.classes - 1 - features))
     flipped = np.where(labels < 0, labels, labels.max(initial=0) - labels)
     return inputs.compute(inputs.parameters, replace(inputs.samples, labels=flipped))
 

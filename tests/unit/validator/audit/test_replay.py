@@ -7,9 +7,13 @@ import pytest
 from msgspec.structs import replace as forge
 
 from hydra_node.collective.protocol import record
+from hydra_node.collective.protocol.record import StepRecord
+from hydra_node.collective.tensor import vectors
+from hydra_node.training.data.sampler_state import SamplerState
 from hydra_node.training.data.samples import InvalidSamplesError, LazySamples, Samples
 from hydra_node.training.engine import verification
 from hydra_validator.committee.judge import WITNESS_TOLERANCE
+from tests.support.validator import training_round
 from tests.support.validator.audit_rounds import DAY, RATE, Audits
 from tests.support.validator.training_round import Swarm, identities, samples, spec, wallet_of
 
@@ -174,6 +178,28 @@ def test_a_false_sum_convicts_its_owner_without_its_vote() -> None:
 def test_a_false_sum_that_its_owner_did_not_sign_convicts_the_voters() -> None:
     audits = settled(trained(false_sums={EVE: 2}, silent_voter=EVE, framed=EVE))
     assert audits.facts.banned == {ANN, BEN} and not audits[EVE].offence
+
+
+def test_a_step_without_samples_cannot_carry_an_update(monkeypatch: pytest.MonkeyPatch) -> None:
+    swarm = Swarm(spec(audit_rate=1e-9), DATA, identities(3))
+    swarm.train(2)
+    swarm.job = swarm.job.model_copy(update={"global_batch": 0})
+    monkeypatch.setattr(vectors, "weighted_mean", lambda parts, *_: np.ones_like(parts[0]))
+    monkeypatch.setattr(training_round, "StepRecord", lambda **fields: StepRecord(**fields | {"ranges": {}}))
+    monkeypatch.setattr(SamplerState, "after", lambda state, *_: state)
+    swarm.train(1)
+    monkeypatch.undo()
+    audits = Audits.of(swarm, global_batch=12).post_all(swarm, 0, 2)
+    audits.settle()
+    assert audits.verdicts()["false sum"] and audits.facts.banned
+
+
+def test_a_record_with_another_vector_size_is_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its shards would not cover the result, so most of the sum would go unchecked."""
+    monkeypatch.setattr(training_round, "StepRecord", lambda **fields: StepRecord(**fields | {"size": 1}))
+    swarm = Swarm(spec(), DATA, identities(3))
+    swarm.train(4)
+    assert Audits.of(swarm).post_all(swarm, 0, 3).settle().rollback
 
 
 def test_auditing_ahead_saves_work_and_does_not_change_the_result(monkeypatch: pytest.MonkeyPatch) -> None:
