@@ -216,8 +216,13 @@ class Round:
 
     @property
     def transfer_seconds(self) -> float:
-        """The expected duration of the all-gather, according to the leader and to this member's own link."""
-        return max(self.plan.gather_seconds, self._context.pace)
+        """The expected duration of the all-gather, according to the leader and to this member's own link.
+
+        It is capped, because message loss and false reports inflate the measurements, and repairs wait for it.
+        """
+        options = self._context.options
+        limit = max(options.failure_timeout, options.grace) / 2
+        return min(limit, max(self.plan.gather_seconds, self._context.pace))
 
     @property
     def overdue_at(self) -> float:

@@ -425,15 +425,21 @@ def adversarial_schedules(seed: int) -> list[Schedule]:
             limit=60.0,
         ),
         Schedule(seed, 5, 4, loss=0.15, lossy_until=20.0, pauses=(Pause(0, 0.5 + seed % 20 / 10, 9.0),), limit=60.0),
+        # The leader resumes while its successor's proposal is in flight.
+        Schedule(seed, 3, 3, delay=0.3, pauses=(Pause(0, 1 + seed % 20 / 8, 3 + seed % 20 / 8 + seed % 7 / 8),)),
     ]
+
+
+def test_upload_times_inflated_by_loss_do_not_delay_repairs() -> None:
+    run(adversarial_schedules(927)[3])
 
 
 # For rarely triggered bugs, start near a seed known to expose them.
 FIRST = {
-    "no fence": 690,
-    "no vote adoption": 47,
-    "votes hidden from a new proposer": 47,
-    "votes after a restart": 204,
+    "no fence": 1,
+    "no vote adoption": 218,
+    "votes hidden from a new proposer": 218,
+    "votes after a restart": 565,
 }
 
 
