@@ -61,7 +61,7 @@ class BatchPlanner:
         Args:
             total: Global batch size, in samples.
             members: Peer IDs of the current members, starting with the leader.
-            telemetry: Latest untrusted report by peer ID. A member that never reported gets the median cost.
+            telemetry: Latest untrusted report by peer ID. A newcomer gets a small batch until it has reported.
 
         Returns:
             Local batch sizes that sum to `total`, and their predicted durations.
@@ -76,7 +76,9 @@ class BatchPlanner:
             self._latest = {member: self._latest[member] for member in members if member in self._latest}
             self._members = members
         share = total / len(members)
-        self._policy.costs.limit = np.minimum(self._policy.costs.limit, np.ceil(self._check.cap * share))
+        unmeasured = np.isnan(self._policy.costs.log_cost)
+        cap = np.where(unmeasured & ~unmeasured.all(), _FIRST_SHARE, self._check.cap)
+        self._policy.costs.limit = np.minimum(self._policy.costs.limit, np.ceil(cap * share))
         sizes = self._policy.plan(total, np.ones(len(members), dtype=bool))
         self._check.largest = float(sizes.max()) / share
         log_cost, overhead, _ = self._policy.costs.expected()
@@ -115,6 +117,7 @@ class BatchPlanner:
 
 
 _FIELDS = operator.attrgetter("samples", "compute_seconds", "overhead_seconds", "wait_seconds", "send_seconds")
+_FIRST_SHARE = 0.125  # of an equal share, for a newcomer: the whole swarm would wait if it turned out to be slow
 _NO_REPORT = Telemetry(0, math.nan, math.nan, math.nan)
 
 

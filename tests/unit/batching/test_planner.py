@@ -110,11 +110,13 @@ def test_sizes_sum_to_global_batch_for_any_telemetry(name: str, total: int, repo
         assert all(math.isfinite(seconds) for seconds in plan.seconds.values())
 
 
-def test_new_worker_gets_the_median_cost() -> None:
+def test_new_worker_gets_a_small_batch_until_it_has_reported() -> None:
     planner = BatchPlanner("waterfill")
     planner.plan(90, ["a", "b"], {})
     reported = {"a": Telemetry(45, 0.045), "b": Telemetry(45, 0.045)}
-    assert planner.plan(90, ["a", "b", "new"], reported).sizes == {"a": 30, "b": 30, "new": 30}
+    assert planner.plan(90, ["a", "b", "new"], reported).sizes == {"a": 43, "b": 43, "new": 4}
+    reported = {"a": Telemetry(43, 0.043), "b": Telemetry(43, 0.043), "new": Telemetry(4, 0.004)}
+    assert planner.plan(90, ["a", "b", "new"], reported).sizes["new"] >= 30
 
 
 def test_plan_predicts_durations() -> None:
