@@ -75,7 +75,7 @@ def build_job(name: str, options: argparse.Namespace) -> tuple[TrainingSpec, Sam
     spec = make(
         dataset=name, model=model, optimizer=settings, global_batch=len(TRAINERS) * BATCH, steps=steps, **data, **terms
     )
-    fields = with_local_steps(spec, options.local_steps).model_dump() | {"codec": "int4"}
+    fields: dict[str, Any] = with_local_steps(spec, options.local_steps).model_dump() | {"codec": "int4"}
     spec = make(**fields | {"optimizer": fields["optimizer"] | optimizer})
     train, held_out = for_spec(spec, features, labels).split(spec.model_copy(update={"validation_split": 0.1}))
     tolerance = calibrate(FlatModel(load_task(spec)), train)
@@ -139,7 +139,7 @@ def _cheats(model: FlatModel, batch: Samples, step: int, key: int) -> Iterator[M
     for kind in CHEATS:
         adversary = Adversary(kind, step)
         if kind == "stale":  # it needs the weights of an earlier step, for which one outer step further on stands in
-            model.load(parameters - reference.gradient)
+            model.load((parameters - reference.gradient).astype(np.float32))
             adversary.contribution(model, batch.take(np.arange(0)), step)
             model.load(parameters)
         submitted = Submission(quantize(adversary.contribution(model, batch, step).vector, INT4, key), INT4, key)

@@ -41,7 +41,7 @@ class Baseline:
         """Run the whole learning rate schedule in `steps` steps, and return the held-out loss."""
         spec, model, parameters = self._spec, self._model, self.initial.copy()
         changes = {"lr": lr, "warmup": spec.optimizer.warmup * steps // self.steps}
-        settings = type(spec.optimizer)(**spec.optimizer.model_dump(exclude=LOCAL_FIELDS) | changes)
+        settings = spec.optimizer.model_validate(spec.optimizer.model_dump(exclude=LOCAL_FIELDS) | changes)
         spec = spec.model_copy(update={"optimizer": settings, "local": None, "steps": steps, "max_grad_norm": 0.0})
         inner = Muon(settings, steps, model) if isinstance(settings, MuonSpec) else optimizers.build(spec, model.size)
         optimizer, sampler = optimizers.Clipped(inner, MAX_GRAD_NORM), Sampler(spec.seed, len(self._train))

@@ -74,7 +74,7 @@ def test_the_heartbeats_of_a_follower_do_not_grow_with_the_swarm() -> None:
 
 
 @pytest.mark.parametrize("lies", [False, True], ids=["a link slows down", "and its owner claims to be the fastest"])
-def test_a_slow_owner_loses_its_shard_within_one_step(lies: bool) -> None:
+def test_a_slow_owner_loses_its_shard_within_one_step(lies: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     swarm = swarm_of([10] * 5)
     slow = swarm.present[3]
     slow.up.rate = MEGABIT
@@ -88,7 +88,7 @@ def test_a_slow_owner_loses_its_shard_within_one_step(lies: bool) -> None:
             for each in honest(event, now)
         ]
 
-    slow.member.handle = lie if lies else honest
+    monkeypatch.setattr(slow.member, "handle", lie if lies else honest)
     first, *later = exposed(swarm, 3)
     upload = JOB.size / MEGABIT
     assert first < 4 * upload and max(later) < upload + 2.5
