@@ -177,7 +177,8 @@ async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace
 
 async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespace, report: Report) -> Trained:
     """Run the job from the server, which the calling thread must have joined."""
-    trainers = [Node(f"trainer-{'abcd'[host]}", wrapper=network.within(host)) for host in range(COUNT)]
+    # The validator gets the core that it would have on its own machine. Trainers pause when audits lag.
+    trainers = [Node(f"trainer-{'abcd'[host]}", wrapper=[*network.within(host), "nice"]) for host in range(COUNT)]
     validators = [Node("validator", wrapper=network.within(COUNT))]
     traffic: list[tuple[float, int]] = []
 

@@ -25,7 +25,7 @@ from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, length
 from hydra_node.training.data.samples import SampleSource
 from hydra_node.training.engine.compute import FlatModel, Gradient, model_errors, single_threaded
-from hydra_node.training.engine.diloco import contribution, inner_batches, local_batch
+from hydra_node.training.engine.diloco import contribution, inner_batches, local_batch, typical_share
 from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
 from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
 from hydra_node.training.engine.profiler import build_model_within_memory
@@ -34,6 +34,8 @@ from hydra_node.training.engine.state import InvalidStateError, TrainState
 from hydra_node.training.journal.journal import InvalidJournalError, Journal, JournalEntry, JournalView
 from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.base import Loss, Task
+
+EVALUATION_SPLIT = 4  # evaluation batches per inner batch
 
 _T = TypeVar("_T")
 _log = logging.getLogger(__name__)
@@ -223,7 +225,10 @@ class TrainingWorkload:
 
     async def evaluate(self, parameters: Vector, samples: SampleSource) -> EvalResult:
         """Evaluate `parameters` on the training model, one micro-batch at a time so that steps can run in between."""
-        batches, losses = samples.batches(self._model.micro_batch_size), []
+        size = self._model.micro_batch_size
+        if self.spec.local:  # it then runs during the all-reduces, each of which may have to wait for a few batches
+            size = min(size, max(1, typical_share(self.spec) // self.spec.inner_steps // EVALUATION_SPLIT))
+        batches, losses = samples.batches(size), []
 
         def next_loss() -> Loss | None:
             if (batch := next(batches, None)) is None:

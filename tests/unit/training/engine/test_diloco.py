@@ -9,7 +9,7 @@ from hydra_node.training.config.model_config import MlpSpec
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.config.spec import AdamWSpec, InvalidSpecError, LocalSteps, MuonSpec, SgdSpec, make
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.samples import for_spec
+from hydra_node.training.data.samples import LazySamples, Samples, for_spec
 from hydra_node.training.engine.compute import FlatModel, gradient
 from hydra_node.training.engine.diloco import contribution
 from hydra_node.training.engine.evaluate import accuracy
@@ -70,3 +70,15 @@ def test_max_grad_norm_spares_honest_pseudo_gradients_and_bounds_false_ones() ->
     optimizers.build(spec, model.size).update(0, honest, delta)
     optimizers.build(spec, model.size).update(0, false, delta * 1e6)
     assert np.array_equal(honest, -delta) and np.linalg.norm(false) < 5 * np.linalg.norm(delta)
+
+
+async def test_evaluation_delays_an_outer_step_by_less_than_one_inner_batch() -> None:
+    sizes: list[int] = []
+
+    def read(indices: np.ndarray) -> Samples:
+        sizes.append(len(indices))
+        return TEST.take(indices)
+
+    with TrainingWorkload(load_task(SPEC), SAMPLES, "a") as workload:
+        await workload.evaluate(workload.training.parameters, LazySamples(60, read))
+    assert sum(sizes) == 60 and max(sizes) < SPEC.global_batch / SPEC.inner_steps / 4
