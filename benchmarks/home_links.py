@@ -82,6 +82,8 @@ SCHEDULES = {"lora": (48, 48), "scratch": (100, 128)}
 ROW = 33
 """Characters per sample of `scratch`."""
 ROUND_STEPS = 5
+LOW_PRIORITY = ("sh", "-c", '[ ! -w /proc/self/autogroup ] || echo 10 >/proc/self/autogroup; exec nice "$@"', "sh")
+"""Leaves the validator the core that it would have on its own machine, since trainers pause when audits lag."""
 HIVEMIND_ROUNDS = 3
 UNITS = {"loss": "nats", "bytes": "B", "download_bytes": "B", **dict.fromkeys(("time", *StepTime._fields), "s")}
 
@@ -177,8 +179,7 @@ async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace
 
 async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespace, report: Report) -> Trained:
     """Run the job from the server, which the calling thread must have joined."""
-    # The validator gets the core that it would have on its own machine. Trainers pause when audits lag.
-    trainers = [Node(f"trainer-{'abcd'[host]}", wrapper=[*network.within(host), "nice"]) for host in range(COUNT)]
+    trainers = [Node(f"trainer-{'abcd'[host]}", wrapper=[*network.within(host), *LOW_PRIORITY]) for host in range(COUNT)]
     validators = [Node("validator", wrapper=network.within(COUNT))]
     traffic: list[tuple[float, int]] = []
 

@@ -60,7 +60,8 @@ class InvariantChecker:
     def __init__(self, schedule: Schedule, codec: Codec, fail: Callable[[str], None]) -> None:
         self._schedule = schedule
         self._codec = codec
-        self._tolerance = 1e-6 + 1.01 / (2 ** (8 * codec.size(BLOCK) // BLOCK - 1) - 1)  # one level of the codec
+        bits = 8 * codec.size(BLOCK) // BLOCK
+        self._tolerance = 1e-6 if bits == 32 else max(2**-6, 1.01 / (2 ** (bits - 1) - 1))  # at least one level
         self._fail = fail
         self._work: dict[bytes, Vector] = {}
         self._states: dict[bytes, set[bytes]] = {}
