@@ -179,7 +179,9 @@ async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace
 
 async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespace, report: Report) -> Trained:
     """Run the job from the server, which the calling thread must have joined."""
-    trainers = [Node(f"trainer-{'abcd'[host]}", wrapper=[*network.within(host), *LOW_PRIORITY]) for host in range(COUNT)]
+    trainers = [
+        Node(f"trainer-{'abcd'[host]}", wrapper=[*network.within(host), *LOW_PRIORITY]) for host in range(COUNT)
+    ]
     validators = [Node("validator", wrapper=network.within(COUNT))]
     traffic: list[tuple[float, int]] = []
 
