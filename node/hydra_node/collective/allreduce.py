@@ -11,9 +11,10 @@ import msgspec
 from blake3 import blake3
 
 from hydra_node.collective.protocol.context import Context, SignedContribution
+from hydra_node.collective.protocol.contribution_buffer import BufferedContribution, ContributionBuffer
 from hydra_node.collective.protocol.events import Contributed, ResultPosition, Sum
 from hydra_node.collective.protocol.log import Log
-from hydra_node.collective.protocol.messages import Plan, Report, ShardReceipt
+from hydra_node.collective.protocol.messages import Plan, Report, Shard, ShardReceipt
 from hydra_node.collective.protocol.record import Commitment, Range, StepRecord, View, commitment_message
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.piece import Piece, join
@@ -124,14 +125,31 @@ class Round:
         # A reported shard may be in the proposal, so its sender must not be able to take it back.
         if held is None or (peer in self.shards and (peer in self.reported or not held.fault)):
             return
-        chunks = held.part(*self.shard(self._context.me, held.commitment.size))
+        if (shard := self.receive_shard(held, self._context.me)) is not None:
+            self.shards[peer] = shard
+
+    def accept_relayed(self, message: Shard) -> bool:
+        """Replace this owner's shard of a contribution by a valid one from the leader; return whether it was."""
+        context, peer = self._context, message.commitment.peer
+        if self.record is not None or context.me not in self.plan.owners or peer not in self.plan.participants:
+            return False
+        buffer = ContributionBuffer(context.swarm, context.keys)
+        buffer.put(message.commitment, message.start, message.payload)
+        held = buffer.find(self.plan.step, peer, self._view.incarnation(peer), self.plan.ranges.get(peer, ()))
+        if held is None or held.fault or (shard := self.receive_shard(held, context.me)) is None:
+            return False
+        self.shards[peer] = shard
+        return True
+
+    def receive_shard(self, held: BufferedContribution, owner: str) -> tuple[ShardReceipt, tuple[Vector, ...]] | None:
+        """Return the receipt and the chunks of an owner's shard of a contribution, or None if it is incomplete."""
         if held.fault:
-            self.shards[peer] = (ShardReceipt.of(held.commitment, 0.0, held.fault), ())
-        elif chunks is not None:
-            norm = sum(norm for _, norm in chunks)
-            fault = "" if math.isfinite(norm) else "values are not finite"
-            received = ShardReceipt.of(held.commitment, 0.0 if fault else norm, fault)
-            self.shards[peer] = (received, tuple(values for values, _ in chunks))
+            return ShardReceipt.of(held.commitment, 0.0, held.fault), ()
+        if (chunks := held.part(*self.shard(owner, held.commitment.size))) is None:
+            return None
+        norm = sum(norm for _, norm in chunks)
+        fault = "" if math.isfinite(norm) else "values are not finite"
+        return ShardReceipt.of(held.commitment, 0.0 if fault else norm, fault), tuple(values for values, _ in chunks)
 
     def straggler_deadline(self, now: float) -> float:
         """Return the time at which this owner stops waiting for contributions. Call whenever one may have arrived."""
@@ -364,7 +382,7 @@ class Round:
                 rejected[peer] = "equivocation: two different contributions"
             elif not math.isfinite(norm := math.sqrt(sum(received.squared_norm for received in held))):
                 rejected[peer] = "values are not finite"
-            elif (signed := next(filter(self._is_signed, held), None)) is None:
+            elif (signed := next(filter(self.is_signed, held), None)) is None:
                 continue  # voters would remove the leader for proposing what an owner has forged
             elif not norm / vectors.NORM_SLACK <= signed.norm < math.inf:
                 rejected[peer] = "the norm is larger than declared"
@@ -372,7 +390,8 @@ class Round:
                 arrived[peer] = signed
         return arrived, rejected
 
-    def _is_signed(self, receipt: ShardReceipt) -> bool:
+    def is_signed(self, receipt: ShardReceipt) -> bool:
+        """Return whether the contributor has signed what an owner's receipt says about its contribution."""
         peer, context = receipt.peer, self._context
         work = (self._view.incarnation(peer) or 0, self.plan.ranges.get(peer, ()), receipt.samples, receipt.digest)
         message = commitment_message(context.swarm, self.plan.step, peer, *work, receipt.state, norm=receipt.norm)

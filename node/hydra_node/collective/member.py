@@ -312,6 +312,9 @@ class Member:
             case msg.Leave():
                 if self._in_view(sender):
                     self.context.leaving.add(sender)
+            case msg.Shard(relayed=True):
+                if self.slot is not None:
+                    self.slot.on_relayed_shard(sender, message)
             case msg.Shard():
                 self._on_shard(sender, message)
             case msg.ShardAck():

@@ -10,7 +10,9 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from hydra_node.batching.telemetry import MAX_SECONDS
+from hydra_node.collective.allreduce import Round
 from hydra_node.collective.consensus.acceptor import MAX_ATTEMPT_GAP
+from hydra_node.collective.consensus.disputes import Disputes
 from hydra_node.collective.consensus.probation import next_members
 from hydra_node.collective.consensus.slot import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT, Slot
 from hydra_node.collective.protocol import aliases
@@ -26,13 +28,15 @@ MAX_ATTEMPT_JUMP = MAX_ATTEMPT_GAP // 16
 
 @dataclass(slots=True)
 class Proposal:
-    """One attempt by this member, with the `plan` and `record` broadcast in it."""
+    """One attempt by this member, with the `plan` and `record` broadcast in it, and a `draft` of the record."""
 
     attempt: int
     started: float
     promises: dict[str, Promise] = field(default_factory=dict)
     plan: Plan | None = None
     record: Record | None = None
+    draft: StepRecord | None = None
+    disputes: Disputes | None = None
 
 
 class Proposer:
@@ -66,6 +70,7 @@ class Proposer:
             proposal.promises[sender] = message
         elif proposal.plan is not None and self.slot.round is not None:
             self.slot.round.record_report(sender, message, now)
+            proposal.draft = None
 
     def resend(self, peer: str, request: Resend) -> None:
         """Retransmit this attempt's plan and proposal to a member that has lost them."""
@@ -124,6 +129,8 @@ class Proposer:
         proposal = self.proposal
         if proposal is None or not self._is_leader():
             return
+        if proposal.record is None and proposal.disputes is not None:
+            proposal.disputes.repeat_requests()
         if proposal.record is None and proposal.plan is None and proposal.attempt > 0:
             silent = (peer for peer in self.view.members if peer != self.context.me and peer not in proposal.promises)
             self.context.send(silent, Prepare(**self._fence(proposal)))
@@ -316,15 +323,23 @@ class Proposer:
             self._begin(now)
             return
         if ready:
-            record = current.build_record(self.slot.log)
-            if record is not None:
-                self._propose(proposal, record)
+            self._propose_step(proposal, current, now)
             return
         if current.reports_half_at is not None:
             options = self.context.options
             elapsed = current.reports_half_at - current.started
             deadline = current.reports_half_at + options.straggler_timeout(elapsed) + options.min_timeout
             self._retry_at(deadline, now, [owner for owner in plan.owners if owner not in current.reports])
+
+    def _propose_step(self, proposal: Proposal, current: Round, now: float) -> None:
+        """Propose the record that the owners' reports yield, once no contribution in it is disputed."""
+        if (draft := proposal.draft or current.build_record(self.slot.log)) is None:
+            return
+        proposal.draft, proposal.disputes = draft, proposal.disputes or Disputes(self.context, current)
+        if (delay := proposal.disputes.drive(draft, now)) is None:
+            self._propose(proposal, draft)
+        else:
+            self._retry_at(delay.until, now, delay.owners)
 
     def _watch_proposal(self, proposal: Proposal, now: float) -> None:
         """Retry if the result is incomplete at the deadline or a higher attempt preempted this one."""

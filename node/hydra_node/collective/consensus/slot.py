@@ -68,6 +68,8 @@ class Slot:
                 self._on_prepare(sender, message)
             case msg.Part():
                 self._on_part(sender, message)
+            case msg.ContributionRequest():
+                self._on_contribution_request(sender, message, now)
             case msg.Report() | msg.Promise() | msg.Resend():
                 """Handled by `proposer.Proposer`."""
 
@@ -133,6 +135,19 @@ class Slot:
         message = sum_message(self.context.swarm, self.log.step, part.spec_id, start, part.payload.digests)
         if self.context.keys.verify(part.owner, message, part.signature):
             current.add_part(part.owner, SignedSum(part.spec_id, part.payload, part.signature))
+
+    def _on_contribution_request(self, sender: str, request: msg.ContributionRequest, now: float) -> None:
+        signed, current = self.context.contribution, self.round
+        if sender != self.view.members[0] or signed is None or current is None or not current.shards_sent:
+            return
+        if request.attempt == current.plan.attempt:
+            unsent = signed.upload.start((sender, self.view.incarnation(sender)), (0, len(signed.vector)), now)
+            self._send_shards(signed, sender, unsent)
+
+    def on_relayed_shard(self, sender: str, shard: msg.Shard) -> None:
+        """Report again after the leader has supplied a shard that this owner lacked or had rejected."""
+        if sender == self.view.members[0] and self.round is not None and self.round.accept_relayed(shard):
+            self._report(self.round)
 
     def _on_accept(self, sender: str, message: msg.Accept, now: float) -> None:
         record = message.record
@@ -445,7 +460,7 @@ class Slot:
             return
         timeout = max(options.heartbeat_interval, 2 * self.context.pace or options.grace / options.straggler_factor)
         limit = max(options.failure_timeout, options.grace)
-        for owner in current.plan.owners:
+        for owner in dict.fromkeys((*current.plan.owners, self.view.members[0])):
             due = signed.upload.overdue((owner, self.view.incarnation(owner)), now, timeout, limit)
             self._send_shards(signed, owner, due)
 

@@ -7,10 +7,12 @@ failed owner's shard is retransmitted.
 import math
 from dataclasses import dataclass, field
 
+import numpy as np
+
 from hydra_node.collective.protocol.keys import Keys
 from hydra_node.collective.protocol.record import Commitment, Ranges
 from hydra_node.collective.tensor import vectors
-from hydra_node.collective.tensor.piece import Piece
+from hydra_node.collective.tensor.piece import EMPTY_PIECE, Piece
 from hydra_node.collective.tensor.vectors import Vector
 
 MAX_PER_SENDER = 2
@@ -31,6 +33,13 @@ class BufferedContribution:
         found = [self.chunks.get(index) for index in range(start // chunk, math.ceil(stop / chunk))]
         whole = tuple(each for each in found if each is not None)
         return whole if len(whole) == len(found) else None
+
+    def piece(self, start: int, stop: int) -> Piece:
+        """Return a copy of the elements between two chunk boundaries, which must all have arrived."""
+        chunk, chunks = vectors.chunk_length(self.commitment.size), self.part(start, stop) or ()
+        values = np.concatenate([EMPTY_PIECE.values, *(each for each, _ in chunks)])
+        digests = self.commitment.chunks[start // chunk :][: len(chunks)]
+        return Piece(values, chunk, digests, tuple(norm for _, norm in chunks))
 
 
 class ContributionBuffer:

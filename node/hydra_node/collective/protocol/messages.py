@@ -185,16 +185,24 @@ class Resend(_Fenced, frozen=True, tag=True, kw_only=True):
 
 
 class Shard(_Message, frozen=True, tag=True, kw_only=True, omit_defaults=True):
-    """Reduce-scatter: a contribution slice at offset `start`, sent to its owner. Valid in every attempt at the step."""
+    """Reduce-scatter: a contribution slice at offset `start`, sent to its owner. Valid in every attempt at the step.
+
+    A `relayed` one comes from the leader, and replaces what the owner has reported in the current attempt.
+    """
 
     commitment: Commitment
     start: Count = 0
+    relayed: bool = False
     payload: Piece = EMPTY_PIECE
 
     @property
     def size(self) -> int:
         """Number of elements in the full vector."""
         return self.commitment.size
+
+
+class ContributionRequest(_Fenced, frozen=True, tag=True, kw_only=True):
+    """The leader asks for a whole contribution, because an owner has omitted or rejected it."""
 
 
 class ShardAck(_Message, frozen=True, tag=True, kw_only=True):
@@ -314,6 +322,7 @@ Message = (
     | Resend
     | Shard
     | ShardAck
+    | ContributionRequest
     | Report
     | Accept
     | Part
@@ -322,7 +331,7 @@ Message = (
     | Promise
     | Value
 )
-Fenced = Plan | Resend | Report | Accept | Part | Vote | Prepare | Promise | Value
+Fenced = Plan | Resend | ContributionRequest | Report | Accept | Part | Vote | Prepare | Promise | Value
 BytesMessage = Committed | StateOffer | Chunk
 VectorMessage = Shard | Part | Value
 

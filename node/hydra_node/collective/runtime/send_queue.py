@@ -205,7 +205,7 @@ def _key(message: msg.Message) -> object:
     """Return a message's deduplication key, or None if it is not deduplicated."""
     match message:
         case msg.Shard():
-            return msg.Shard, message.commitment.signature, message.start, len(message.payload)
+            return msg.Shard, message.commitment.signature, message.start, len(message.payload), message.relayed
         case msg.Value():
             # Ignore the requesting attempt: on a slow link one transfer outlasts several attempts.
             return msg.Value, message.height, message.view, message.record.attempt

@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterable
 import msgspec
 import numpy as np
 
-from hydra_node.collective.allreduce import sign_contribution
-from hydra_node.collective.consensus.proposer import Proposer
+from hydra_node.collective.allreduce import Round, sign_contribution
+from hydra_node.collective.consensus.proposer import Proposal, Proposer
 from hydra_node.collective.consensus.slot import Slot
 from hydra_node.collective.member import Member
 from hydra_node.collective.protocol.context import SignedContribution
@@ -54,6 +54,12 @@ def censor(first: int) -> type[Member]:
                 seen = tuple(each for each in message.received if each.peer != victim)
                 message = msgspec.structs.replace(message, received=seen)
             super().receive(sender, message, now)
+
+        def _propose_step(self, proposal: Proposal, current: Round, now: float) -> None:
+            if self.slot.log.step < first:
+                super()._propose_step(proposal, current, now)
+            elif (record := current.build_record(self.slot.log)) is not None:
+                self._propose(proposal, record)
 
     return _member(proposer=Censor)
 
