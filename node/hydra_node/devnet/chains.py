@@ -5,7 +5,7 @@
         Rpc(chain.rpc_url)
 
 A launched chain funds the developer accounts of `spec.mnemonic`. It mines a block every `block_time` seconds, even if
-empty (Ganache also mines one per transaction, see `hydra_node.devnet.ganache`). With 0 it mines only on transactions.
+empty (Ganache also mines one per transaction, see `ganache.cjs`). With 0 it mines only on transactions.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ import importlib.util
 import json
 import os
 import shutil
-import signal
 import socket
 import subprocess
 import sys
@@ -111,8 +110,6 @@ class LocalChain:
         try:
             self.process.wait(STOP_SECONDS)
         except subprocess.TimeoutExpired:
-            if sys.platform != "win32":
-                os.killpg(self.process.pid, signal.SIGKILL)  # the whole group: Ganache is a child of its wrapper
             self.process.kill()
             self.process.wait()
 
@@ -262,17 +259,15 @@ def _embedded(spec: ChainSpec, port: str) -> Iterator[str]:
 
 
 def _ganache(spec: ChainSpec, port: str) -> Iterator[str]:
-    if spec.block_time:
-        yield from (sys.executable, "-m", "hydra_node.devnet.ganache", str(spec.block_time), f"http://127.0.0.1:{port}")
-    yield from (node_program(), str(npm_package("ganache") / "dist" / "node" / "cli.js"))
-    yield from ("--server.host", "127.0.0.1", "--server.port", port)
-    yield from ("--chain.chainId", str(spec.chain_id), "--chain.networkId", str(spec.chain_id))
-    yield from ("--chain.hardfork", "london", "--miner.blockTime", "0")
-    yield from ("--miner.blockGasLimit", str(GAS_LIMIT), "--miner.callGasLimit", str(GAS_LIMIT))
-    yield from ("--wallet.mnemonic", spec.mnemonic, "--wallet.totalAccounts", str(DEV_ACCOUNTS))
-    yield from ("--wallet.defaultBalance", str(DEV_ETHER), "--logging.quiet")
-    if spec.data is not None:
-        yield from ("--database.dbPath", str(spec.data))
+    options = {
+        "chain": {"chainId": spec.chain_id, "networkId": spec.chain_id, "hardfork": "london"},
+        "miner": {"blockTime": 0, "blockGasLimit": GAS_LIMIT, "callGasLimit": GAS_LIMIT},
+        "wallet": {"mnemonic": spec.mnemonic, "totalAccounts": DEV_ACCOUNTS, "defaultBalance": DEV_ETHER},
+        "logging": {"quiet": True},
+        "database": {} if spec.data is None else {"dbPath": str(spec.data)},
+    }
+    yield from (node_program(), str(Path(__file__).with_name("ganache.cjs")), str(npm_package("ganache")))
+    yield from (port, str(spec.block_time), json.dumps(options))
 
 
 def _anvil(spec: ChainSpec, port: str) -> Iterator[str]:

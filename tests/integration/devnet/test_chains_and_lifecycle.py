@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
+import requests
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import ADMIN_ROLE, HYDRA, Funds, Parameters, creation_address, deploy, fund
@@ -174,3 +175,17 @@ def test_corrupt_record_is_reported(tmp_path: Path) -> None:
     (tmp_path / "chain.json").write_text("{")
     with pytest.raises(DevnetCorruptError, match=r"chain\.json"):
         status(tmp_path)
+
+
+def test_ganache_answers_gas_estimates_while_it_mines(tmp_path: Path) -> None:
+    def call(method: str, *params: object) -> Any:
+        request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+        return requests.post(chain.rpc_url, json=request, timeout=20).json()["result"]
+
+    with started("ganache", tmp_path) as chain, ThreadPoolExecutor(1) as pool:
+        sender, receiver = call("eth_accounts")[:2]
+        transfer = {"from": sender, "to": receiver, "value": "0x1"}
+        mining = pool.submit(lambda: [call("eth_sendTransaction", transfer) for _ in range(60)])
+        while not mining.done():
+            assert int(call("eth_estimateGas", transfer), 16) == 21_000
+        mining.result()

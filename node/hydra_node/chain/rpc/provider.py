@@ -1,9 +1,9 @@
 """A web3.py provider that retries requests and fails over between HTTP endpoints.
 
 After a refused connection, timeout, 429 or 5xx, a request moves to the next endpoint or is retried with exponential
-backoff and jitter. The timeout starts short and grows quickly: a lost request (Ganache occasionally drops a gas
-estimate) is retried soon, but a slow node is not flooded with duplicates. With several endpoints, each must pass a
-health check (chain ID, genesis hash, head block) before first use and after every failure.
+backoff and jitter. The timeout starts short and grows quickly: a lost request is retried soon, but a slow node is not
+flooded with duplicates. With several endpoints, each must pass a health check (chain ID, genesis hash, head block)
+before first use and after every failure.
 
 A signed transaction that may have arrived is never retried here, because Ganache executes a duplicate that arrives
 while the original is being mined. `Sender` first checks whether the node has it.

@@ -1,0 +1,49 @@
+// Runs Ganache 7.9.2, which is archived, with workarounds for two of its bugs (docs/decisions/0005).
+//
+//     node ganache.cjs PACKAGE_DIRECTORY PORT BLOCK_SECONDS OPTIONS_AS_JSON
+"use strict";
+
+const { setTimeout: sleep } = require("node:timers/promises");
+
+const MINING_METHODS = ["eth_sendRawTransaction", "eth_sendTransaction", "evm_mine"];
+const MAX_WAIT_MILLISECONDS = 2000;
+
+const [directory, port, blockSeconds, options] = process.argv.slice(2);
+const server = require(directory).server(JSON.parse(options));
+const provider = server.provider;
+
+// A gas estimate reads the live state, and is never answered if a block is being mined meanwhile. So estimates wait for
+// earlier requests that mine, and the reverse. The wait is bounded, since a transaction behind a nonce gap never returns.
+const estimates = new Set();
+const mining = new Set();
+const request = provider._requestRaw.bind(provider);
+provider._requestRaw = (call) => {
+  const mines = MINING_METHODS.includes(call.method);
+  if (!mines && call.method !== "eth_estimateGas") return request(call);
+  const [own, others] = mines ? [mining, estimates] : [estimates, mining];
+  const started = Promise.all([...others]).then(() => request(call));
+  const done = started
+    .then((response) => Promise.race([response.value, sleep(MAX_WAIT_MILLISECONDS)]))
+    .catch(() => {}) // the caller receives the error
+    .finally(() => own.delete(done));
+  own.add(done);
+  return started;
+};
+
+// As in Ganache's own command, an internal error does not stop the chain.
+process.on("unhandledRejection", console.error);
+
+async function main() {
+  await server.listen(Number(port), "127.0.0.1");
+  for (const signal of ["SIGTERM", "SIGINT"]) process.once(signal, () => server.close().finally(() => process.exit(0)));
+  // With `miner.blockTime`, a transaction that arrives while its sender's previous one is being saved is never mined.
+  while (Number(blockSeconds)) {
+    await sleep(1000 * Number(blockSeconds));
+    await provider.request({ method: "evm_mine", params: [] }).catch(console.error);
+  }
+}
+
+main().catch((error) => {
+  console.error(error.message);
+  process.exit(1);
+});
