@@ -57,7 +57,9 @@ def vetoing(veto: Receipts, vetoes: Callable[[str, msg.Report, str], bool]) -> t
 
 
 def unpaid(records: list[StepRecord]) -> set[str]:
-    return {peer for each in records for peer, ranges in each.ranges.items() if ranges and peer not in each.contributors}
+    return {
+        peer for each in records for peer, ranges in each.ranges.items() if ranges and peer not in each.contributors
+    }
 
 
 @pytest.mark.parametrize("veto", VETOES)
@@ -110,7 +112,9 @@ def test_contributor_cannot_frame_an_owner(corrupts: bool) -> None:
                 super()._send_shards(signed, owner, pieces)
             elif corrupts:
                 junk = measure(signed.vector.values + 1, len(signed.vector))
-                super()._send_shards(SignedContribution(0, (), signed.commitment, junk, signed.telemetry), owner, pieces)
+                super()._send_shards(
+                    SignedContribution(0, (), signed.commitment, junk, signed.telemetry), owner, pieces
+                )
 
     records, _ = commit(type("Attacker", (Member,), {"slot_class": Framing}), 4, {ATTACKER})
     assert all(record.attempt == 0 for record in records) and not unpaid(records)
