@@ -68,7 +68,7 @@ from hydra_node.errors import HydraError
 from hydra_node.jobs.final_checkpoint import final_checkpoint
 from hydra_node.jobs.job import open_samples, open_task
 from hydra_node.jobs.planning.base_model import locate
-from hydra_node.jobs.planning.links import INNER_BETA1, OUTER_OPTIMIZER
+from hydra_node.jobs.planning.links import INNER_BETA1, LOCAL_AUDIT_RATE, OUTER_OPTIMIZER
 from hydra_node.training.config.spec import TrainingSpec, parameter_count, parse, vector_format
 from hydra_node.training.engine.evaluate import read_checkpoint
 from hydra_node.training.engine.workload import Timing
@@ -77,7 +77,7 @@ MBIT = 1e6 / 8
 TRAINERS = (Link(20 * MBIT, 0.015), Link(10 * MBIT, 0.025), Link(3 * MBIT, 0.06), Link(5 * MBIT, 0.09))
 VALIDATOR, SERVER = Link(20 * MBIT, 0.025), Link(1000 * MBIT, 0.025)
 COUNT = len(TRAINERS)
-SCHEDULES = {"lora": (48, 48), "scratch": (100, 128)}
+SCHEDULES = {"lora": (48, 48), "scratch": (100, 192)}
 """The default inner steps per outer step, and samples per inner step over all trainers."""
 ROW = 33
 """Characters per sample of `scratch`."""
@@ -153,10 +153,10 @@ async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace
         "dataset": (await cluster.event(SPONSOR, "created"))["cid"],
         "shape": [ROW],
         "classes": len(letters),
-        "model": {"family": "gpt", "width": 128, "layers": 5, "heads": 4},
+        "model": {"family": "gpt", "width": 96, "layers": 4, "heads": 4},
         "optimizer": {
             "name": "muon",
-            "lr": 4e-3,
+            "lr": 2e-3,
             "momentum": 0.6,
             "beta1": INNER_BETA1,
             "eps": 1e-5,
@@ -169,7 +169,7 @@ async def job_options(cluster: Cluster, case: str, arguments: argparse.Namespace
         "global_batch": inner * batch,
         "steps": arguments.outer_steps,
         "codec": "int4",
-        "audit_rate": 0.05,
+        "audit_rate": LOCAL_AUDIT_RATE,
         "min_link_speed": int(min(link.rate for link in TRAINERS)),
         "validation_split": 0.05,
     }

@@ -57,9 +57,11 @@ class Disputes:
             self._request(peer)
 
     def _check(self, peer: str, draft: StepRecord, now: float) -> Delay | None:
+        delay = None if peer in self._copies else self._fetch(peer, draft, now)
+        return self._check_owners(peer, self._copies[peer], now) if peer in self._copies else delay
+
+    def _fetch(self, peer: str, draft: StepRecord, now: float) -> Delay | None:
         context, grace = self._context, self._context.options.grace
-        if peer in self._copies:
-            return self._check_owners(peer, self._copies[peer], now)
         if context.should_remove(peer):
             return None
         if peer not in self._requested_at:
@@ -72,13 +74,10 @@ class Disputes:
             self._request(peer)
         incarnation = draft.incarnations[draft.members.index(peer)]
         held = context.contributions.find(draft.step, peer, incarnation, draft.ranges[peer])
-        if held is not None and held.fault:
-            return None
-        if held is None or held.part(0, held.commitment.size) is None:
-            return Delay(self._requested_at[peer] + grace)
-        # Copied, because its sender could invalidate the buffered one after the relay.
-        self._copies[peer] = BufferedContribution(held.commitment, chunks=dict(held.chunks))
-        return self._check_owners(peer, self._copies[peer], now)
+        if held is not None and held.part(0, held.commitment.size) is not None and not held.fault:
+            # Copied, because its sender could invalidate the buffered one after the relay.
+            self._copies[peer] = BufferedContribution(held.commitment, chunks=dict(held.chunks))
+        return None if held is not None and held.fault else Delay(self._requested_at[peer] + grace)
 
     def _check_owners(self, peer: str, copy: BufferedContribution, now: float) -> Delay | None:
         current, disputing = self._round, []
