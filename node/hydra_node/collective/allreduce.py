@@ -80,7 +80,8 @@ class SignedSum(NamedTuple):
 class Round:
     """State of one all-reduce attempt.
 
-    An owner collects `shards`, and the leader collects `reports`. `parts` maps owners to their sums.
+    An owner collects `shards`. The leader collects `reports`, and notes the contributors that all owners have
+    `confirmed`. `parts` maps owners to their sums.
     `record` is the leader's proposal, still without a result digest, and determines `spec_id`.
     """
 
@@ -93,6 +94,7 @@ class Round:
         self.half_at: float | None = None
         self.reported: tuple[str, ...] = ()
         self.reports: dict[str, Report] = {}
+        self.confirmed: set[str] = set()
         self.reports_half_at: float | None = None
         self.record: StepRecord | None = None
         self.decided_at = now
@@ -243,6 +245,11 @@ class Round:
         return min(limit, max(self.plan.gather_seconds, self._context.pace))
 
     @property
+    def _scatter_seconds(self) -> float:
+        """The time until every owner had reported, which excludes disputes."""
+        return max(self._reported_at.values(), default=self.decided_at) - self.started
+
+    @property
     def overdue_at(self) -> float:
         """The time after which missing parts are presumed lost instead of in flight."""
         return self.decided_at + 2 * self.transfer_seconds
@@ -251,7 +258,7 @@ class Round:
     def relay_at(self) -> float:
         """The time after which the leader resends others' parts. Without measurements they may take much longer."""
         options = self._context.options
-        unmeasured = options.straggler_timeout(self.decided_at - self.started) / 2
+        unmeasured = options.straggler_timeout(self._scatter_seconds) / 2
         turn = self.transfer_seconds if self.plan.gather_seconds else unmeasured
         return self.overdue_at + max(turn, options.heartbeat_interval)
 
@@ -265,7 +272,7 @@ class Round:
         allowed = options.straggler_factor * self.transfer_seconds
         if half is not None and self.plan.gather_seconds and not self.plan.attempt:
             return half + max(options.min_timeout, allowed, options.straggler_factor * (half - self.decided_at))
-        return self.decided_at + max(allowed, options.straggler_timeout(self.decided_at - self.started))
+        return self.decided_at + max(allowed, options.straggler_timeout(self._scatter_seconds))
 
     def _parts_half_at(self, now: float) -> float | None:
         """Return when half of the parts had arrived, but no earlier than the proposal, on which owners may depend."""
@@ -299,6 +306,11 @@ class Round:
     # leader
 
     def record_report(self, sender: str, report: Report, now: float) -> None:
+        """Store a report. It cannot take back a receipt of a `confirmed` contribution."""
+        if sender in self.reports:
+            kept = [each for each in self.reports[sender].received if each.peer in self.confirmed]
+            new = [each for each in report.received if each.peer not in self.confirmed]
+            report = msgspec.structs.replace(report, received=(*kept, *new))
         self.reports[sender] = report
         if sender in self.plan.owners:
             self._reported_at.setdefault(sender, now)

@@ -474,7 +474,7 @@ class Member:
             self.context.down.add(self.context.me)
             slot = self.slot_class(self.context, self.log)
             self.voter.open(slot, PassiveProposer(slot))
-        for sender, message in self.voter.drain_early():
+        for sender, message in self.voter.early.drain():
             self._on_consensus_message(sender, message, now)
 
     # committing

@@ -1,7 +1,9 @@
 """Shard owners cannot keep a contribution out of a step, and contributors cannot frame owners."""
 
+import dataclasses
 from collections.abc import Callable, Iterable
 
+import numpy as np
 import pytest
 from msgspec.structs import replace
 
@@ -14,6 +16,7 @@ from hydra_node.collective.protocol.context import SignedContribution
 from hydra_node.collective.protocol.record import Range, StepRecord
 from hydra_node.collective.tensor.piece import measure
 from hydra_node.testing.adversaries.members import PROTOCOL_ATTACKS
+from hydra_node.testing.collective.invariants import SIZE
 from hydra_node.testing.collective.schedule import Schedule
 from hydra_node.testing.collective.simulator import Simulator
 
@@ -131,6 +134,78 @@ def test_equivocating_contributor_is_omitted_without_a_retry() -> None:
     records, seconds = commit(Attacker, 4, {ATTACKER})
     assert unpaid(records) == {ATTACKER} and all(record.attempt == 0 for record in records)
     assert seconds < STEPS
+
+
+DECOYS = {LEADER, ACCOMPLICE, "peer04", "peer05"}
+
+
+def conceding(omits: Callable[[set[str], set[str]], set[str]], delay: float = 0.0) -> type[Member]:
+    """Return a member that omits `omits(conceded, members)`, and concedes each relayed shard after `delay` seconds."""
+
+    class Conceding(Member):
+        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+            self.now, self.due = now, getattr(self, "due", {})
+            actions = super().handle(event, now)
+            if self.context.me == ATTACKER and self.slot is not None and (current := self.slot.round) is not None:
+                if isinstance(getattr(event, "message", None), msg.Shard) and event.message.relayed:
+                    self.due.setdefault((current, event.message.commitment.peer), now + delay)
+                if current.reported and (isinstance(event, ev.Tick) or not delay):
+                    self.slot._report(current)
+            return actions
+
+        def _send(self, to: Iterable[str], message: msg.Message) -> None:
+            if self.context.me == ATTACKER and isinstance(message, msg.Report):
+                conceded = {peer for (of, peer), at in self.due.items() if of is self.slot.round and at <= self.now}
+                omitted = omits(conceded, set(self.slot.view.members))
+                message = replace(message, received=tuple(r for r in message.received if r.peer not in omitted))
+            super()._send(to, message)
+
+    return Conceding
+
+
+@pytest.mark.parametrize(
+    "omits",
+    [
+        lambda conceded, _: DECOYS - conceded or {VICTIM},
+        lambda conceded, _: {VICTIM, *DECOYS} - conceded,
+        lambda conceded, members: members - conceded - {ATTACKER},
+    ],
+    ids=["after decoys", "among decoys", "all"],
+)
+def test_owner_cannot_use_up_the_checks(omits: Callable[[set[str], set[str]], set[str]]) -> None:
+    assert not unpaid(commit(conceding(omits), 9, {ATTACKER})[0])
+
+
+def test_owner_cannot_open_one_dispute_after_another() -> None:
+    kind = conceding(lambda conceded, _: set(sorted(DECOYS - conceded)[:1]), delay=GRACE - 1)
+    records, seconds = commit(kind, 7, {ATTACKER})
+    assert not unpaid(records) and seconds < STEPS * (GRACE + 1)
+
+
+def test_leader_does_not_relay_an_oversized_vector() -> None:
+    class Oversized(Member):
+        def _on_contributed(self, event: ev.Contributed, now: float) -> None:
+            if self.context.me == ATTACKER:
+                event = dataclasses.replace(event, measured=measure(np.ones(100 * SIZE, "<f4"), 100 * SIZE))
+            super()._on_contributed(event, now)
+
+        def _send(self, to: Iterable[str], message: msg.Message) -> None:
+            assert not getattr(message, "relayed", False)
+            if self.context.me != ATTACKER or not isinstance(message, msg.Shard) or tuple(to) == (LEADER,):
+                super()._send(to, message)
+
+    assert unpaid(commit(Oversized, 5, {ATTACKER})[0]) == {ATTACKER}
+
+
+@pytest.mark.parametrize("field", [{"samples": -1}, {"samples": 2**62}, {"state": bytes(500_000)}], ids=range(3))
+def test_commitment_cannot_make_an_honest_report_malformed(field: dict[str, object]) -> None:
+    class Poisoning(Member):
+        def _send(self, to: Iterable[str], message: msg.Message) -> None:
+            if self.context.me == ATTACKER and isinstance(message, msg.Shard) and tuple(to) == (VICTIM,):
+                message = replace(message, commitment=replace(message.commitment, **field))
+            super()._send(to, message)
+
+    assert unpaid(commit(Poisoning, 4, {ATTACKER})[0]) <= {ATTACKER}
 
 
 @pytest.mark.parametrize("block", range(2))

@@ -6,6 +6,7 @@ An owner that still disagrees is at fault, and the attempt is repeated without i
 """
 
 import math
+from collections import Counter
 from typing import NamedTuple
 
 import msgspec
@@ -19,7 +20,9 @@ from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.collective.tensor.vectors import NORM_SLACK
 
 MAX_DISPUTES = 4
-"""Vectors that the leader fetches per attempt. One suffices to expose an owner that omits many."""
+"""Vectors that the leader fetches per attempt."""
+MAX_UNPROVEN_RETRIES = 2
+"""Per step, without owners that needed relays while further contributions were left unchecked."""
 
 
 class Delay(NamedTuple):
@@ -30,54 +33,63 @@ class Delay(NamedTuple):
 
 
 class Disputes:
-    """The disputes of one attempt. Each of the two transfers may take `Options.grace`."""
+    """The disputes of one attempt. All open at once, and each of their two transfers may take `Options.grace`.
+
+    Attributes:
+        suspects: Owners that may have used up the checks with omissions that they then withdrew, to hide others.
+    """
 
     def __init__(self, context: Context, current: Round) -> None:
+        self.suspects: list[str] = []
         self._context = context
         self._round = current
+        self._is_open = True
         self._requested_at: dict[str, float] = {}
         self._relayed_at: dict[str, float] = {}
+        self._relays: Counter[str] = Counter()
         self._copies: dict[str, BufferedContribution] = {}
 
     def drive(self, draft: StepRecord, now: float) -> Delay | None:
-        """Check the members that `draft` would leave unpaid; return None once it may be proposed."""
+        """Check the members that `draft` would leave unpaid; return None once nothing is left to wait for."""
+        context, current = self._context, self._round
         omitted = [
             peer
-            for peer in self._round.plan.participants
-            if peer not in draft.contributors and any(start < stop for start, stop in draft.ranges.get(peer, ()))
+            for peer in current.plan.participants
+            if peer not in draft.contributors and not context.should_remove(peer)
+            if any(start < stop for start, stop in draft.ranges.get(peer, ()))
         ]
+        computed = [peer for peer in omitted if peer in current.reports and current.reports[peer].telemetry is not None]
         # The order changes with every step, so that an owner's accomplices cannot always take all places.
-        omitted.sort(key=lambda peer: blake3(draft.previous_digest + peer.encode()).digest())
-        delays = (self._check(peer, draft, now) for peer in omitted if self._context.options.grace)
+        for peer in sorted(computed, key=lambda peer: blake3(draft.previous_digest + peer.encode()).digest()):
+            if self._is_open and peer not in self._requested_at and len(self._requested_at) < MAX_DISPUTES:
+                self._requested_at[peer] = now
+                self._request(peer)
+        # Honest owners wait at least this long for a member that is still computing.
+        computing = Delay(current.started + context.options.grace)
+        self._is_open = now < computing.until
+        delays = [self._check(peer, draft, now) for peer in computed if peer in self._requested_at]
+        delays.append(computing if len(computed) < len(omitted) else None)
+        most = (len(current.plan.owners) + 1) // 2 if set(computed) - self._requested_at.keys() else 0
+        self.suspects = [owner for owner, _ in self._relays.most_common() if owner != context.me][:most]
         return min((each for each in delays if each is not None and (each.owners or now < each.until)), default=None)
 
     def repeat_requests(self) -> None:
         """Ask again for the vectors that have not arrived. A contributor sends no slice twice for it."""
-        for peer in self._requested_at.keys() - self._copies.keys():
+        for peer in sorted(self._requested_at.keys() - self._copies.keys()):
             self._request(peer)
 
     def _check(self, peer: str, draft: StepRecord, now: float) -> Delay | None:
-        delay = None if peer in self._copies else self._fetch(peer, draft, now)
-        return self._check_owners(peer, self._copies[peer], now) if peer in self._copies else delay
-
-    def _fetch(self, peer: str, draft: StepRecord, now: float) -> Delay | None:
-        context, grace = self._context, self._context.options.grace
-        if context.should_remove(peer):
-            return None
-        if peer not in self._requested_at:
-            if (report := self._round.reports.get(peer)) is None or report.telemetry is None:
-                # It is still computing. Honest owners wait at least this long before they report.
-                return Delay(self._round.started + grace)
-            if len(self._requested_at) >= MAX_DISPUTES:
+        if peer not in self._copies:
+            incarnation = draft.incarnations[draft.members.index(peer)]
+            held = self._context.contributions.find(draft.step, peer, incarnation, draft.ranges[peer])
+            deadline = self._requested_at[peer] + self._context.options.grace
+            if now >= deadline or (held is not None and (held.fault or held.commitment.size != draft.size)):
                 return None
-            self._requested_at[peer] = now
-            self._request(peer)
-        incarnation = draft.incarnations[draft.members.index(peer)]
-        held = context.contributions.find(draft.step, peer, incarnation, draft.ranges[peer])
-        if held is not None and held.part(0, held.commitment.size) is not None and not held.fault:
+            if held is None or held.part(0, draft.size) is None:
+                return Delay(deadline)
             # Copied, because its sender could invalidate the buffered one after the relay.
             self._copies[peer] = BufferedContribution(held.commitment, chunks=dict(held.chunks))
-        return None if held is not None and held.fault else Delay(self._requested_at[peer] + grace)
+        return self._check_owners(peer, self._copies[peer], now)
 
     def _check_owners(self, peer: str, copy: BufferedContribution, now: float) -> Delay | None:
         current, disputing = self._round, []
@@ -93,6 +105,7 @@ class Disputes:
             return None
         if peer not in self._relayed_at:
             self._relayed_at[peer] = now
+            self._relays.update(disputing)
             for owner in disputing:
                 start, stop = current.shard(owner, copy.commitment.size)
                 shard = Shard(commitment=copy.commitment, start=start, payload=copy.piece(start, stop), relayed=True)

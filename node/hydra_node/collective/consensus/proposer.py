@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from hydra_node.batching.telemetry import MAX_SECONDS
 from hydra_node.collective.allreduce import Round
 from hydra_node.collective.consensus.acceptor import MAX_ATTEMPT_GAP
-from hydra_node.collective.consensus.disputes import Disputes
+from hydra_node.collective.consensus.disputes import MAX_UNPROVEN_RETRIES, Disputes
 from hydra_node.collective.consensus.probation import next_members
 from hydra_node.collective.consensus.slot import BANNED, DOWN, IDLE, INVALID_PROPOSAL, LEFT, Slot
 from hydra_node.collective.protocol import aliases
@@ -53,6 +53,7 @@ class Proposer:
         self._peer_attempts: dict[str, int] = {}
         self._outbid_peers: set[str] = set()
         self._late: set[str] = set()
+        self._unproven_retries = 0
         self._answered: set[str] = set()  # since the last heartbeat, because a plan is far larger than its request
         self._plan_requested = False
         self._planned: Mapping[str, Ranges] | None = None
@@ -335,11 +336,16 @@ class Proposer:
         """Propose the record that the owners' reports yield, once no contribution in it is disputed."""
         if (draft := proposal.draft or current.build_record(self.slot.log)) is None:
             return
-        proposal.draft, proposal.disputes = draft, proposal.disputes or Disputes(self.context, current)
-        if (delay := proposal.disputes.drive(draft, now)) is None:
-            self._propose(proposal, draft)
-        else:
+        disputes = proposal.disputes or Disputes(self.context, current)
+        proposal.draft, proposal.disputes = draft, disputes
+        current.confirmed.update(draft.contributors)
+        if self.context.options.grace and (delay := disputes.drive(draft, now)) is not None:
             self._retry_at(delay.until, now, delay.owners)
+        elif disputes.suspects and self._unproven_retries < MAX_UNPROVEN_RETRIES:
+            self._unproven_retries += 1
+            self._retry_at(now, now, disputes.suspects)
+        else:
+            self._propose(proposal, draft)
 
     def _watch_proposal(self, proposal: Proposal, now: float) -> None:
         """Retry if the result is incomplete at the deadline or a higher attempt preempted this one."""

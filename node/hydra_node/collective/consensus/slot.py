@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 
 from hydra_node.collective.allreduce import ReduceSpec, Round, SignedSum, sum_message, unsigned_shards
 from hydra_node.collective.consensus.acceptor import Acceptor
+from hydra_node.collective.consensus.early_messages import EarlyMessages
 from hydra_node.collective.errors import InvalidRecordError
 from hydra_node.collective.protocol import aliases
 from hydra_node.collective.protocol import certificate as certificates
@@ -25,7 +26,6 @@ from hydra_node.collective.tensor.vectors import Vector
 
 log = logging.getLogger(__name__)
 
-MAX_EARLY = 512
 MAX_BALLOTS = 64
 
 
@@ -44,7 +44,7 @@ class Slot:
         self.wake_at = float("inf")
         self._votes: dict[tuple[int, bytes], dict[str, bytes]] = {}
         self._own_vote: msg.Vote | None = None
-        self._early: list[tuple[str, msg.Fenced]] = []
+        self._early = EarlyMessages()
         self._deferred_prepare: tuple[str, msg.Prepare] | None = None
 
     # message handlers
@@ -76,7 +76,7 @@ class Slot:
     def reset_round(self) -> None:
         """Discard the all-reduce state, which retransmission rebuilds. Promises and votes are preserved."""
         self.round = self.proposal = None
-        self._early.clear()
+        self._early.drain()
 
     def _is_stale(self, attempt: int) -> bool:
         return attempt < self.acceptor.promised or not self.acceptor.is_plausible(attempt)
@@ -127,7 +127,7 @@ class Slot:
         """Store a reduced shard. Any member may relay one that its owner has signed."""
         current = self.round
         if current is None or part.attempt > current.plan.attempt:
-            self._buffer_early(sender, part)
+            self._early.add(sender, part, self.view.members)
             return
         if part.attempt < current.plan.attempt or part.owner not in current.plan.owners:
             return
@@ -155,7 +155,7 @@ class Slot:
             return
         fresh = isinstance(record, StepRecord) and not record.result_digest
         if fresh and (self.round is None or self.round.plan.attempt < message.attempt):
-            self._buffer_early(sender, aliases.shorten(message, self.view))
+            self._early.add(sender, aliases.shorten(message, self.view), self.view.members)
             return
         try:
             records.check_well_formed(record)
@@ -234,13 +234,8 @@ class Slot:
             self.staged[digest] = (record, result.values)
             self.wanted = b""
 
-    def _buffer_early(self, sender: str, message: msg.Fenced) -> None:
-        if len(self._early) < MAX_EARLY:
-            self._early.append((sender, message))
-
     def _replay(self, now: float) -> None:
-        early, self._early = self._early, []
-        for sender, message in early:
+        for sender, message in self._early.drain():
             self.receive(sender, message, now)
 
     # state transitions

@@ -1,12 +1,12 @@
 """A member's consensus state at the current log height."""
 
+from hydra_node.collective.consensus.early_messages import EarlyMessages
 from hydra_node.collective.consensus.proposer import Proposer
 from hydra_node.collective.consensus.slot import Slot
 from hydra_node.collective.protocol import messages as msg
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.log import Log
 
-MAX_EARLY = 1024
 EARLY_HEIGHTS = 2
 
 
@@ -15,7 +15,7 @@ class VoterState:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._early: list[tuple[str, msg.Fenced]] = []
+        self.early = EarlyMessages()
         self.slot: Slot | None = None
         self.proposer: Proposer | None = None
 
@@ -25,16 +25,10 @@ class VoterState:
     def open(self, slot: Slot, proposer: Proposer) -> None:
         self.slot, self.proposer = slot, proposer
 
-    def drain_early(self) -> list[tuple[str, msg.Fenced]]:
-        """Remove and return the buffered messages for future heights."""
-        early, self._early = self._early, []
-        return early
-
     def receive(self, sender: str, message: msg.Fenced, local_log: Log, now: float) -> None:
         """Route a message to the current slot; buffer those for the next heights and drop stale ones."""
         if local_log.height < message.height <= local_log.height + EARLY_HEIGHTS:
-            if len(self._early) < MAX_EARLY:
-                self._early.append((sender, message))
+            self.early.add(sender, message, {*local_log.view.members, *self._context.joining})
             return
         if isinstance(message, msg.Report) and message.telemetry is not None and sender in local_log.view.members:
             self._context.telemetry[sender] = message.telemetry
@@ -54,7 +48,7 @@ class VoterState:
 
     def forget(self, peer: str) -> None:
         """Discard `peer`'s buffered messages and abandon the current attempt."""
-        self._early = [early for early in self._early if early[0] != peer]
+        self.early.forget(peer)
         if self.slot is not None and self.proposer is not None:
             self.slot.reset_round()
             self.proposer.abandon()

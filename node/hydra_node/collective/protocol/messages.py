@@ -15,14 +15,14 @@ import numpy as np
 from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.protocol.log import Entry
-from hydra_node.collective.protocol.record import Commitment, Ranges, Record, StepRecord
+from hydra_node.collective.protocol.record import Commitment, Count, Ranges, Record, ShortBytes, StepRecord
 from hydra_node.collective.tensor import vectors
 from hydra_node.collective.tensor.codec import CODECS, Codec
 from hydra_node.collective.tensor.packing import VectorFormat, count_packed, make_unpacker, pack
 from hydra_node.collective.tensor.piece import EMPTY_PIECE, Piece, measure
+from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import MAX_HEADER, Buffer
 
-Count = Annotated[int, msgspec.Meta(ge=0, lt=2**62)]
 Square = Annotated[float, msgspec.Meta(ge=0)]
 Seconds = Annotated[float, msgspec.Meta(ge=0, le=MAX_SECONDS)]
 Name = Annotated[str, msgspec.Meta(max_length=128)]
@@ -220,10 +220,10 @@ class ShardReceipt(msgspec.Struct, frozen=True, array_like=True):
     peer: Name
     samples: Count
     size: Count
-    digest: bytes
-    signature: bytes
+    digest: ShortBytes
+    signature: ShortBytes
     squared_norm: Square
-    state: bytes
+    state: ShortBytes
     norm: float
     fault: str = ""
 
@@ -237,7 +237,7 @@ class Report(_Fenced, frozen=True, tag=True, kw_only=True):
     """Sends the leader a member's telemetry and, if it is an owner, its shard receipts."""
 
     received: Annotated[tuple[ShardReceipt, ...], msgspec.Meta(max_length=256)]
-    state_digest: bytes
+    state_digest: ShortBytes
     telemetry: Telemetry | None = None
 
 
@@ -342,8 +342,16 @@ _LENGTH = struct.Struct(">Q")
 
 
 def encode(message: Message, codec: Codec) -> tuple[bytes, Buffers]:
-    """Serialize a message as (body, payload). The payload is copied only if the codec requires it."""
+    """Serialize a message as (body, payload). The payload is copied only if the codec requires it.
+
+    Raises:
+        FrameTooLargeError: It repeats oversized data from another peer, and receivers would blame its sender.
+    """
     body, payload = _encode(message, codec)
+    if len(body) > MAX_LONG_BODY:
+        raise FrameTooLargeError(
+            f"a {type(message).__name__} has {len(body)} bytes", expected=f"at most {MAX_LONG_BODY}"
+        )
     if len(body) <= MAX_BODY:
         return body, payload
     return _encoder.encode(LongBody(length=len(body))), (memoryview(body), *payload)

@@ -6,6 +6,7 @@ The canonical encoding is msgpack with sorted keys. A record's digest is the SHA
 import hashlib
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Annotated
 
 import msgspec
 
@@ -14,6 +15,9 @@ from hydra_node.collective.tensor.vectors import MAX_SIZE, clip_factors, combine
 
 Range = tuple[int, int]
 Ranges = tuple[Range, ...]
+Count = Annotated[int, msgspec.Meta(ge=0, lt=2**62)]
+ShortBytes = Annotated[bytes, msgspec.Meta(max_length=64)]
+"""A digest or a signature."""
 
 GENESIS_VIEW = 0
 EPOCH_VIEWS = 2**32
@@ -228,11 +232,12 @@ class Commitment(msgspec.Struct, frozen=True, array_like=True):
     peer: str
     incarnation: int
     ranges: Ranges
-    samples: int
-    size: int
+    # Owners copy these fields into their reports, so they have the same bounds there.
+    samples: Count
+    size: Count
     chunks: tuple[bytes, ...]
-    signature: bytes = b""
-    state: bytes = b""
+    signature: ShortBytes = b""
+    state: ShortBytes = b""
     norm: float = 0.0
 
     @property

@@ -329,6 +329,8 @@ class Collective:
         if self._eject(peer):
             return
         if isinstance(message, msg.VectorMessage):
+            if 0 < (size := self._workload.constraints.size) < message.size:
+                raise MalformedMessageError(f"a vector has {message.size} elements", expected=f"at most {size}")
             length = count_packed(payload.size - used, message.start, message.size, self._codec)
             if isinstance(message, msg.Part):
                 position = ev.ResultPosition(message.height, message.view, message.attempt, message.size, message.start)
