@@ -18,6 +18,7 @@ _MAX_ERROR = 0.13  # twice the cost is always significant
 _MEDIAN_ERROR = 2.5  # of the median of n costs, times sqrt(n), relative to the error of the current estimate
 _MIN_TOLERANCE, _MIN_LONG_RUN_TOLERANCE = 0.03, 0.1  # of the two workers' mean time
 _MAX_TOLERANCE = 0.55
+_SCHEDULING_SECONDS = 0.1  # under heavy noise, equal machines can differ by this much, or threefold, for many steps
 _MAX_REPAYMENT = 0.5  # of the two workers' mean batch
 _BOOST_ERRORS = (0.05, 0.1)  # from no boost to a doubled batch
 _DECAY = 0.97
@@ -74,6 +75,8 @@ def _compare(
     variance += _pair_mean(recent.var(axis=-2)) / steps
     tolerance = np.clip(_SIGNIFICANCE * np.sqrt(2 * variance), _MIN_TOLERANCE * seconds, _MAX_TOLERANCE * seconds)
     long_run_tolerance = np.maximum(tolerance * _MEDIAN_ERROR / np.sqrt(steps), _MIN_LONG_RUN_TOLERANCE * seconds)
+    scheduling = np.minimum(_SCHEDULING_SECONDS, seconds) * np.interp(error, _BOOST_ERRORS, (0.0, 1.0))[..., None]
+    tolerance, long_run_tolerance = np.maximum(tolerance, scheduling), np.maximum(long_run_tolerance, scheduling)
     now, long_run = (np.abs(_excess(overhead) + _excess(cost) * batch) for cost in (per_sample, costs.long_run()))
     return (now <= tolerance) & (long_run <= long_run_tolerance), tolerance / _pair_mean(per_sample)
 

@@ -85,6 +85,12 @@ def test_scheduling_delays_do_not_starve_a_machine_with_a_small_batch(count: int
         assert spread(sizes) <= 0.1
 
 
+@pytest.mark.parametrize("recording", NOISY)
+def test_sharing_a_core_in_steps_of_milliseconds_costs_no_pay(recording: int) -> None:
+    free, crowded = (Machine(seconds / SHARE, overhead=0.002, send=0.002) for seconds in (0.01, 0.02))
+    assert spread(job([free, crowded, crowded, crowded], recording)[0]) <= 0.1
+
+
 @pytest.mark.parametrize("recording", RECORDINGS)
 def test_identical_machines_among_others_are_paid_within_ten_percent(recording: int) -> None:
     sizes, _ = job([Machine(), Machine(), Machine(0.25 / SHARE), Machine(3 / SHARE)], recording)

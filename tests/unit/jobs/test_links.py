@@ -13,7 +13,7 @@ from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, make
 from hydra_node.training.data.samples import for_spec
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.muon import Muon
-from hydra_node.training.engine.profiler import measure
+from hydra_node.training.engine.profiler import is_overhead_bound, measure
 from hydra_node.training.tasks.registry import load_task
 
 SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32)
@@ -43,6 +43,14 @@ def test_throughput_includes_the_inner_optimizer() -> None:
     model, data = FlatModel(load_task(spec)), for_spec(spec, np.ones((8, 8, 8)), np.arange(8))
     with mock.patch.object(Muon, "update", side_effect=lambda *_: time.sleep(0.05)):
         assert measure(model, spec, data).samples_per_s < 20
+
+
+@pytest.mark.parametrize(("batch", "bound"), [(8, True), (4096, False)])
+def test_batch_sizing_is_pointless_if_the_batch_hardly_affects_the_time(batch: int, bound: bool) -> None:
+    fields = {"optimizer": {"name": "adamw", "lr": 0.01, "eps": 1e-5}, "local": {"steps": 2}, "global_batch": 2 * batch}
+    spec = make(**SPEC.model_dump(exclude={"tolerance"}) | fields)
+    data = for_spec(spec, np.ones((1024, 8, 8)), np.arange(1024) % 10)
+    assert is_overhead_bound(FlatModel(load_task(spec)), data) == bound
 
 
 def test_a_slow_enough_model_needs_no_local_steps() -> None:

@@ -157,6 +157,9 @@ def finalize(ipfs: IpfsClient, spec: TrainingSpec, links: Links | None = None) -
         except calibration.UnauditableJobError:
             if candidate is candidates[-1]:
                 raise
+    if links and spec.local and profiler.is_overhead_bound(model, train):
+        # A smaller batch would hardly save time, so sizing could only give all work to the fastest trainer.
+        spec = spec.model_copy(update={"shares": "equal"})
     examples = train.draw_first(spec, 32)
     return Plan(spec, len(train), len(validation), examples, speed, input_bytes(ipfs, spec), activations)
 

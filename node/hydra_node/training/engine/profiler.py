@@ -1,7 +1,9 @@
 """Profiling of a job on this machine: maximum micro-batch size and throughput."""
 
 import time
+import timeit
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Any, NamedTuple, cast
 
 import numpy as np
@@ -171,6 +173,16 @@ def _inner_step_seconds(model: FlatModel) -> float:
         model.load(gradient)
         times.append(time.perf_counter() - started)
     return min(times)
+
+
+def is_overhead_bound(model: FlatModel, samples: SampleSource) -> bool:
+    """Return whether a local step with one sample takes more than half as long as one with a typical batch."""
+    spec = model.task.spec
+    update, times = _inner_step_seconds(model), []
+    for count in (1, min(len(samples), -(-typical_share(spec) // spec.inner_steps))):
+        work = partial(model.gradient, samples.draw_first(spec, count))
+        times.append(update + min(timeit.repeat(work, timer=time.thread_time, repeat=2, number=1)))
+    return 2 * times[0] > times[1]
 
 
 def measure(model: FlatModel, spec: TrainingSpec, samples: SampleSource) -> Profile:

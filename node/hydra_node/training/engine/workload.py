@@ -35,6 +35,7 @@ from hydra_node.training.journal.journal import InvalidJournalError, Journal, Jo
 from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.base import Loss, Task
 
+MAX_LOCAL_OVERHEAD = 0.9  # of the time that a contribution of local steps takes
 EVALUATION_SPLIT = 4  # evaluation batches per inner batch
 
 _T = TypeVar("_T")
@@ -197,7 +198,10 @@ class TrainingWorkload:
         self._contributed_at = time.monotonic()
         spent = self._contributed_at - started
         fixed = self._overhead_seconds * len(inner_batches(self.spec, count))
-        overhead = min(fixed / self._options.cpu_limit, spent / 2) if count else spent
+        # Fixed cost that is reported as compute time makes a small batch look slow, so that it shrinks further.
+        most = MAX_LOCAL_OVERHEAD * spent if self.spec.local else spent / 2
+        slowdown = spent / timing.cpu if self.spec.local and timing.cpu else 1 / self._options.cpu_limit
+        overhead = min(fixed * slowdown, most) if count else spent
         return Contribution(
             computed.vector,
             count,

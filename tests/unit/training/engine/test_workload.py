@@ -22,6 +22,7 @@ from hydra_node.collective.protocol.log import Entry
 from hydra_node.testing.adversaries.gradients import Adversary, UnknownAdversaryError
 from hydra_node.training.config.model_config import MlpSpec
 from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.config.spec import LocalSteps
 from hydra_node.training.data import samples
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError
@@ -189,6 +190,13 @@ async def test_throttling_counts_as_compute_time(make: Make) -> None:
     limited = await make("b", options=WorkerOptions(cpu_limit=0.01)).contribute(0, ((0, 60),))
     assert limited.telemetry.compute_seconds > busy.telemetry.compute_seconds
     assert limited.telemetry.samples == 60
+
+
+async def test_fixed_cost_of_local_steps_does_not_make_a_small_batch_look_slow() -> None:
+    spec = SPEC.model_copy(update={"local": LocalSteps(steps=30), "global_batch": 300})
+    with TrainingWorkload(load_task(spec), SAMPLES, "a") as workload:
+        reports = [(await workload.contribute(0, ((0, 30),))).telemetry for _ in range(3)]
+    assert max(each.overhead_seconds / each.compute_seconds for each in reports) > 2
 
 
 async def test_each_step_is_reported(make: Make) -> None:
