@@ -213,6 +213,8 @@ def show(
                     model=describe_model(spec),
                     optimizer=spec.optimizer.name,
                     global_batch=spec.global_batch,
+                    local_steps=spec.inner_steps,
+                    codec=spec.codec,
                     min_trainers=spec.min_trainers,
                     audit_rate=spec.audit_rate,
                 )

@@ -122,7 +122,9 @@ def create(
     audit_rate: Annotated[float | None, _payment("--audit-rate", "Fraction of work to audit.", min=0, max=1)] = None,
     min_stake: Annotated[str, _payment("--min-stake", "Stake per trainer, lost for cheating.")] = "100 HYDRA",
     round_steps: Annotated[int | None, _payment("--round-steps", "Steps per on-chain post.", min=1, max=1000)] = None,
-    post_seconds: Annotated[int, _payment("--post-seconds", "Grace period for posting a round.", min=1)] = 60,
+    post_seconds: Annotated[
+        int | None, _payment("--post-seconds", "Grace period for posting a round. Default: 60, or --window.", min=1)
+    ] = None,
     timeout: SettledTimeout = None,
     wait: Annotated[
         bool, typer.Option("--wait/--no-wait", help="Serve the job until settled, or only until accepted.")
@@ -160,7 +162,7 @@ def create(
         positive_amount(rate or _FIXED_RATE) if rate or given else None,
         positive_amount(validator_fee) if validator_fee else default_fee(client, total),
         positive_amount(min_stake),
-        post_seconds,
+        post_seconds or min(60, window or 60),
         window,
         duration,
         choose_audit_rate=given is None and audit_rate is None,

@@ -127,7 +127,8 @@ def _model_card(trained: TrainedModel, data_license: str, metrics: Metrics) -> s
         "Continued from job": origin.job,
         "Dataset CID": origin.dataset or spec.dataset,
         "Dataset license": columns.abbreviate([data_license]),  # untrusted: one short line
-        "Training": f"{spec.steps:,} steps of {spec.global_batch:,} samples",
+        "Training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples"
+        + (f", averaged every {spec.inner_steps:,} steps (DiLoCo)" if spec.local else ""),
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
         "Audit rate": f"{spec.audit_rate:g}",
         "Audit warnings": "; ".join(trained.warnings),
