@@ -2,6 +2,7 @@
 
 import dataclasses
 from collections.abc import Callable, Iterable
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -38,11 +39,9 @@ def commit(kind: type[Member], peers: int, byzantine: set[str], seed: int = 1) -
     schedule = Schedule(seed=seed, peers=peers, steps=STEPS, limit=200.0)
     sim = Simulator(schedule, kind, Options(min_members=peers, grace=GRACE))
     sim.byzantine |= byzantine
-    records: dict[int, StepRecord] = {}
-    check = sim._invariants.committed
-    sim._invariants.committed = lambda name, done: (records.setdefault(done.step, done.record), check(name, done))
-    assert sim.run().steps == STEPS
-    return list(records.values()), sim.now
+    with mock.patch.object(sim._invariants, "committed", wraps=sim._invariants.committed) as committed:
+        assert sim.run().steps == STEPS
+    return list({call.args[1].step: call.args[1].record for call in committed.call_args_list}.values()), sim.now
 
 
 def vetoing(veto: Receipts, vetoes: Callable[[str, msg.Report, str], bool]) -> type[Member]:
