@@ -59,6 +59,28 @@ contract InvariantsTest {
         invariant_I1_I4_I6_solvency_and_allocations();
     }
 
+    /// @notice Found by the fuzzer: a false interim result is overturned, and the closing round follows it.
+    function test_costs_hold_after_a_fault_in_an_interim_round() public {
+        _handler.sponsor(2000000000000000000000);
+        _handler.sponsor(47598120288130595845356612672790107);
+        _handler.restake(12008);
+        _handler.wait(1665003614482381542);
+        _handler.wait(2084);
+        _handler.wait(115792089237316195423570985008687907853269984665640564039457584007913129639932);
+        _handler.wait(966570045012291504062030375);
+        _handler.restake(200000000000000000000000);
+        _handler.wait(12000000000000000000000);
+        _handler.interfere(115792089237316195423570985008687907853269984665640564039457584007913129639934);
+        _handler.sponsor(106234115272700908396801420598089222028714876035789516044529035279207421);
+        _handler.wait(19961333188348575674345972519701241061807086654);
+        _handler.wait(3393119750985860339907442233505237836908390819850672904496651);
+        _handler.interfere(15465600);
+        _handler.restake(100);
+        _handler.interfere(99);
+        _handler.interfere(35716);
+        afterInvariant();
+    }
+
     /// @notice The invariants are not vacuous: runs like the fuzzer's reach every state. `-vv` prints the counts.
     function test_random_runs_reach_every_state() public {
         uint256[] memory counts = new uint256[](_states.length);
