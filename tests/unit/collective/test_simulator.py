@@ -453,3 +453,7 @@ def test_injected_bug_is_detected(bug: str) -> None:
             except InvariantViolationError:
                 return
     pytest.fail(f"{bug!r} was not found")
+
+
+def test_leader_does_not_wait_for_an_owner_that_promised_a_later_attempt() -> None:
+    assert run(Schedule.draw(5499606203, max_peers=5)).steps == 4

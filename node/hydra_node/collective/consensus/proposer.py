@@ -326,11 +326,15 @@ class Proposer:
         if ready:
             self._propose_step(proposal, current, now)
             return
-        if current.reports_half_at is not None:
+        silent = [owner for owner in plan.owners if owner not in current.reports]
+        if preempted := [owner for owner in silent if self._peer_attempts.get(owner, -1) > proposal.attempt]:
+            # They ignore this attempt, and after an outage the deadline below can be minutes away.
+            self._retry_at(proposal.started + self.context.options.min_timeout, now, preempted)
+        elif current.reports_half_at is not None:
             options = self.context.options
             elapsed = current.reports_half_at - current.started
             deadline = current.reports_half_at + options.straggler_timeout(elapsed) + options.min_timeout
-            self._retry_at(deadline, now, [owner for owner in plan.owners if owner not in current.reports])
+            self._retry_at(deadline, now, silent)
 
     def _propose_step(self, proposal: Proposal, current: Round, now: float) -> None:
         """Propose the record that the owners' reports yield, once no contribution in it is disputed."""
