@@ -16,6 +16,8 @@ from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError, first_validation_error
 
 MAX_POLICY_BYTES = 1024 * 1024
+MIN_PICTURE_SIDE = 24
+MIN_REFERENCE = 22
 MIN_ITEMS = 12
 """Minimum valid items per submission. With fewer, items derived from other submissions cannot be detected."""
 
@@ -39,6 +41,12 @@ class ItemSchema(BaseModel):
     columns: tuple[dict[str, Any], ...] = Field(
         default=(), fail_fast=True, description="the named columns that items encode"
     )
+
+    @property
+    def is_picture(self) -> bool:
+        """Whether items are grayscale or RGB images that are large enough for perceptual hashes and image encoders."""
+        sides, channels = self.shape[:2], self.shape[2:]
+        return self.modality == "image" and len(sides) == 2 and min(sides) >= MIN_PICTURE_SIDE and channels in {(), (3,)}
 
     def typed_columns(self) -> tuple[Column, ...]:
         """Return the input columns and the label column with its class names."""

@@ -1,45 +1,77 @@
-"""Whose item is it? A near-duplicate cluster belongs to its earliest commit.
+"""Was an item there before? A copy belongs to the earliest commit, an order that nobody can grind.
 
-Two items are near duplicates when they are closer than a radius that the reference itself calibrates: half of
-a low quantile of its nearest-neighbour distances, so items that are merely alike are not touched. Rows come in
-chain order (block, transaction index, position), which nobody can grind, unlike a hash.
+A copy is much nearer to its source than to anything else. So the measure is the squared distance to the nearest earlier
+item over that to the eighth nearest, a ratio that changes little as a campaign grows (Lowe 2004).
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Self
-
 import numpy as np
 
-from hydra_validator.scoring.neighbours import chunked_distances, nearest
-from hydra_validator.scoring.rows import Mask, Rows
-from hydra_validator.scoring.rule import RULE, Rule
+from hydra_validator.scoring.calibration import Calibration
+from hydra_validator.scoring.neighbors import FAR, all_distances, nearest
+from hydra_validator.scoring.rows import Features, Integers
 
-EXACT_DUPLICATE = "exact-duplicate"
-NEAR_DUPLICATE = "near-duplicate"
+NEIGHBORS = 8
+_RATIO_UNIT = 10_000
+_BLOCK_ROWS = 2048
 
 
-@dataclass(frozen=True, slots=True)
-class Duplicates:
-    """The calibrated signal; `radius_squared` in squared grid steps."""
+class DuplicateIndex:
+    """The items so far, beginning with the reference's `variants` (n, variants, f) and `labels` (n,).
 
-    reference: Rows
-    radius_squared: int
+    Attributes:
+        radius: The squared distance within which an item is a copy whatever its ratio: half of the distance that 5% of
+            the reference's items have to their nearest neighbor.
+    """
 
-    @classmethod
-    def fit(cls, reference: Rows, rule: Rule = RULE) -> Self:
-        gaps = np.sort(nearest(reference, reference, 1, leave_one_out=True).squared[:, 0])
-        gap = int(gaps[len(gaps) * rule.near_quantile[0] // rule.near_quantile[1]])
-        return cls(reference, gap // rule.near_divisor**2)
+    def __init__(self, variants: Features, labels: Integers, classes: int) -> None:
+        self._pool = variants[:, 0]
+        own = np.concatenate([self._leave_one_out(variants[block], block) for block in _blocks(variants)])
+        self.radius = int(np.sort(own[:, 0])[len(own) // 20]) // 4
+        self._calibration = Calibration(_closeness(own), labels, classes)
 
-    def rejects(self, rows: Rows) -> tuple[Mask, Mask]:
-        """(duplicates, those of them at distance 0) of an earlier row or of the reference."""
-        gap = np.full(len(rows), np.iinfo(np.int64).max, dtype=np.int64)
-        for start, distances in chunked_distances(rows.features, self.reference.features):
-            gap[start : start + len(distances)] = distances.min(axis=1)
-        for start, distances in chunked_distances(rows.features, rows.features):
-            row = np.arange(start, start + len(distances))[:, None]
-            distances[np.arange(len(rows))[None, :] >= row] = np.iinfo(np.int64).max
-            gap[start : start + len(distances)] = np.minimum(gap[start : start + len(distances)], distances.min(axis=1))
-        return gap <= self.radius_squared, gap == 0
+    def measure(self, variants: Features, labels: Integers, floor: int) -> tuple[Integers, Integers]:
+        """Compare each row with the index and with the rows before it.
+
+        Rows within `radius` or with a p-value of at most `floor` are left out for later ones, or many copies of one
+        source would make each other look ordinary.
+
+        Returns:
+            The squared distance to the nearest earlier item, and the p-value of the ratio; (n,) each.
+        """
+        gaps, p_values = np.zeros((2, len(labels)), dtype=np.int64)
+        kept = np.zeros(len(labels), dtype=np.bool_)
+        for block in _blocks(variants):
+            rows, earlier = variants[block], np.concatenate([self._pool, variants[kept, 0]])
+            flat = rows.reshape(-1, rows.shape[-1])
+            outside = nearest(flat, earlier, NEIGHBORS).reshape(len(rows), -1, NEIGHBORS).min(axis=1)
+            inside = np.concatenate(list(all_distances(flat, rows[:, 0]))).reshape(len(rows), -1, len(rows))
+            for offset, index in enumerate(range(block.start, block.start + len(rows))):
+                among = np.sort(inside[offset][:, kept[block]])[:, :NEIGHBORS].min(axis=0)
+                found = np.sort(np.concatenate([outside[offset], among]))[None, :NEIGHBORS]
+                gaps[index] = found[0, 0]
+                p_values[index] = self._calibration.p_values(_closeness(found), labels[index, None])[0]
+                kept[index] = gaps[index] > self.radius and p_values[index] > floor
+        return gaps, p_values
+
+    def add(self, variants: Features) -> None:
+        """Add accepted items."""
+        self._pool = np.concatenate([self._pool, variants[:, 0]])
+
+    def _leave_one_out(self, rows: Features, block: slice) -> Integers:
+        flat, others = rows.reshape(-1, rows.shape[-1]), np.delete(self._pool, block, axis=0)
+        inside = np.concatenate(list(all_distances(flat, rows[:, 0]))).reshape(len(rows), -1, len(rows))
+        inside[np.arange(len(rows)), :, np.arange(len(rows))] = FAR
+        outside = nearest(flat, others, NEIGHBORS).reshape(len(rows), -1, NEIGHBORS)
+        return np.sort(np.concatenate([outside, inside], axis=2))[..., :NEIGHBORS].min(axis=1)
+
+
+def _blocks(variants: Features) -> list[slice]:
+    size = max(1, min(256, _BLOCK_ROWS // variants.shape[1]))
+    return [slice(start, start + size) for start in range(0, len(variants), size)]
+
+
+def _closeness(squared: Integers) -> Integers:
+    """Return the negated ratio of distances (n,), from sorted squared ones (n, NEIGHBORS)."""
+    return -(np.sqrt(squared[:, 0] / np.maximum(squared[:, -1], 1)) * _RATIO_UNIT).astype(np.int64)

@@ -1,54 +1,110 @@
-"""From an item's raw values to a row of small integers, on which every signal works.
-
-One encoder a modality. Whatever it does inside, what comes out is int8, so that everything behind it is exact
-integer arithmetic and the same on every machine.
-"""
+"""Encoding of well-formed items as `Rows`, with pretrained models or, without any, by built-in rules."""
 
 from __future__ import annotations
 
+import hashlib
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol, Self
+from typing import TYPE_CHECKING, Any, Self
 from unicodedata import ucd_3_2_0
 
+import imagehash
 import numpy as np
 from numpy.typing import NDArray
+from PIL import Image
 from sklearn.feature_extraction.text import HashingVectorizer
 
 from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.datasets.items import Item, numpy_dtype
+from hydra_validator.scoring.rows import Features, Rows
+
+if TYPE_CHECKING:
+    from hydra_node.inference.models import ImageEncoder, LanguageModel, TextEncoder
 
 Values = NDArray[np.float32]
-Features = NDArray[np.int8]
 
+LIMIT = 127
+"""The largest magnitude of a feature."""
+FLUENCY_TOKENS = 32
+"""The language model reads this many tokens of a text, from a position that contributors cannot predict."""
 _PLACES = 1 << 20  # in a column's range, when its deviation is measured
 _TEXT_FEATURES = 512
 _TEXT_LENGTH = 400  # of an encoded text: single features seldom reach LIMIT
-_TEXTS_AT_ONCE = 4096
-LIMIT = 127  # the largest value of a feature; its negative is the smallest
-
-
-class Encoder(Protocol):
-    """Rows of raw values (n, width) in, rows of features (n, anything fixed) out."""
-
-    def encode(self, values: Values) -> Features: ...
-
-
-def fit(schema: ItemSchema, reference: Values) -> Encoder:
-    """The encoder of the schema's modality; what it has to learn it learns from the reference set alone."""
-    if schema.modality == "text":
-        return TextEncoder()
-    if schema.modality == "image":
-        return PixelEncoder(schema.scale)
-    return TableEncoder.fit(reference)
+_HASH_SIDE, _THUMBNAIL_SIDE, _HASHED_SIDE = 12, 48, 34  # the center of a thumbnail stays inside it when rotated
+_VIEWS = (*((degrees, _HASHED_SIDE) for degrees in range(0, 90, 9)), (0, 38), (0, 42))
+"""Rotations in degrees, and the sides of the hashed square: a wider one undoes a crop. Each is also mirrored and turned."""
 
 
 @dataclass(frozen=True, slots=True)
-class PixelEncoder:
-    """Pixels as they are: `scale` is the brightest, and becomes 127."""
+class Models:
+    """The pretrained models of a campaign; None where it has none."""
 
-    scale: float
+    encoder: ImageEncoder | TextEncoder | None = None
+    language: LanguageModel | None = None
 
-    def encode(self, values: Values) -> Features:
-        return _rounded(values.astype(np.float64) / self.scale * LIMIT)
+
+class Encoder:
+    """Encodes the items of one campaign.
+
+    Args:
+        schema: The form of its items.
+        models: Its pretrained models, which must suit the schema's modality.
+        reference: Its well-formed reference set, from which the scale of table columns is learned.
+        seed: Selects the part of long texts that the language model reads.
+    """
+
+    def __init__(self, schema: ItemSchema, models: Models, reference: Sequence[Item], seed: int) -> None:
+        self._schema, self._models, self._seed = schema, models, seed
+        self._table = TableEncoder.fit(self._values(reference)) if schema.modality == "tabular" else None
+
+    @property
+    def is_raw(self) -> bool:
+        """Whether the features are an item's own numbers."""
+        return self._models.encoder is None and self._schema.modality != "text"
+
+    def encode(self, items: Sequence[Item]) -> Rows:
+        """Encode at least one item. Each row is independent of the others."""
+        labels, tokens = np.array([item.label for item in items]), np.full(len(items), None)
+        model: Any = self._models.encoder
+        if self._schema.modality == "text":
+            texts = [decode_text(item.features) for item in items]
+            spelling = hash_characters(texts)
+            if self._models.language is not None:
+                self._read(self._models.language, texts, tokens)
+            return Rows(labels, model.embed(texts) if model else spelling, spelling[:, None], tokens)
+        values = self._values(items)
+        if not self._schema.is_picture:
+            features = self._table.encode(values) if self._table else self._pixels(values)
+            return Rows(labels, features, features[:, None], tokens)
+        levels = np.clip(np.rint(values * np.float32(255 / self._schema.scale)), 0, 255).astype(np.uint8)
+        images = [Image.fromarray(each.reshape(self._schema.shape)) for each in levels]
+        hashes = np.stack([hash_views(image) for image in images])
+        return Rows(labels, model.embed(images) if model else self._pixels(values), hashes, tokens)
+
+    def _values(self, items: Sequence[Item]) -> Values:
+        return np.array([np.frombuffer(item.features, numpy_dtype(self._schema)) for item in items], np.float32)
+
+    def _pixels(self, values: Values) -> Features:
+        return _rounded(values.astype(np.float64) / self._schema.scale * LIMIT)
+
+    def _read(self, model: LanguageModel, texts: Sequence[str], tokens: NDArray[np.object_]) -> None:
+        windows = []
+        for text in texts:
+            ids = model.tokenize(text) or [0]
+            draw = int.from_bytes(hashlib.sha256(f"{self._seed} {text}".encode()).digest()[:4])
+            windows.append(ids[draw % max(1, len(ids) - FLUENCY_TOKENS + 1) :][:FLUENCY_TOKENS])
+        for index, (window, losses) in enumerate(zip(windows, model.losses(windows), strict=True)):
+            tokens[index] = np.array([window, losses])
+
+
+def hash_views(image: Image.Image) -> Features:
+    """Return the bits (variants, 144) of the difference hashes of an image's rotations, reflections and crops."""
+    thumbnail, hashes = image.convert("L").resize((_THUMBNAIL_SIDE, _THUMBNAIL_SIDE)), []
+    for degrees, side in _VIEWS:
+        margin = (_THUMBNAIL_SIDE - side) // 2
+        view = thumbnail.rotate(degrees).crop((margin, margin, margin + side, margin + side))
+        hashes += [imagehash.dhash(each, _HASH_SIDE).hash for each in (view, *map(view.transpose, Image.Transpose))]
+    return np.array(hashes, np.int8).reshape(len(hashes), -1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,25 +133,13 @@ class TableEncoder:
         return _rounded((values - self.centre) / self.span * LIMIT)
 
 
-@dataclass(frozen=True, slots=True)
-class TextEncoder:
-    """UTF-8 bytes, filled with zeros, by the pieces of three to five letters in them.
-
-    Their square-rooted counts are hashed into 512 features (Weinberger et al. 2009) and brought to one length. It knows
-    spelling, not meaning.
-    """
-
-    def encode(self, values: Values) -> Features:
-        texts = [decode_text(row.astype(np.uint8).tobytes()) for row in values]
-        hashed = HashingVectorizer(analyzer="char_wb", ngram_range=(3, 5), n_features=_TEXT_FEATURES, norm=None)
-        encoded = np.zeros((len(texts), _TEXT_FEATURES), dtype=np.int8)
-        for start in range(0, len(texts), _TEXTS_AT_ONCE):
-            counts = hashed.transform(texts[start : start + _TEXTS_AT_ONCE]).toarray()
-            # The squared length is the sum of the counts: whole numbers, exact in any order.
-            length = np.sqrt(np.abs(counts).sum(axis=1, keepdims=True))
-            rooted = np.sign(counts) * np.sqrt(np.abs(counts))
-            encoded[start : start + len(counts)] = _rounded(rooted / np.maximum(length, 1) * _TEXT_LENGTH)
-        return encoded
+def hash_characters(texts: Sequence[str]) -> Features:
+    """Hash the runs of three to five characters within words to features (n, 512) (Weinberger et al. 2009)."""
+    hashed = HashingVectorizer(analyzer="char_wb", ngram_range=(3, 5), n_features=_TEXT_FEATURES, norm=None)
+    counts = hashed.transform(texts).toarray()
+    # The squared length is the sum of the counts: whole numbers, exact in any order.
+    length = np.sqrt(np.abs(counts).sum(axis=1, keepdims=True))
+    return _rounded(np.sign(counts) * np.sqrt(np.abs(counts)) / np.maximum(length, 1) * _TEXT_LENGTH)
 
 
 def decode_text(features: bytes) -> str:

@@ -1,52 +1,49 @@
-"""Is an item nearer to its own class than to any other?
-
-`doubt` is the mean distance to the three nearest reference items of its own class, over the same for the nearest
-other class, in thousandths. Only the reference is asked: no submission vouches for itself, for a friend, or for its
-other half under another name.
-"""
+"""Is an item nearer to its own class than to any other? Only the reference is asked, so no submission can vouch."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 import numpy as np
 
-from hydra_validator.scoring.neighbours import chunked_distances, root
+from hydra_validator.scoring.neighbors import FAR, all_distances, root
 from hydra_validator.scoring.rows import Integers, Rows
-from hydra_validator.scoring.rule import RULE, Rule
 
-LABEL_MISMATCH = "label-mismatch"
-EVEN = 1000  # own class and nearest other class are equally far
-NO_SUCH_CLASS = 1000 * EVEN  # the doubt about a class that the reference lacks; the highest there is
-_DISTANCE_STEPS = 16
+EVEN = 1000
+"""The label ratio of an item that is as far from its own class as from the nearest other."""
+_NEIGHBORS = 3
 
 
-@dataclass(frozen=True, slots=True)
-class Labels:
-    """The signal; it needs nothing but the reference."""
+class LabelChecker:
+    """Fitted on the `reference`. `usual` holds the measures (2, n) of its items."""
 
-    reference: Rows
-    rule: Rule = RULE
+    def __init__(self, reference: Rows) -> None:
+        self._reference = reference
+        self._classes = np.unique(reference.labels)
+        own, other = self._distances(reference, leave_one_out=True)
+        known = np.sort(own[own < FAR])
+        self._typical = int(known[len(known) // 2]) if len(known) else 1
+        self.usual = self._combine(own, other)
 
-    def doubt(self, rows: Rows) -> Integers:
-        """For each row, how much nearer another class is than its own: below EVEN its own is the nearest."""
-        classes, known = np.unique(self.reference.labels, return_inverse=True)
-        members = [np.flatnonzero(known == place) for place in range(len(classes))]
-        doubt = np.empty(len(rows), dtype=np.int64)
-        for start, distances in chunked_distances(rows.features, self.reference.features):
-            stop = start + len(distances)
-            far = np.stack([self._distance(distances[:, mine]) for mine in members], axis=1)
-            own = classes[None, :] == rows.labels[start:stop, None]
-            mine = np.where(own, far, 0).sum(axis=1)
-            others = np.where(own, np.iinfo(np.int64).max, far).min(axis=1)
-            doubt[start:stop] = np.where(
-                own.any(axis=1), np.minimum(mine * EVEN // np.maximum(others, 1), NO_SUCH_CLASS), NO_SUCH_CLASS
-            )
-        return doubt
+    def measure(self, rows: Rows) -> Integers:
+        """Return each row's label ratio and its distance to the nearest reference item of its class, as (2, n).
 
-    def _distance(self, distances: Integers) -> Integers:
-        """Mean distance to the few nearest of one class."""
-        count = min(self.rule.class_neighbours, distances.shape[1])
-        closest = np.partition(distances, count - 1, axis=1)[:, :count]
-        mean: Integers = root(closest, _DISTANCE_STEPS).sum(axis=1) // count
-        return mean
+        The ratio compares the mean distances to the three nearest items of its own and of the nearest other class.
+        """
+        return self._combine(*self._distances(rows, leave_one_out=False))
+
+    def _combine(self, own: Integers, other: Integers) -> Integers:
+        # A class with too few items is assumed to have further ones at a typical distance.
+        filled = np.where(own < FAR, own, self._typical)
+        return np.stack([filled.sum(axis=1) * EVEN // (_NEIGHBORS * np.maximum(other, 1)), filled[:, 0]])
+
+    def _distances(self, rows: Rows, *, leave_one_out: bool) -> tuple[Integers, Integers]:
+        """Return the distances (n, 3) to the own class, and the mean distance (n,) to the nearest other class."""
+        own, other, start = np.full((len(rows), _NEIGHBORS), FAR), np.full(len(rows), FAR), 0
+        members = [np.flatnonzero(self._reference.labels == label) for label in self._classes]
+        for squared in all_distances(rows.features, self._reference.features, leave_one_out=leave_one_out):
+            chunk = slice(start, start := start + len(squared))
+            for label, columns in zip(self._classes, members, strict=True):
+                closest, mine = np.sort(squared[:, columns])[:, :_NEIGHBORS], rows.labels[chunk] == label
+                own[chunk][mine, : closest.shape[1]] = np.where(closest < FAR, root(closest), FAR)[mine]
+                mean = root(closest).sum(axis=1) // closest.shape[1]
+                other[chunk] = np.where(mine, other[chunk], np.minimum(other[chunk], mean))
+        return own, other

@@ -9,7 +9,7 @@ from typing import Any
 
 from hydra_node.chain.amounts import format_hydra
 from hydra_validator.scoring.report import Report
-from hydra_validator.scoring.rule import RULE
+from hydra_validator.scoring.rule import BUCKETS
 
 _STEP = 8  # buckets in one bar
 _STYLE = (
@@ -41,7 +41,7 @@ def summary(report: Report) -> dict[str, Any]:
         "items": dict(reasons.most_common()),
         "scores": {
             f"{low}-{low + _STEP - 1}": sum(low <= bucket < low + _STEP for bucket in buckets)
-            for low in range(1, RULE.buckets + 1, _STEP)
+            for low in range(1, BUCKETS + 1, _STEP)
         },
         "groups": groups,
         "acceptance_gap": round(max(rates) - min(rates), 4) if rates else None,

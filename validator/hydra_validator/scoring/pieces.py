@@ -1,34 +1,29 @@
-"""Measures of single items, taken of many pieces side by side.
-
-Each item is measured against the reference alone, so a piece's measures do not depend on where it is measured, nor on
-the size of the pieces. joblib runs them on the backend that is chosen with `using`, one after the other by default.
-"""
+"""Encoding of items in parallel, on all cores or on a Ray cluster. Each row is the same wherever it is computed."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
-import numpy as np
 from joblib import Parallel, delayed, parallel_config
 
+from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_validator.scoring.rows import Integers, Rows
+from hydra_validator.scoring.rows import Rows
 
-PIECE = 1024  # rows
+PIECE = 1024  # items
 
 
 class NoClusterError(HydraError):
     """There is no Ray cluster to score on."""
 
 
-def in_pieces(measure: Callable[[Rows], Integers], rows: Rows) -> Integers:
-    """`measure(rows)`, whose last axis is that of the rows."""
-    if len(rows) <= PIECE:
-        return measure(rows)
-    pieces = (rows.take(np.arange(start, min(start + PIECE, len(rows)))) for start in range(0, len(rows), PIECE))
-    return np.concatenate(Parallel()(delayed(measure)(piece) for piece in pieces), axis=-1)
+def in_pieces(encode: Callable[[Sequence[Item]], Rows], items: Sequence[Item]) -> Rows:
+    """Return `encode(items)`, computed on the backend that `using` has chosen, or else in this thread."""
+    if len(items) <= PIECE:
+        return encode(items)
+    return Rows.join(Parallel()(delayed(encode)(items[start : start + PIECE]) for start in range(0, len(items), PIECE)))
 
 
 @contextmanager

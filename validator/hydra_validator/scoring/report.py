@@ -22,31 +22,9 @@ from hydra_node.datasets.items import MAX_CLASSES
 from hydra_node.errors import HydraError
 from hydra_node.storage.ipld import dag
 from hydra_validator.rewards import split
-from hydra_validator.scoring.derived import DERIVED, TOO_FEW
-from hydra_validator.scoring.duplicates import EXACT_DUPLICATE, NEAR_DUPLICATE
-from hydra_validator.scoring.labels import LABEL_MISMATCH
-from hydra_validator.scoring.rows import LABEL_OUT_OF_RANGE, NOT_FINITE, NOT_TEXT, WRONG_SHAPE
-from hydra_validator.scoring.rule import RULE
-from hydra_validator.scoring.safety import OFFENSIVE
-from hydra_validator.scoring.score import OVER_LIMIT, POOR_SUBMISSION, CampaignScore, Group, SubmissionScore
-from hydra_validator.scoring.validity import OUT_OF_DISTRIBUTION
+from hydra_validator.scoring.rule import BUCKETS, NAME, REASONS
+from hydra_validator.scoring.score import CampaignScore, Group, SubmissionScore
 
-REASONS = (
-    "",
-    WRONG_SHAPE,
-    NOT_FINITE,
-    LABEL_OUT_OF_RANGE,
-    NOT_TEXT,
-    OUT_OF_DISTRIBUTION,
-    LABEL_MISMATCH,
-    EXACT_DUPLICATE,
-    NEAR_DUPLICATE,
-    DERIVED,
-    POOR_SUBMISSION,
-    OFFENSIVE,
-    TOO_FEW,
-    OVER_LIMIT,
-)
 Document = dict[str, Any]
 
 
@@ -165,7 +143,7 @@ def build(
         "round": about.round_id,
         "budget": str(about.budget),
         "price": "" if about.price is None else str(about.price),
-        "rule": RULE.name,
+        "rule": NAME,
         "challenger": appeal.challenger if appeal else "",
         "seed": about.seed,
         "reference": about.reference,
@@ -223,7 +201,7 @@ def _amounts(budget: int, price: int | None, scores: Sequence[int]) -> list[int]
     shares = split(budget, scores)
     if price is None:
         return shares
-    return [min(share, price * score // RULE.buckets) for share, score in zip(shares, scores, strict=True)]
+    return [min(share, price * score // BUCKETS) for share, score in zip(shares, scores, strict=True)]
 
 
 def _entry(entry: SubmissionScore, payload: Payload, amount: int) -> Entry:
@@ -246,7 +224,7 @@ def _check_entry(entry: Entry, reasons: int) -> None:
             f"submission {entry.id} has {len(entry.buckets)} buckets and {len(entry.reasons)} reasons"
         )
     for bucket, reason in zip(entry.buckets, entry.reasons, strict=True):
-        if bucket > RULE.buckets or reason >= reasons or (bucket > 0) == (reason > 0):
+        if bucket > BUCKETS or reason >= reasons or (bucket > 0) == (reason > 0):
             raise InvalidReportError(f"submission {entry.id} has an item with bucket {bucket} and reason {reason}")
 
 

@@ -1,105 +1,65 @@
-"""Items as rows of exact integers.
-
-Two honest validators must reach the same integers on different machines. So an encoder turns features into small
-integers first, and everything after it (distances, ranks, votes) is integer arithmetic.
-"""
+"""Validation of items, and their form after encoding."""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 
 import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.datasets.items import Item, item_hash
-from hydra_validator.scoring.encoders import Encoder, Features, Values
+from hydra_node.datasets import items
 
 WRONG_SHAPE = "wrong-shape"
 NOT_FINITE = "not-finite"
 LABEL_OUT_OF_RANGE = "label-out-of-range"
 NOT_TEXT = "not-text"
 
+Features = NDArray[np.int8]
 Integers = NDArray[np.int64]
 Mask = NDArray[np.bool_]
 
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """`n` well-formed items of `d` features."""
+    """`n` encoded items. They are integers, so that everything derived from them is exact.
 
-    features: Features  # (n, d)
-    labels: Integers  # (n,)
-    order: Integers  # (n,) place of each row by content hash: breaks ties, and nobody chooses it cheaply
+    Attributes:
+        labels: Class indices (n,).
+        features: What an item means (n, d).
+        fingerprints: What it looks like (n, variants, f). The first variant is the item as submitted, and the others
+            undo transformations that could disguise a copy.
+        tokens: An (n,) object array of a language model's token IDs and losses, (2, length) each; or of None.
+    """
+
+    labels: Integers
+    features: Features
+    fingerprints: Features
+    tokens: NDArray[np.object_]
 
     def __len__(self) -> int:
         return len(self.labels)
 
-    def take(self, which: Mask | Integers) -> Rows:
-        return Rows(self.features[which], self.labels[which], self.order[which])
+    def take(self, which: Mask | Integers | slice) -> Rows:
+        """Return the selected rows."""
+        return Rows(*(getattr(self, field.name)[which] for field in fields(self)))
+
+    @classmethod
+    def join(cls, parts: Sequence[Rows]) -> Rows:
+        """Concatenate at least one part."""
+        return cls(*(np.concatenate([getattr(part, field.name) for part in parts]) for field in fields(cls)))
 
 
-@dataclass(frozen=True, slots=True)
-class Decoded:
-    """Every item of a list, well formed or not; `faults[i]` is "" or the reason why row `i` is all zeros."""
-
-    values: Values  # (n, width) as stored, neither scaled nor encoded
-    labels: Integers
-    hashes: tuple[bytes, ...]
-    faults: tuple[str, ...]
-
-
-def decode(items: Sequence[Item], schema: ItemSchema) -> Decoded:
-    """Check each item against the schema. Never raises on bad items."""
-    width = math.prod(schema.shape)
-    values = np.zeros((len(items), width), dtype=np.float32)
-    labels = np.full(len(items), -1, dtype=np.int64)
-    faults = []
-    for i, item in enumerate(items):
-        row, fault = _values(item, schema, width)
-        faults.append(fault)
-        if not fault:
-            values[i] = row
-            labels[i] = item.label
-    return Decoded(values, labels, tuple(item_hash(item) for item in items), tuple(faults))
-
-
-def encode(parts: Sequence[Decoded], encoder: Encoder) -> Rows:
-    """All items of `parts` in order, with `order` taken over all of them."""
-    hashes = [digest for part in parts for digest in part.hashes]
-    order = np.empty(len(hashes), dtype=np.int64)
-    order[sorted(range(len(hashes)), key=lambda i: (hashes[i], i))] = np.arange(len(hashes))
-    return Rows(
-        np.concatenate([encoder.encode(part.values) for part in parts]),
-        np.concatenate([part.labels for part in parts]),
-        order,
-    )
-
-
-def join(first: Rows, second: Rows) -> Rows:
-    """`first` before `second`, in tie-breaking too."""
-    return Rows(
-        np.concatenate([first.features, second.features]),
-        np.concatenate([first.labels, second.labels]),
-        np.concatenate([first.order, second.order + 1 + first.order.max(initial=-1)]),
-    )
-
-
-def _values(item: Item, schema: ItemSchema, width: int) -> tuple[Values, str]:
-    dtype = np.dtype("u1") if schema.dtype == "u1" else np.dtype("<f4")
-    nothing = np.empty(0, dtype=np.float32)
-    if len(item.features) != width * dtype.itemsize:
-        return nothing, WRONG_SHAPE
-    values = np.frombuffer(item.features, dtype=dtype).astype(np.float32)
-    if not np.isfinite(values).all():
-        return nothing, NOT_FINITE
+def find_fault(item: items.Item, schema: ItemSchema) -> str:
+    """Return why an item does not fit the schema, or an empty string."""
+    if len(item.features) != items.item_bytes(schema):
+        return WRONG_SHAPE
+    if schema.dtype == "f4" and not np.isfinite(np.frombuffer(item.features, "<f4")).all():
+        return NOT_FINITE
     if not 0 <= item.label < schema.classes:
-        return nothing, LABEL_OUT_OF_RANGE
-    if schema.modality == "text" and not _is_text(item.features):
-        return nothing, NOT_TEXT
-    return values, ""
+        return LABEL_OUT_OF_RANGE
+    return NOT_TEXT if schema.modality == "text" and not _is_text(item.features) else ""
 
 
 def _is_text(features: bytes) -> bool:

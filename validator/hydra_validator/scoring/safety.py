@@ -17,7 +17,6 @@ from numpy.typing import NDArray
 from safetensors.numpy import load
 from sklearn.feature_extraction.text import HashingVectorizer
 
-OFFENSIVE = "offensive-text"
 CLASSES = ("hate", "offensive", "neither")
 FEATURES = 1 << 16
 _STEPS = 2**12

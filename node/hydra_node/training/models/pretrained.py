@@ -110,25 +110,27 @@ def architecture(task: TaskName, config: Any) -> Any:
     return found[0] if isinstance(found, tuple) else found
 
 
-def build(task: TaskName, config: Any, tensors: dict[str, torch.Tensor], max_parameters: int) -> nn.Module:
+def build(
+    model_class: Any, config: Any, tensors: dict[str, torch.Tensor], max_parameters: int, *, unused: str = ""
+) -> nn.Module:
     """Build a float32 model whose weights all come from `tensors`.
 
     Args:
-        task: Selects the model's head.
+        model_class: A transformers class, such as the output of `architecture`.
         config: Output of `parse_config`.
         tensors: The contents of the files written by `save_pretrained`.
         max_parameters: The size that the job declares, checked before the model is allocated.
+        unused: Prefix of the tensors that may be missing, because the caller ignores their output.
 
     Raises:
         UnsupportedModelError: The model is larger than declared, or the tensors do not match the config.
     """
     with _loading, library_errors("build the model"):
-        model_class = architecture(task, config)
         _check_size(model_class, config, max_parameters)
         model, info = model_class.from_pretrained(
             None, config=config, state_dict=tensors, dtype=torch.float32, output_loading_info=True
         )
-    if missing := sorted(info["missing_keys"]):
+    if missing := sorted(name for name in info["missing_keys"] if not (unused and name.startswith(unused))):
         raise UnsupportedModelError(f"the initial weights lack {len(missing)} tensors, such as {missing[0]}")
     return cast(nn.Module, model)
 

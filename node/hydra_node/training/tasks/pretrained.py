@@ -58,7 +58,8 @@ class PretrainedTask(Task):
         if "config.json" not in self.files:
             raise InvalidWeightsError("the initial weights have no config.json")
         config = pretrained.parse_config(self.files["config.json"].read_bytes())
-        module = pretrained.build(settings.task, config, self._state_dict(), settings.size + settings.frozen)
+        model_class = pretrained.architecture(settings.task, config)
+        module = pretrained.build(model_class, config, self._state_dict(), settings.size + settings.frozen)
         module = pretrained.select_trainable(module, settings.lora, settings.head_only, self.spec.seed)
         size = sum(parameter.numel() for parameter in trainable_parameters(module).values())
         if size != settings.size:

@@ -1,8 +1,9 @@
-"""Measure how much of an item lies in directions in which the reference hardly varies.
+"""Was an item made from reference items, by adding noise or averaging? For tables and raw pixels, which lack an encoder.
 
-Noise has as much in each direction, and an average of several items has less in the weak ones than any real item. The
-measure is the residual of ridge regression on the reference, which is the predictive variance of a Gaussian process
-with a linear kernel (Rasmussen and Williams 2006, section 2.2).
+Noise has as much in each direction, and an average of several items has less in the reference's weak directions than
+any real item. Both show in the residual of ridge regression on the reference, which is the predictive variance of a
+Gaussian process with a linear kernel (Rasmussen and Williams 2006, section 2.2). An average of two items also lies near
+the line between them.
 
 The reference is public, so a contributor could aim an item at any rounding boundary. LAPACK is therefore not used, and
 all matrix products are of integers that float64 sums exactly in any order.
@@ -17,15 +18,54 @@ from typing import Self
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_validator.scoring.encoders import Features
-from hydra_validator.scoring.rows import Integers
+from hydra_validator.scoring.neighbors import all_distances, root
+from hydra_validator.scoring.rows import Features, Integers
 
 _MOST = 1000  # items of each half that are regressed on: bounds time
 _AT_ONCE = 4096  # rows
 # Fixed-point scales. A centered row has a norm below 2^18, and no row of the basis has one above 1.
 _FACTOR_SCALE, _BASIS_SCALE, _COORDINATE_SCALE = 2**34, 2**32, 2**12
 
+_NOISE_RIDGE, _DETAIL_RIDGE = 0.003, 0.1
+_NEIGHBORS, _ENDS = 20, 8  # reference items that give the scale, and those between which lines are drawn
+_RATIO_UNIT = 100_000
+
 Values = NDArray[np.float64]
+
+
+class SyntheticDetector:
+    """Fitted on the reference's `features` (n, d). `usual` holds the measures (3, n) of these items."""
+
+    def __init__(self, features: Features) -> None:
+        self._features = features
+        self._weakest, noise = Subspace.fit(features, _NOISE_RIDGE)
+        self._weak, detail = Subspace.fit(features, _DETAIL_RIDGE)
+        self.usual = np.stack([root(noise.clip(0)), -root(detail.clip(0)), self._blend(features, leave_one_out=True)])
+
+    def measure(self, features: Features) -> Integers:
+        """Return how noisy and how smooth each row is, and how near to a line between reference items, as (3, n)."""
+        noise, detail = (root(each.left(features).clip(0)) for each in (self._weakest, self._weak))
+        return np.stack([noise, -detail, self._blend(features, leave_one_out=False)])
+
+    def _blend(self, features: Features, *, leave_one_out: bool) -> Integers:
+        found: list[int] = []
+        for squared in all_distances(features, self._features, leave_one_out=leave_one_out):
+            for distances in squared:
+                closest = np.argsort(distances, kind="stable")[:_NEIGHBORS]
+                gap = _distance_to_lines(features[len(found)], self._features[closest[:_ENDS]])
+                found.append(-gap * _RATIO_UNIT // max(1, int(root(distances[closest]).sum())))
+        return np.array(found)
+
+
+def _distance_to_lines(item: Features, ends: Features) -> int:
+    """Return the distance from `item` (d,) to the nearest line segment between two of `ends` (k, d)."""
+    offsets = ends.astype(np.float64) - item
+    products = offsets @ offsets.T
+    first, second = np.diagonal(products)[:, None], np.diagonal(products)[None, :]
+    length, along = first + second - 2 * products, first - products
+    beside = first - along * along / np.where(length > 0, length, 1)
+    squared = np.where((along > 0) & (along < length), beside, np.minimum(first, second)).min()
+    return int(root(np.maximum(squared, 0)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,1 @@
+"""Pretrained models for scoring, evaluated with identical results on every machine."""

@@ -1,0 +1,156 @@
+"""Pretrained transformers as pure functions from items to integers. Their files come from an untrusted sponsor."""
+
+import json
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Self
+
+import numpy as np
+import safetensors.torch
+import tokenizers
+import torch
+import transformers
+from numpy.typing import NDArray
+from PIL import Image
+from torch import Tensor
+
+from hydra_node.inference.arithmetic import ExactArithmetic, log_sum_exp, sqrt, total
+from hydra_node.training.models import pretrained
+from hydra_node.training.models.pretrained import UnsupportedModelError, library_errors
+
+FILES = ("config.json", "model.safetensors", "tokenizer.json", "preprocessor_config.json")
+EMBEDDING_NORM = 512
+"""L2 norm of an embedding before it is rounded to int8."""
+MAX_TOKENS = 256
+"""Of a text that an encoder or a classifier reads at once."""
+IMAGE_SIDE = 112
+"""Input size of encoders that accept any."""
+LOG_UNIT = 256
+"""Steps per nat of a loss or a logit."""
+BATCH_TOKENS = 512
+
+
+class Model:
+    """A transformers model that computes with `ExactArithmetic`. Not thread-safe.
+
+    Args:
+        files: The contents of those `FILES` that the model has.
+
+    Raises:
+        UnsupportedModelError: The files are incomplete or do not fit this kind of model.
+    """
+
+    mapping = "MODEL_MAPPING"
+
+    def __init__(self, files: Mapping[str, bytes]) -> None:
+        with library_errors("load the model"):
+            self.config = pretrained.parse_config(files["config.json"])
+            tensors = safetensors.torch.load(files["model.safetensors"])
+            classes = getattr(transformers, self.mapping)[type(self.config)]
+            size = sum(each.numel() for each in tensors.values())
+            self._module = pretrained.build(classes, self.config, tensors, 2 * size, unused="pooler.").eval()
+            self._read_settings(files)
+        self._arithmetic = ExactArithmetic()
+
+    @classmethod
+    def from_folder(cls, folder: Path) -> Self:
+        """Load the model from a folder that `save_pretrained` has written."""
+        return cls({name: (folder / name).read_bytes() for name in FILES if (folder / name).is_file()})
+
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        if "tokenizer.json" not in files:
+            raise UnsupportedModelError("the model has no tokenizer.json", remedy="choose a model for texts")
+        self._tokenizer = tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])
+        self._tokenizer.no_padding()
+        self._tokenizer.enable_truncation(MAX_TOKENS)
+
+    def _forward(self, **inputs: Any) -> Any:
+        with library_errors("run the model"), self._arithmetic:
+            return self._module(**inputs)
+
+    def _map(self, sequences: Sequence[Sequence[int]], compute: Callable[[Tensor], NDArray[Any]]) -> list[Any]:
+        """Apply `compute` to batches (n, length) of token IDs, and return one row of its results per sequence."""
+        results: list[Any] = [None] * len(sequences)
+        with torch.inference_mode():
+            for batch in _unpadded_batches(sequences):
+                for index, row in zip(batch, compute(torch.tensor([sequences[i] for i in batch])), strict=True):
+                    results[index] = row
+        return results
+
+
+class TextEncoder(Model):
+    """Sentence embeddings by mean pooling (Reimers and Gurevych 2019)."""
+
+    def embed(self, texts: Sequence[str]) -> NDArray[np.int8]:
+        """Return the embeddings (n, width) of the texts' first `MAX_TOKENS` tokens."""
+
+        def compute(tokens: Tensor) -> NDArray[np.int8]:
+            return _to_int8(total(self._forward(input_ids=tokens).last_hidden_state.mT)[..., 0])
+
+        return np.stack(self._map([self._tokenizer.encode(text).ids or [0] for text in texts], compute))
+
+
+class ImageEncoder(Model):
+    """The class token of a vision transformer."""
+
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        if "preprocessor_config.json" not in files:
+            raise UnsupportedModelError("the model has no image preprocessor", remedy="choose a model for images")
+        settings = json.loads(files["preprocessor_config.json"])
+        mean, deviation = (torch.tensor(settings.get(name, [0.5] * 3)) for name in ("image_mean", "image_std"))
+        self._mean, self._deviation = 255 * mean.view(3, 1, 1), 255 * deviation.view(3, 1, 1)
+        self._side = IMAGE_SIDE if self.config.model_type == "dinov2" else int(self.config.image_size)
+        self._batch = max(1, BATCH_TOKENS // (self._side // self.config.patch_size) ** 2)
+
+    def embed(self, images: Sequence[Image.Image]) -> NDArray[np.int8]:
+        """Return the embeddings (n, width) of the images."""
+        parts, size = [], (self._side, self._side)
+        with torch.inference_mode():
+            for start in range(0, len(images), self._batch):
+                # Pillow resizes 8-bit images in fixed-point arithmetic.
+                batch = [each.convert("RGB").resize(size) for each in images[start : start + self._batch]]
+                pixels = (torch.from_numpy(np.stack(batch)).permute(0, 3, 1, 2) - self._mean) / self._deviation
+                parts.append(_to_int8(self._forward(pixel_values=pixels).last_hidden_state[:, 0]))
+        return np.concatenate(parts)
+
+
+class LanguageModel(Model):
+    """A causal language model, which tells sentences from sequences of their words."""
+
+    mapping = "MODEL_FOR_CAUSAL_LM_MAPPING"
+
+    def tokenize(self, text: str) -> list[int]:
+        """Return the IDs of all tokens."""
+        self._tokenizer.no_truncation()
+        return list(self._tokenizer.encode(text, add_special_tokens=False).ids)
+
+    def losses(self, sequences: Sequence[Sequence[int]]) -> list[NDArray[np.int64]]:
+        """Return each token's negative log-likelihood, in `LOG_UNIT`. No sequence may be empty."""
+
+        def compute(tokens: Tensor) -> NDArray[np.int64]:
+            first = torch.full((len(tokens), 1), self.config.bos_token_id or 0)
+            logits = self._forward(input_ids=torch.cat([first, tokens[:, :-1]], 1), use_cache=False).logits
+            # One sequence at a time, so that the temporaries stay in the processor's cache.
+            totals = torch.stack([log_sum_exp(each) for each in logits])
+            return _to_log_units((totals - logits.gather(2, tokens[..., None]))[..., 0])
+
+        return self._map(sequences, compute)
+
+
+def _unpadded_batches(sequences: Sequence[Sequence[int]]) -> Iterator[list[int]]:
+    by_length = defaultdict(list)
+    for index, sequence in enumerate(sequences):
+        by_length[len(sequence)].append(index)
+    for length, indices in by_length.items():
+        size = max(1, BATCH_TOKENS // length)
+        yield from (indices[start : start + size] for start in range(0, len(indices), size))
+
+
+def _to_int8(rows: Tensor) -> NDArray[np.int8]:
+    scaled = rows * (EMBEDDING_NORM / sqrt(total(rows * rows)))
+    return scaled.nan_to_num_().round_().clamp_(-127, 127).to(torch.int8).numpy()
+
+
+def _to_log_units(values: Tensor) -> NDArray[np.int64]:
+    return (values * LOG_UNIT).nan_to_num_().clamp_(-(2**20), 2**20).round_().long().numpy()

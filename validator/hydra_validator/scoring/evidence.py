@@ -1,0 +1,52 @@
+"""Decisions on one submission, from the p-values of its items.
+
+One suspicious item may be chance, but many are not. Each signal therefore rejects by the procedure of Benjamini and
+Hochberg (1995), whose threshold rises with the number of low p-values. Padding a submission with bad items then costs
+some of its good ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import numpy as np
+from numpy.typing import NDArray
+
+from hydra_node.campaigns.policy import MIN_ITEMS
+from hydra_validator.scoring import rule
+from hydra_validator.scoring.calibration import CERTAIN
+from hydra_validator.scoring.rows import Integers, Mask
+from hydra_validator.scoring.rule import Signal
+
+MIN_FINDINGS = 4
+"""Fewer low p-values than this, or than 5% of a submission, arise by chance under one signal or another."""
+
+Reasons = NDArray[np.object_]
+Evidence = Mapping[Signal, Integers]
+
+
+def reject_items(evidence: Evidence, reasons: Reasons, among: Mask) -> None:
+    """Give a reason to the items `among` those of one submission that a signal rejects, unless they have one."""
+    for signal, p_values in evidence.items():
+        ordered = np.sort(p_values[among])
+        significant = ordered[ordered * len(ordered) <= rule.FALSE_DISCOVERIES * np.arange(1, len(ordered) + 1)]
+        found = significant.max(initial=-1)
+        threshold = max(signal.floor, found if (ordered <= found).sum() >= max(MIN_FINDINGS, len(ordered) // 20) else -1)
+        reasons[among & (p_values <= threshold) & (reasons == "")] = signal.reason
+
+
+def reject_submission(evidence: Evidence, reasons: Reasons, among: Mask) -> None:
+    """Reject the rest of a submission if its items `among` are mostly bad, since those then passed by chance."""
+    accepted, count = reasons == "", int(among.sum())
+    suspicious = max(int((p_values[among] < rule.SUSPICIOUS).sum()) for p_values in evidence.values())
+    if 3 * accepted.sum() < count or 4 * suspicious > 3 * count:
+        reasons[accepted] = rule.POOR_SUBMISSION
+    elif accepted.sum() < MIN_ITEMS:
+        reasons[accepted] = rule.TOO_FEW
+
+
+def confidence(evidence: Evidence) -> Integers:
+    """Return the share of its full pay that each item earns, from 0 to `CERTAIN`."""
+    shares = [p_values * CERTAIN // signal.full_pay for signal, p_values in evidence.items()]
+    least: Integers = np.minimum(CERTAIN, np.min(shares, axis=0))
+    return least

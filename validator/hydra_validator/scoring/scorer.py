@@ -1,0 +1,108 @@
+"""The signals of a campaign, calibrated on its reference and applied to one submission after another."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from hydra_node.campaigns.coverage import class_weights
+from hydra_validator.scoring import evidence, rule
+from hydra_validator.scoring.anomaly import AnomalyDetector
+from hydra_validator.scoring.calibration import CERTAIN, Calibration
+from hydra_validator.scoring.duplicates import DuplicateIndex
+from hydra_validator.scoring.evidence import Reasons
+from hydra_validator.scoring.labels import EVEN, LabelChecker
+from hydra_validator.scoring.rows import Features, Integers, Rows
+from hydra_validator.scoring.rule import Signal
+from hydra_validator.scoring.synthetic import SyntheticDetector
+
+
+class Verdicts(NamedTuple):
+    """For each of `n` items: its bucket (0 if rejected), its reason ("" if accepted), its anomaly score and p-values."""
+
+    buckets: Integers
+    reasons: Reasons
+    anomaly: Integers
+    p_values: dict[Signal, Integers]
+
+
+class Scorer:
+    """Scores submissions in commit order, since a copy belongs to the first.
+
+    Args:
+        reference: The sponsor's encoded reference set.
+        classes: The number of classes in the schema.
+        seed: Fixes the isolation forests.
+        raw: Whether the features are the items' own numbers, in which noise and averaging can be seen.
+    """
+
+    def __init__(self, reference: Rows, classes: int, seed: int, *, raw: bool) -> None:
+        self._anomalies, self._labels = AnomalyDetector(reference.features, seed), LabelChecker(reference)
+        usual = {rule.ANOMALY: self._anomalies.usual[0], rule.DISTANCE: self._anomalies.usual[1]}
+        usual[rule.LABEL], self._gaps = self._labels.usual[0], np.sort(self._labels.usual[1])
+        self._fluency = self._synthetic = None
+        if reference.tokens[0] is not None:
+            from hydra_validator.scoring.fluency import FluencyChecker
+
+            self._fluency = FluencyChecker(reference)
+            usual[rule.FLUENCY] = self._fluency.usual
+        if raw:
+            self._synthetic = SyntheticDetector(reference.features)
+            usual |= zip(rule.SYNTHETIC, self._synthetic.usual, strict=True)
+        self._calibrations = {signal: Calibration(each, reference.labels, classes) for signal, each in usual.items()}
+        has_meaning = not np.array_equal(reference.features, reference.fingerprints[:, 0])
+        self._indexes = {
+            signal: DuplicateIndex(_variants(reference, signal), reference.labels, classes)
+            for signal in ((rule.COPY, rule.PARAPHRASE) if has_meaning else (rule.COPY,))
+        }
+        self._class_weights = np.array(class_weights(np.bincount(reference.labels, minlength=classes).tolist()))
+
+    def score(self, rows: Rows) -> Verdicts:
+        """Score the well-formed items of the next submission, of which there must be at least one."""
+        measures, gaps = self._measure(rows)
+        found = {signal: self._calibrations[signal].p_values(each, rows.labels) for signal, each in measures.items()}
+        # However hard an example is for its class, a label is not doubted if no other class is nearer.
+        found[rule.LABEL] = np.maximum(found[rule.LABEL], rule.SUSPICIOUS * (measures[rule.LABEL] <= EVEN))
+        reasons, everything = np.full(len(rows), "", dtype=object), np.ones(len(rows), dtype=np.bool_)
+        evidence.reject_items({s: p for s, p in found.items() if s not in rule.SYNTHETIC}, reasons, everything)
+        # Copies are sought after these signals, so that a mislabeled early copy takes nothing from the owner.
+        copies = self._find_copies(rows, reasons)
+        # Copies of good items would dilute the evidence against the others.
+        original = (reasons != rule.EXACT_DUPLICATE) & (reasons != rule.NEAR_DUPLICATE)
+        evidence.reject_items(found, reasons, original)
+        found |= copies
+        evidence.reject_submission(found, reasons, reasons != rule.EXACT_DUPLICATE)
+        accepted = reasons == ""
+        for signal, index in self._indexes.items():
+            index.add(_variants(rows, signal)[accepted])
+        thinness = 100 + rule.BONUS_PERCENT * np.searchsorted(self._gaps, gaps) // len(self._gaps)
+        worth = evidence.confidence(found) * thinness * self._class_weights[rows.labels]
+        buckets = worth * rule.BUCKETS // (CERTAIN * (100 + rule.BONUS_PERCENT) * self._class_weights.max())
+        return Verdicts(np.maximum(buckets, 1) * accepted, reasons, measures[rule.ANOMALY], found)
+
+    def _measure(self, rows: Rows) -> tuple[dict[Signal, Integers], Integers]:
+        """Return the measures that depend on the reference alone, and the distances to the own class."""
+        (anomaly, distance), (label, gaps) = self._anomalies.measure(rows.features), self._labels.measure(rows)
+        measures = {rule.ANOMALY: anomaly, rule.DISTANCE: distance, rule.LABEL: label}
+        if self._fluency is not None:
+            measures[rule.FLUENCY] = self._fluency.measure(rows)
+        if self._synthetic is not None:
+            measures |= zip(rule.SYNTHETIC, self._synthetic.measure(rows.features), strict=True)
+        return measures, gaps
+
+    def _find_copies(self, rows: Rows, reasons: Reasons) -> dict[Signal, Integers]:
+        """Give copies their reason, and return the p-values; those of items that were already rejected are 1."""
+        candidates, found = reasons == "", {}
+        for signal, index in self._indexes.items():
+            gaps, found[signal] = np.full(len(rows), -1), np.full(len(rows), CERTAIN)
+            measured = index.measure(_variants(rows, signal)[candidates], rows.labels[candidates], rule.PERCENT)
+            gaps[candidates], found[signal][candidates] = measured
+            reasons[(reasons == "") & (gaps == 0)] = rule.EXACT_DUPLICATE
+            reasons[(reasons == "") & (gaps <= index.radius)] = rule.NEAR_DUPLICATE
+        evidence.reject_items(found, reasons, candidates)
+        return found
+
+
+def _variants(rows: Rows, signal: Signal) -> Features:
+    return rows.fingerprints if signal is rule.COPY else rows.features[:, None]
