@@ -35,7 +35,7 @@ def hydra(reference: Array, judged: Array, seed: int) -> Array:
     schema = ItemSchema(dtype="f4", shape=(reference.shape[1],), scale=1.0, classes=2)
     known, submitted = (tuple(Item(row.astype("<f4").tobytes(), 0) for row in rows) for rows in (reference, judged))
     scored = score_campaign(known, [Submission(1, "0x" + "11" * 20, submitted)], schema, seed=seed)
-    return np.array(scored.submissions[0].measures.strangeness)
+    return np.array(scored.submissions[0].anomaly)
 
 
 def knn(reference: Array, judged: Array, _seed: int) -> Array:

@@ -55,3 +55,7 @@ def first_validation_error(error: ValidationError, fields: Iterable[str]) -> tup
         near = difflib.get_close_matches(str(first["loc"][-1]), fields, n=1) if len(first["loc"]) == 1 else []
         what = f"unknown field; did you mean {near[0]}?" if near else "unknown field"
     return ".".join(str(part) for part in first["loc"]), what
+
+
+class UnsupportedModelError(HydraError):
+    """A pretrained model cannot be loaded or used for the requested task."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -9,7 +10,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hydra_node.console import entry
-from hydra_node.console.data_options import ImageColumn, LabelColumn, SplitOption, TextColumn
+from hydra_node.console.campaign_models import EncoderOption, LanguageModelOption, locate_models
+from hydra_node.console.data_options import FORMATS, ImageColumn, LabelColumn, SplitOption, TextColumn
 from hydra_node.console.options import (
     AnnounceOption,
     BootstrapOption,
@@ -124,13 +126,66 @@ def run(
 
 
 @app.command()
+def score(
+    submissions: Annotated[list[Path] | None, typer.Argument(help="Data to score, in the order of commitment.")] = None,
+    *,
+    reference: Annotated[Path, typer.Option("--reference", help=f"Clean, labeled reference set: {FORMATS}.")],
+    encoder: EncoderOption = "",
+    language_model: LanguageModelOption = "",
+    civil: Annotated[bool, typer.Option("--civil", help="Reject hateful or offensive text.")] = False,
+    show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
+    label: LabelColumn = "",
+    text: TextColumn = "",
+    image: ImageColumn = "",
+    split: SplitOption = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Score local files as a campaign would, without a chain. Without submissions, assess the reference itself.
+
+    Example: hydra-validator score --reference clean-photos my-photos
+    """
+    from hydra_node.campaigns.policy import ItemSchema
+    from hydra_node.campaigns.reading import infer_schema, read_items, to_items
+    from hydra_node.console.output import Output
+    from hydra_node.console.progress import waiting_for
+    from hydra_node.datasets.readers import ReadOptions
+    from hydra_node.datasets.readers.table import open_table
+    from hydra_node.inference import files
+    from hydra_node.inference.roles import Models
+    from hydra_validator.campaign import local
+    from hydra_validator.scoring.pieces import using
+    from hydra_validator.scoring.score import Submission, score_campaign
+
+    output, options = Output(as_json), ReadOptions(label=label, text=text, image=image, split=split)
+    with open_table(reference, options, output.note) as table:
+        schema = ItemSchema.model_validate(infer_schema(table))
+        known = to_items(table, schema)
+    lots = [
+        Submission(number, str(path), tuple(read_items(path, schema, options, output.note)))
+        for number, path in enumerate(submissions or ())
+    ]
+    located = locate_models(schema, encoder, language_model, output.note)
+    with waiting_for("the scores"), using():
+        models = Models.load({role: files.read(paths) for role, (_, paths) in located.items()}, schema.modality)
+        assessment = {} if lots else local.assess_reference(known, schema, models)
+        scored = score_campaign(known, lots, schema, seed=0, models=models, civil=civil)
+    if assessment:
+        output.details("reference", assessment)
+    for lot in scored.submissions:
+        output.details("submission", {"path": lot.contributor} | local.describe(lot, scored.score))
+        if show_items:
+            rows = [(place, reason) for place, reason in enumerate(lot.reasons) if reason]
+            output.table("rejected", ("item", "reason"), rows, "no item was rejected")
+
+
+@app.command()
 def explain(
     *,
     campaign: Annotated[int, typer.Argument(min=1, help="Campaign ID.")],
     submission: Annotated[int, typer.Argument(min=0, help="Submission ID.")],
     item: Annotated[int, typer.Argument(min=0, help="Zero-based index of the item in the submission.")],
     file: Annotated[
-        Path | None, typer.Option("--file", help="The submitted file, to recompute the item's signals and display it.")
+        Path | None, typer.Option("--file", help="The submitted file, to recompute the item's p-values.")
     ] = None,
     label: LabelColumn = "",
     text: TextColumn = "",
@@ -161,7 +216,8 @@ def explain(
             if file is not None:
                 reference = await published.fetch_reference(host, found.policy)
                 options = ReadOptions(label=label, text=text, image=image, split=split)
-                facts |= measures(found, reference, submission, item, file, options=options)
+                models = await asyncio.to_thread(published.load_models, host.ipfs, found.policy)
+                facts |= measures(found, reference, submission, item, file, options=options, models=models)
         Output(as_json).details("item", facts)
 
     session.run(main())

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 
-from hydra_node.campaigns.policy import MIN_ITEMS, ItemSchema
+from hydra_node.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_ITEMS, ItemSchema
 from hydra_node.campaigns.terms import InvalidTermsError
 from hydra_node.chain.ceilings import check_job
 from hydra_node.datasets import items
@@ -17,6 +18,9 @@ LINK_BYTES_PER_SECOND = 2_500_000
 DEFAULT_MAX_ITEMS = 2000
 DEFAULT_MEMORY_BYTES = 4 * 2**30
 _TIME_MARGIN = 2
+_SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core
+_IMAGE_TOKENS = 65
+_HASH_BYTES = 18_500  # of the perceptual hashes of one image
 _SMALLER = "lower --max-items, --max-submissions or the size of an item"
 
 
@@ -27,12 +31,13 @@ def payload_limit(schema: ItemSchema, count: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """A campaign in which every submission is as large as its terms admit."""
+    """A campaign in which every submission is as large as its terms admit. `model_bytes` is keyed by role."""
 
     schema: ItemSchema
     reference_items: int
     max_submissions: int
     max_items: int
+    model_bytes: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def rows(self) -> int:
@@ -40,23 +45,34 @@ class Capacity:
 
     @property
     def disk_bytes(self) -> int:
-        return self.max_submissions * payload_limit(self.schema, self.max_items)
+        return self.max_submissions * payload_limit(self.schema, self.max_items) + sum(self.model_bytes.values())
 
     @property
     def memory_bytes(self) -> int:
-        """The items, their float32 and int8 copies, blocks of pairwise distances, and models of the reference."""
-        size = math.prod(self.schema.shape)
-        return self.rows * (items.item_bytes(self.schema) + 9 * size + 20_000) + 40 * self.reference_items * size
+        """The items, their features in several copies, the fitted signals, and the models with quantized copies."""
+        per_row = items.item_bytes(self.schema) + 12 * self._width + 2 * _HASH_BYTES * self.schema.is_picture + 2000
+        return self.rows * per_row + 40 * self.reference_items * self._width + 4 * sum(self.model_bytes.values())
+
+    @property
+    def model_seconds(self) -> float:
+        """The time that the pretrained models may need for one item, on one core."""
+        limits = {"encoder": MAX_TOKENS, "language": FLUENCY_TOKENS}
+        tokens = {role: min(most, self.schema.shape[0]) for role, most in limits.items()}
+        tokens |= {"encoder": _IMAGE_TOKENS} if self.schema.is_picture else {}
+        return _SECONDS_PER_BYTE_AND_TOKEN * sum(size * tokens[role] for role, size in self.model_bytes.items())
 
     @property
     def compute_seconds(self) -> float:
         """Scoring time on one core. The search for copies compares all pairs of items."""
-        size, fitting = math.prod(self.schema.shape), 6e-10 * min(self.reference_items, 2000) ** 3
-        if self.schema.modality == "text":
-            return fitting + self.rows * (5e-4 + 5e-6 * size + 1e-7 * self.rows)
-        crops = self.schema.modality == "image" and min(self.schema.shape[:2]) >= 32
-        per_row = 2e-4 + 1e-6 * size + 1e-2 * crops + (3e-8 + 1e-10 * size + 3e-7 * crops) * self.rows
-        return fitting + self.rows * per_row
+        fitting, picture = 6e-10 * min(self.reference_items, 2000) ** 3, self.schema.is_picture
+        per_item = 5e-4 + 3e-6 * math.prod(self.schema.shape) * (not picture) + 1e-2 * picture + self.model_seconds
+        return fitting + self.rows * (per_item + (3e-8 + 1e-10 * (self._width + _HASH_BYTES * picture)) * self.rows)
+
+    @property
+    def _width(self) -> int:
+        """The most features of an item."""
+        is_raw = self.schema.modality != "text" and not self.model_bytes
+        return math.prod(self.schema.shape) if is_raw else 512 + 512 * bool(self.model_bytes)
 
     @property
     def window(self) -> int:
@@ -83,11 +99,11 @@ class Capacity:
         check_job(chain_id, _SMALLER, memory=self.memory_bytes, disk=self.disk_bytes)
 
 
-def default_max_items(schema: ItemSchema, reference_items: int, max_submissions: int, window: int | None) -> int:
+def default_max_items(smallest: Capacity, window: int | None) -> int:
     """Return the most items per submission that fit `window`, if given, and DEFAULT_MEMORY_BYTES."""
 
     def exceeds(count: int) -> bool:
-        capacity = Capacity(schema, reference_items, max_submissions, count)
+        capacity = replace(smallest, max_items=count)
         return capacity.memory_bytes > DEFAULT_MEMORY_BYTES or capacity.window > (window or math.inf)
 
     return MIN_ITEMS + bisect_left(range(MIN_ITEMS + 1, DEFAULT_MAX_ITEMS + 1), True, key=exceeds)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Annotated, Any, Literal, Self
 
@@ -17,6 +17,11 @@ from hydra_node.errors import HydraError, first_validation_error
 
 MAX_POLICY_BYTES = 1024 * 1024
 MIN_PICTURE_SIDE = 24
+MAX_MODEL_BYTES = 4 * 2**30
+MAX_TOKENS = 256
+"""The part of a text that an encoder reads."""
+FLUENCY_TOKENS = 32
+"""The part that a language model reads, from a position that contributors cannot predict."""
 MIN_REFERENCE = 22
 MIN_ITEMS = 12
 """Minimum valid items per submission. With fewer, items derived from other submissions cannot be detected."""
@@ -46,7 +51,9 @@ class ItemSchema(BaseModel):
     def is_picture(self) -> bool:
         """Whether items are grayscale or RGB images that are large enough for perceptual hashes and image encoders."""
         sides, channels = self.shape[:2], self.shape[2:]
-        return self.modality == "image" and len(sides) == 2 and min(sides) >= MIN_PICTURE_SIDE and channels in {(), (3,)}
+        return (
+            self.modality == "image" and len(sides) == 2 and min(sides) >= MIN_PICTURE_SIDE and channels in {(), (3,)}
+        )
 
     def typed_columns(self) -> tuple[Column, ...]:
         """Return the input columns and the label column with its class names."""
@@ -62,6 +69,26 @@ class ItemSchema(BaseModel):
         except (HydraError, msgspec.ValidationError) as error:
             raise ValueError(str(error)) from error
         return self
+
+
+class PinnedModel(BaseModel):
+    """A pretrained model that validators score with."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    name: str = Field(max_length=200, description="for display only")
+    files: dict[Annotated[str, Field(max_length=64)], str] = Field(max_length=8, description="CIDs by file name")
+    size: int = Field(ge=0, le=MAX_MODEL_BYTES, description="bytes of all files")
+
+
+def check_roles(schema: ItemSchema, roles: Collection[str]) -> None:
+    """Raise InvalidPolicyError unless models in these roles can read the items."""
+    usable = {"encoder", "language"} if schema.modality == "text" else {"encoder"} if schema.is_picture else set()
+    if unusable := sorted(set(roles) - usable):
+        raise InvalidPolicyError(
+            f"the items cannot be read by {'an encoder' if unusable[0] == 'encoder' else 'a language model'}",
+            expected=f"texts, or for an encoder images of at least {MIN_PICTURE_SIDE} pixels a side",
+        )
 
 
 class CampaignPolicy(BaseModel):
@@ -88,6 +115,12 @@ class CampaignPolicy(BaseModel):
     weights: dict[Annotated[int, Field(ge=0, lt=items.MAX_CLASSES)], int] = Field(
         default={}, description="reward weight per class, in percent (1 to 100, default 100)"
     )
+    models: dict[Literal["encoder", "language"], PinnedModel] = Field(
+        default={}, description="pretrained models by role"
+    )
+    class_counts: tuple[Annotated[int, Field(ge=0)], ...] = Field(
+        default=(), fail_fast=True, description="reference items per class, for display only"
+    )
     civil: bool = Field(default=False, description="reject hateful and offensive text")
     sealed: bool = Field(
         default=False, description="encrypt items; the committee can decrypt all, the sponsor only accepted ones"
@@ -98,6 +131,7 @@ class CampaignPolicy(BaseModel):
         for label, weight in self.weights.items():
             if not (0 <= label < self.item_schema.classes and 1 <= weight <= 100):
                 raise ValueError(f"weight {weight} for class {label}: expected 1 to 100 for a class of the schema")
+        check_roles(self.item_schema, self.models)
         return self
 
     def to_bytes(self) -> bytes:

@@ -54,6 +54,7 @@ class Scores(BaseModel):
         default=(), max_length=MAX_REASONS, fail_fast=True
     )
     submissions: tuple[ScoredSubmission, ...] = Field(max_length=MAX_SUBMISSIONS, fail_fast=True)
+    groups: tuple[tuple[int, int, int, int], ...] = Field(default=(), max_length=MAX_ITEMS, fail_fast=True)
 
     def explain(self, entry: ScoredSubmission) -> str:
         """Return the submission's fault, or else its rejected item counts by reason."""

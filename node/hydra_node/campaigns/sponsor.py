@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 from hydra_node.campaigns.claims import final_result
 from hydra_node.campaigns.keys import KeyExchange
-from hydra_node.campaigns.policy import CampaignPolicy
+from hydra_node.campaigns.policy import CampaignPolicy, PinnedModel
 from hydra_node.campaigns.refund import format_refund, refund
 from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.submit import fetch_policy, wait_for_committee
@@ -54,6 +55,11 @@ class Sponsor:
     async def add(self, data: bytes) -> Cid:
         """Add and pin `data` on the sponsor's node and return its CID."""
         return await asyncio.to_thread(self._host.ipfs.add, data)
+
+    async def add_model(self, name: str, files: Mapping[str, Path]) -> PinnedModel:
+        """Add and pin the files of a pretrained model."""
+        cids = {file: str(await asyncio.to_thread(self._host.ipfs.add, path.resolve())) for file, path in files.items()}
+        return PinnedModel(name=name, files=cids, size=sum(path.stat().st_size for path in files.values()))
 
     async def open_campaign(self, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms) -> int:
         """Escrow a reward, open a campaign and return its ID. Keep the node running until a committee has formed.
@@ -191,6 +197,7 @@ class Sponsor:
             licence=" OR ".join(policy.licences),
             rule=scores.rule,
             entries=entries,
+            groups=scores.groups,
         )
 
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import re
+from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -13,6 +15,7 @@ import typer
 
 from hydra_node.chain.amounts import format_hydra, parse_hydra
 from hydra_node.console import session
+from hydra_node.console.campaign_models import EncoderOption, LanguageModelOption, locate_models
 from hydra_node.console.confirm import confirm
 from hydra_node.console.data_options import (
     FORMATS,
@@ -84,6 +87,8 @@ def create(
         typer.Option("--image-size", min=1, help="Resize images to this side. Default: the reference's, up to 128."),
     ] = None,
     scale: ScaleOption = None,
+    encoder: EncoderOption = "",
+    language_model: LanguageModelOption = "",
     licence: Annotated[list[str], typer.Option("--license", "--licence", help="Accepted data license. Repeatable.")] = [
         "CC0-1.0"
     ],
@@ -148,6 +153,8 @@ def create(
     from hydra_node.datasets import items
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.datasets.readers.table import open_table
+    from hydra_node.inference import files
+    from hydra_node.inference.roles import Models
 
     wei, bond_wei = positive_amount(reward), parse_hydra(bond)
     output = Output(as_json)
@@ -173,8 +180,15 @@ def create(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
     )
     client = options.client()
-    max_items = max_items or default_max_items(policy.item_schema, len(found), max_submissions, window)
-    capacity = Capacity(policy.item_schema, len(found), max_submissions, max_items)
+    models = locate_models(policy.item_schema, encoder, language_model, output.note)
+    sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
+    # Validators would decline a model that they cannot run, and the opening fee would be lost.
+    Models.load(
+        {role: files.read(paths) for role, (_, paths) in models.items()}, policy.item_schema.modality
+    ).time_item(1)
+    capacity = Capacity(policy.item_schema, len(found), max_submissions, 0, sizes)
+    max_items = max_items or default_max_items(capacity, window)
+    capacity = dataclasses.replace(capacity, max_items=max_items)
     fee = parse_hydra(validator_fee) if validator_fee else default_fee(client, wei)
     offer = Offer(wei, fee, commit_seconds + reveal_seconds, window or default_window(client, capacity.window))
     terms = CampaignTerms(reveal_seconds, max_items, max_submissions, bond_wei)
@@ -191,7 +205,13 @@ def create(
     async def main() -> None:
         async with options.host(client) as host:
             sponsor = Sponsor(host, client, output.reporter())
-            update = {"reference": str(await sponsor.add(packed)), "max_items": max_items}
+            counts = Counter(item.label for item in found)
+            update = {
+                "reference": str(await sponsor.add(packed)),
+                "max_items": max_items,
+                "models": {role: await sponsor.add_model(*model) for role, model in models.items()},
+                "class_counts": tuple(counts[label] for label in range(policy.item_schema.classes)),
+            }
             campaign = await sponsor.open_campaign(policy.model_copy(update=update), offer, terms)
             if wait:
                 await _finish(sponsor, output, campaign, wallet)
@@ -390,6 +410,7 @@ def show(
 
     Example: hydra-node campaign show 1
     """
+    from hydra_node.campaigns.coverage import most_wanted
     from hydra_node.campaigns.submit import fetch_policy
     from hydra_node.chain.enums import Kind
 
@@ -415,11 +436,13 @@ def show(
             except (HydraError, TimeoutError):
                 fields["policy"] = UNAVAILABLE
             else:
-                fields.update(policy.model_dump(mode="json", exclude={"item_schema", "version"}))
+                fields.update(policy.model_dump(mode="json", exclude={"item_schema", "version", "class_counts"}))
+                fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
                 fields.update(policy.item_schema.model_dump(mode="json"))
                 columns = policy.item_schema.typed_columns()
                 fields["columns"] = [f"{column.name!r}: {column.describe()}" for column in columns]
                 fields["class_names"] = next(list(column.names) for column in columns if column.role == "label")
+                fields["most_wanted"] = most_wanted(fields["class_names"], policy.class_counts, policy.weights)
         Output(as_json).details("campaign", fields)
 
     session.run(main())

@@ -193,7 +193,12 @@ def diff(
 @app.command()
 def pull(
     dataset: DatasetArgument,
-    out: Annotated[Path, typer.Option("--out", help="Output file: .parquet, or .npz with arrays X (unscaled) and y.")],
+    out: Annotated[
+        Path,
+        typer.Option(
+            "--out", help="A .parquet file, an .npz file with X (unscaled) and y, or a folder for load_dataset."
+        ),
+    ],
     gateway: GatewayOption = "",
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -204,32 +209,39 @@ def pull(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Download, verify and pin a dataset, and save it as Parquet or .npz.
+    """Download, verify and pin a dataset, and save it as Parquet, .npz or a folder with a dataset card.
 
     The keys of a sealed dataset are requested with your wallet. A public dataset requires no wallet.
 
     Example: hydra-node dataset pull bafyrei... --out digits.npz
     """
     from hydra_node.console.dataset_source import key_ring, open_source
-    from hydra_node.datasets import local, sharded
+    from hydra_node.datasets import card, local, sharded
     from hydra_node.datasets.errors import InvalidDataError
     from hydra_node.storage.disk import atomic_create
     from hydra_node.storage.ipld.cid import Cid
 
     options = NodeOptions(wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap))
     cid = Cid.parse(dataset)
-    export = {".parquet": local.export_parquet, ".npz": local.export_npz}.get(out.suffix.lower())
+    export = {"": local.export_parquet, ".parquet": local.export_parquet, ".npz": local.export_npz}.get(
+        out.suffix.lower()
+    )
     if export is None:
-        raise InvalidDataError(f"cannot write {out}", expected="a name that ends in .parquet or .npz")
+        raise InvalidDataError(f"cannot write {out}", expected="a folder, or a name that ends in .parquet or .npz")
+    if not out.suffix:
+        out.mkdir(exist_ok=True)
     ring = key_ring(options)
 
     async def main() -> None:
-        with atomic_create(out) as temp_path:
+        with atomic_create(out if out.suffix else out / card.DATA_FILE) as temp_path:
             if not gateway:
                 await _download(options, cid, ring)
             async with open_source(options, gateway) as content:
                 data = await asyncio.to_thread(sharded.open_dataset, content, cid, get_keys=ring.get_keys)
                 await asyncio.to_thread(export, data, temp_path)
+        if not out.suffix:
+            with atomic_create(out / "README.md") as temp_path:
+                temp_path.write_text(card.describe(data), encoding="utf-8")
         count = len(data)
         Output(as_json).event(
             "pulled", f"{pluralize(count, 'item')} written to {out}", cid=dataset, items=count, path=str(out)

@@ -60,7 +60,10 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One version of a dataset. `rule` names the scoring rule that accepted the items."""
+    """One version of a dataset. `rule` names the scoring rule that accepted the items.
+
+    `groups` holds, for each class, its index and how many items the reference had, were submitted and were accepted.
+    """
 
     schema: Schema
     columns: tuple[Column, ...] = ()
@@ -69,6 +72,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     licence: str
     rule: str
     entries: tuple[Entry, ...]
+    groups: tuple[tuple[int, int, int, int], ...] = ()
 
     def __len__(self) -> int:
         """Return the number of accepted items."""
@@ -104,6 +108,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "licence": self.licence,
             "rule": self.rule,
             "entries": entries,
+            "groups": [list(group) for group in self.groups],
         }
 
     @classmethod

@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
-from hydra_node.errors import HydraError
+from hydra_node.errors import UnsupportedModelError
 
 MAX_NORM = 4000.0
 """Of a quantized row. By the Cauchy-Schwarz inequality, no partial sum of a dot product then reaches 2^24."""
@@ -27,7 +27,7 @@ _EXP_LIMIT = 30.0
 _TINY = 1e-20
 
 
-class InexactOperationError(HydraError):
+class InexactOperationError(UnsupportedModelError):
     """A model uses an operation for which there is no reproducible implementation."""
 
 
@@ -127,6 +127,7 @@ def _attention(
     key: Tensor,
     value: Tensor,
     attn_mask: Tensor | None = None,
+    *,
     dropout_p: float = 0.0,
     is_causal: bool = False,
     scale: float | None = None,
@@ -159,12 +160,15 @@ _EXACT = frozenset((_ELEMENTWISE + _WITHOUT_ARITHMETIC).split())
 class ExactArithmetic(TorchFunctionMode):
     """Within this context, a model in eval mode computes reproducibly or raises InexactOperationError.
 
-    A sequence's result is independent of the others in its batch, provided that none is padded. Weights are quantized
-    at their first use and then cached, so one instance serves one unchanging model. Requires `torch.inference_mode`.
+    A sequence's result is independent of the others in its batch, provided that none is padded. Requires
+    `torch.inference_mode`.
+
+    Args:
+        weights: A cache of the model's quantized weights, which is filled on first use.
     """
 
-    def __init__(self) -> None:
-        self._weights: dict[Tensor, Quantized] = {}
+    def __init__(self, weights: dict[Tensor, Quantized]) -> None:
+        self._weights = weights
         self._latest: tuple[Tensor, Quantized] | None = None
         self._replacements: dict[str, Callable[..., Tensor]] = {
             "linear": self.linear,

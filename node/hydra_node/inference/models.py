@@ -1,10 +1,10 @@
 """Pretrained transformers as pure functions from items to integers. Their files come from an untrusted sponsor."""
 
 import json
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
 import numpy as np
 import safetensors.torch
@@ -15,15 +15,14 @@ from numpy.typing import NDArray
 from PIL import Image
 from torch import Tensor
 
-from hydra_node.inference.arithmetic import ExactArithmetic, log_sum_exp, sqrt, total
+from hydra_node.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.inference.arithmetic import ExactArithmetic, Quantized, log_sum_exp, sqrt, total
 from hydra_node.training.models import pretrained
-from hydra_node.training.models.pretrained import UnsupportedModelError, library_errors
+from hydra_node.training.models.pretrained import library_errors
 
-FILES = ("config.json", "model.safetensors", "tokenizer.json", "preprocessor_config.json")
 EMBEDDING_NORM = 512
 """L2 norm of an embedding before it is rounded to int8."""
-MAX_TOKENS = 256
-"""Of a text that an encoder or a classifier reads at once."""
 IMAGE_SIDE = 112
 """Input size of encoders that accept any."""
 LOG_UNIT = 256
@@ -32,16 +31,17 @@ BATCH_TOKENS = 512
 
 
 class Model:
-    """A transformers model that computes with `ExactArithmetic`. Not thread-safe.
+    """A transformers model that computes with `ExactArithmetic`. Thread-safe.
 
     Args:
-        files: The contents of those `FILES` that the model has.
+        files: The contents of those `files.FILES` that the model has.
 
     Raises:
         UnsupportedModelError: The files are incomplete or do not fit this kind of model.
     """
 
     mapping = "MODEL_MAPPING"
+    max_tokens = MAX_TOKENS
 
     def __init__(self, files: Mapping[str, bytes]) -> None:
         with library_errors("load the model"):
@@ -51,22 +51,36 @@ class Model:
             size = sum(each.numel() for each in tensors.values())
             self._module = pretrained.build(classes, self.config, tensors, 2 * size, unused="pooler.").eval()
             self._read_settings(files)
-        self._arithmetic = ExactArithmetic()
+        self._weights: dict[Tensor, Quantized] = {}
 
-    @classmethod
-    def from_folder(cls, folder: Path) -> Self:
-        """Load the model from a folder that `save_pretrained` has written."""
-        return cls({name: (folder / name).read_bytes() for name in FILES if (folder / name).is_file()})
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave the cache behind when the model is sent to a worker of the validator's own cluster."""
+        return vars(self) | {"_weights": {}}
+
+    def time_item(self, text_bytes: int) -> float:
+        """Return the CPU seconds for the largest item, since the size of the files does not bound them."""
+        with torch.inference_mode():
+            self._run_largest(text_bytes)  # also quantizes the weights
+            started = time.process_time()
+            self._run_largest(text_bytes)
+        return time.process_time() - started
+
+    def _run_largest(self, text_bytes: int) -> None:
+        self._forward(input_ids=torch.zeros((1, min(self.max_tokens, text_bytes + 2)), dtype=torch.long))
 
     def _read_settings(self, files: Mapping[str, bytes]) -> None:
         if "tokenizer.json" not in files:
             raise UnsupportedModelError("the model has no tokenizer.json", remedy="choose a model for texts")
         self._tokenizer = tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])
         self._tokenizer.no_padding()
-        self._tokenizer.enable_truncation(MAX_TOKENS)
+        self._tokenizer.no_truncation()
+        if self.max_tokens == MAX_TOKENS:
+            self._tokenizer.enable_truncation(MAX_TOKENS)
+        if self._tokenizer.get_vocab_size() > self.config.vocab_size:
+            raise UnsupportedModelError("the tokenizer has more tokens than the model")
 
     def _forward(self, **inputs: Any) -> Any:
-        with library_errors("run the model"), self._arithmetic:
+        with library_errors("run the model"), ExactArithmetic(self._weights):
             return self._module(**inputs)
 
     def _map(self, sequences: Sequence[Sequence[int]], compute: Callable[[Tensor], NDArray[Any]]) -> list[Any]:
@@ -103,6 +117,9 @@ class ImageEncoder(Model):
         self._side = IMAGE_SIDE if self.config.model_type == "dinov2" else int(self.config.image_size)
         self._batch = max(1, BATCH_TOKENS // (self._side // self.config.patch_size) ** 2)
 
+    def _run_largest(self, text_bytes: int) -> None:
+        self.embed([Image.new("RGB", (1, 1))])
+
     def embed(self, images: Sequence[Image.Image]) -> NDArray[np.int8]:
         """Return the embeddings (n, width) of the images."""
         parts, size = [], (self._side, self._side)
@@ -119,10 +136,10 @@ class LanguageModel(Model):
     """A causal language model, which tells sentences from sequences of their words."""
 
     mapping = "MODEL_FOR_CAUSAL_LM_MAPPING"
+    max_tokens = FLUENCY_TOKENS
 
     def tokenize(self, text: str) -> list[int]:
         """Return the IDs of all tokens."""
-        self._tokenizer.no_truncation()
         return list(self._tokenizer.encode(text, add_special_tokens=False).ids)
 
     def losses(self, sequences: Sequence[Sequence[int]]) -> list[NDArray[np.int64]]:

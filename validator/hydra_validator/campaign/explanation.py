@@ -10,11 +10,12 @@ from hydra_node.campaigns.reading import read_items
 from hydra_node.datasets import items
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
+from hydra_node.inference.roles import Models
 from hydra_validator.campaign.published import Published
-from hydra_validator.scoring.explain import explain, picture
+from hydra_validator.scoring.calibration import CERTAIN
 from hydra_validator.scoring.report import Entry
-from hydra_validator.scoring.rule import RULE
-from hydra_validator.scoring.score import seed_of
+from hydra_validator.scoring.rule import BUCKETS
+from hydra_validator.scoring.score import NO_MODELS, Submission, score_campaign, seed_of
 
 
 class NoSuchItemError(HydraError):
@@ -34,7 +35,7 @@ def verdict(found: Published, submission: int, item: int) -> dict[str, Any]:
         "submission": submission,
         "item": item,
         "verdict": reason or "accepted",
-        "score": f"{entry.buckets[item]} of {RULE.buckets}",
+        "score": f"{entry.buckets[item]} of {BUCKETS}",
         "rule": found.report.rule,
         "reference": found.report.reference,
     }
@@ -48,8 +49,9 @@ def measures(
     file: Path,
     *,
     options: ReadOptions | None = None,
+    models: Models = NO_MODELS,
 ) -> dict[str, Any]:
-    """Recompute an item's signals and nearest reference items from the contributor's file.
+    """Recompute an item's p-values from the contributor's file. Copies are sought in it and in the reference only.
 
     Raises NoSuchItemError when the file is not the one that was submitted.
     """
@@ -59,26 +61,13 @@ def measures(
         raise NoSuchItemError(
             f"{file} does not match submission {submission}", remedy="pass the file that was submitted"
         )
-    measured = explain(own[item], reference, schema, seed=seed_of(found.report.seed, found.job))
-    facts: dict[str, Any] = {
-        "strangeness": _format_with_threshold(measured.strangeness),
-        "distance_to_the_nearest": _format_with_threshold(measured.nearest),
-        "doubt_about_the_label": _format_with_threshold(measured.doubt),
-        "novelty": f"{measured.novelty} of {RULE.buckets}",
-        "nearest_in_the_reference": [
-            f"item {each.place} (label {each.label}) at {each.distance}" for each in measured.neighbours
-        ],
+    seed, alone = seed_of(found.report.seed, found.job), [Submission(0, "", (*own,))]
+    p_values = score_campaign(reference, alone, schema, seed=seed, models=models).submissions[0].p_values
+    return {
+        signal: f"{100 * values[item] / CERTAIN:.1f}% of the reference is at least as suspicious"
+        for signal, values in p_values.items()
+        if len(values) == len(own)
     }
-    shown = [picture(each, schema) for each in (own[item], *(reference[n.place] for n in measured.neighbours))]
-    if shown[0]:
-        facts["picture"] = "the item and its nearest neighbors\n" + "\n".join(
-            " | ".join(line) for line in zip(*shown, strict=True)
-        )
-    return facts
-
-
-def _format_with_threshold(measured: tuple[int, int]) -> str:
-    return f"{measured[0]}, accepted up to {measured[1]}"
 
 
 def _entry(found: Published, submission: int) -> Entry:

@@ -22,11 +22,14 @@ from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.events.logs import Event
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.inference.roles import Models
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, read_chunks, read_file
+from hydra_validator.campaign.published import load_models
 from hydra_validator.committee import resources
 from hydra_validator.committee.judge import (
     LOST_INPUT_DIVISOR,
@@ -47,7 +50,7 @@ from hydra_validator.scoring.score import (
     CampaignScore,
     InvalidReferenceError,
     Submission,
-    read_reference,
+    check_reference,
     score_campaign,
     seed_of,
 )
@@ -64,6 +67,7 @@ _UNUSABLE = (
     MalformedNodeError,
     MalformedSubmissionError,
     TooLargeError,
+    UnsupportedModelError,
 )
 
 
@@ -73,9 +77,13 @@ class _Campaign:
     reference_items: int
     payloads: Payloads
 
+    def capacity(self, submissions: int, items_each: int) -> Capacity:
+        sizes = {role: model.size for role, model in self.policy.models.items()}
+        return Capacity(self.policy.item_schema, self.reference_items, submissions, items_each, sizes)
+
     def memory(self, submitted: int) -> int:
         """Return the bytes needed to score this many items."""
-        return Capacity(self.policy.item_schema, self.reference_items, 1, submitted).memory_bytes
+        return self.capacity(1, submitted).memory_bytes
 
 
 class CampaignJudge(Judge):
@@ -100,18 +108,21 @@ class CampaignJudge(Judge):
     async def assess(self) -> float:
         try:
             campaign, terms = await self._load(), self._terms
-            schema, max_items = campaign.policy.item_schema, min(campaign.policy.max_items, terms.max_items)
-            capacity = Capacity(schema, campaign.reference_items, terms.max_submissions, max_items)
+            capacity = campaign.capacity(terms.max_submissions, min(campaign.policy.max_items, terms.max_items))
             capacity.check(self._job.window)
             if not self._job.started_at:  # a juror tries even a job that it would have declined
                 capacity.check_ceilings(self._client.deployment.chain_id)
             await asyncio.to_thread(self._check_machine, capacity)
             if not self._job.started_at:
                 await self._require_keys()
-                await self.services.workers.run(partial(self._try, campaign), memory=campaign.memory(0), trial=True)
+                await self._fetch_models(campaign.policy)
+                trial = partial(self._try, campaign, capacity)
+                await self.services.workers.run(trial, memory=campaign.memory(0), trial=True)
         except ContentNotFoundError as error:
             remedy = "keep the sponsor's node online until the committee has formed"
-            raise UnsuitableJobError("the policy or reference set is unavailable", remedy=remedy) from error
+            raise UnsuitableJobError(
+                "the policy, the reference set or a model is unavailable", remedy=remedy
+            ) from error
         except (*_UNUSABLE, InvalidTermsError, ceilings.JobTooLargeError) as error:
             raise UnsuitableJobError(str(error)) from error
         return capacity.compute_seconds
@@ -139,7 +150,7 @@ class CampaignJudge(Judge):
         result = await self._result(inputs, contested)
         score = await self._evaluate(inputs.opened, self._included(inputs))
         self._report_score(inputs.opened, score, result)
-        measures = [[list(entry.measures.strangeness), list(entry.measures.doubt)] for entry in score.submissions]
+        measures = [entry.anomaly for entry in score.submissions]
         digest = hashlib.sha256(f"{inputs.vote_id}:{measures}".encode()).digest()
         fault = contested is not None and await self._is_at_fault(contested)
         return Ballot(result, int.from_bytes(digest[:8], signed=True), fault)
@@ -208,9 +219,7 @@ class CampaignJudge(Judge):
                 trial = not self._job.started_at
                 count = await self.services.workers.run(lambda: len(self._reference(policy)), trial=trial)
                 for name, cid in (("policy", terms.spec_cid), ("reference", policy.reference)):
-                    tag = tags.node(f"{input_tag(self.job_id)}/{name}", Cid.parse(cid))
-                    # Pinning through the client would fetch links without a limit.
-                    await asyncio.to_thread(host.store.pin, await asyncio.to_thread(host.ipfs.put_node, tag, pin=False))
+                    await self._pin(name, Cid.parse(cid))
                 self._loaded = _Campaign(policy, count, Payloads(host, self.services.keys, self.job_id, policy, stall))
             return self._loaded
 
@@ -218,10 +227,29 @@ class CampaignJudge(Judge):
         packed = self._host.ipfs.cat(Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
         return items.unpack(packed, schema=policy.item_schema).items
 
-    def _try(self, campaign: _Campaign) -> None:
+    async def _fetch_models(self, policy: CampaignPolicy) -> None:
+        """Store and pin the models' files, which together may not exceed the sizes that the policy declares."""
+        for role, model in policy.models.items():
+            left = model.size
+            for number, cid in enumerate(map(Cid.parse, model.files.values())):
+                async for chunk in read_chunks(self._host, cid, left, self._stall_seconds, []):
+                    left -= len(chunk)
+                await self._pin(f"{role}-{number}", cid)
+
+    async def _pin(self, name: str, cid: Cid) -> None:
+        host, tag = self._host, tags.node(f"{input_tag(self.job_id)}/{name}", cid)
+        # Pinning through the client would fetch links without a limit.
+        await asyncio.to_thread(host.store.pin, await asyncio.to_thread(host.ipfs.put_node, tag, pin=False))
+
+    def _try(self, campaign: _Campaign, capacity: Capacity) -> None:
         """Validate the whole reference, but score against only a part, because scoring takes quadratic time."""
-        read_reference(reference := self._reference(campaign.policy), campaign.policy.item_schema)
-        self._score(campaign.policy, reference[:_TRIAL_ITEMS], [Submission(0, "", reference[-_TRIAL_ITEMS:])], 0)
+        policy, models = campaign.policy, load_models(self._host.ipfs, campaign.policy)
+        check_reference(reference := self._reference(policy), policy.item_schema)
+        if (seconds := capacity.rows * models.time_item(policy.item_schema.shape[0])) > self._job.window:
+            raise UnsuitableJobError(
+                f"the models would need {seconds:,.0f} s here", remedy=f"raise --window, or {_SMALLER}"
+            )
+        self._score(policy, models, reference[:_TRIAL_ITEMS], [Submission(0, "", reference[-_TRIAL_ITEMS:])], 0)
 
     def _check_machine(self, capacity: Capacity) -> None:
         memory, disk = self.services.workers.memory, resources.free_disk(self._host.store)
@@ -271,18 +299,26 @@ class CampaignJudge(Judge):
                 for reveal in self._reveals()
             ]
             policy, seed = campaign.policy, seed_of(opened.block_hash, self.job_id)
+            await self._fetch_models(policy)
             self._scores[key] = await self.services.workers.run(
-                lambda: self._score(policy, self._reference(policy), submissions, seed),
+                lambda: self._score(
+                    policy, load_models(self._host.ipfs, policy), self._reference(policy), submissions, seed
+                ),
                 memory=campaign.memory(sum(len(each.items) for each in submissions)),
             )
         return self._scores[key]
 
     def _score(
-        self, policy: CampaignPolicy, reference: Sequence[items.Item], submissions: Sequence[Submission], seed: int
+        self,
+        policy: CampaignPolicy,
+        models: Models,
+        reference: Sequence[items.Item],
+        submissions: Sequence[Submission],
+        seed: int,
     ) -> CampaignScore:
         rules = policy.model_dump(include={"civil", "weights", "max_items_each"})
         with using(self.services.cluster):
-            return score_campaign(reference, submissions, policy.item_schema, seed=seed, **rules)
+            return score_campaign(reference, submissions, policy.item_schema, seed=seed, models=models, **rules)
 
     async def _round(self, opened: Event) -> report.Round:
         policy, job = (await self._load()).policy, self._job

@@ -12,7 +12,9 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
+from hydra_node.inference.roles import Models
 from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.scoring.report import Report, verify
 
 
@@ -46,3 +48,12 @@ async def fetch_reference(host: Host, policy: CampaignPolicy) -> tuple[items.Ite
     """Fetch the reference set from the sponsor or a validator. Raises StorageError."""
     packed = await asyncio.to_thread(host.ipfs.cat, Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
     return items.unpack(packed, schema=policy.item_schema).items
+
+
+def load_models(ipfs: IpfsClient, policy: CampaignPolicy) -> Models:
+    """Build the models that a policy pins. Blocks. Raises StorageError or UnsupportedModelError."""
+    files: dict[str, dict[str, bytes]] = {
+        role: {name: ipfs.cat(Cid.parse(cid), model.size) for name, cid in model.files.items()}
+        for role, model in policy.models.items()
+    }
+    return Models.load(files, policy.item_schema.modality)

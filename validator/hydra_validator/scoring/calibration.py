@@ -47,7 +47,9 @@ class Calibration:
         The item counts as one of them, unless it is far beyond them all; its p-value is then 0.
         """
         counts = self._counts[labels]
-        scores = self._standardize(values, self._offsets[labels] / (counts + _MEAN_PRIOR), self._deviations[labels], counts)
+        scores = self._standardize(
+            values, self._offsets[labels] / (counts + _MEAN_PRIOR), self._deviations[labels], counts
+        )
         at_least = len(self._usual) - np.searchsorted(self._usual, scores)
         return np.where(scores > self._usual[-1] + _MARGIN, 0, (at_least + 1) * CERTAIN // (len(self._usual) + 1))
 

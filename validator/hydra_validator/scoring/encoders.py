@@ -14,33 +14,28 @@ from numpy.typing import NDArray
 from PIL import Image
 from sklearn.feature_extraction.text import HashingVectorizer
 
-from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.campaigns.policy import FLUENCY_TOKENS, ItemSchema
 from hydra_node.datasets.items import Item, numpy_dtype
+from hydra_node.inference.roles import Models
 from hydra_validator.scoring.rows import Features, Rows
 
 if TYPE_CHECKING:
-    from hydra_node.inference.models import ImageEncoder, LanguageModel, TextEncoder
+    from hydra_node.inference.models import LanguageModel
 
 Values = NDArray[np.float32]
 
 LIMIT = 127
 """The largest magnitude of a feature."""
-FLUENCY_TOKENS = 32
-"""The language model reads this many tokens of a text, from a position that contributors cannot predict."""
 _PLACES = 1 << 20  # in a column's range, when its deviation is measured
 _TEXT_FEATURES = 512
 _TEXT_LENGTH = 400  # of an encoded text: single features seldom reach LIMIT
 _HASH_SIDE, _THUMBNAIL_SIDE, _HASHED_SIDE = 12, 48, 34  # the center of a thumbnail stays inside it when rotated
-_VIEWS = (*((degrees, _HASHED_SIDE) for degrees in range(0, 90, 9)), (0, 38), (0, 42))
-"""Rotations in degrees, and the sides of the hashed square: a wider one undoes a crop. Each is also mirrored and turned."""
-
-
-@dataclass(frozen=True, slots=True)
-class Models:
-    """The pretrained models of a campaign; None where it has none."""
-
-    encoder: ImageEncoder | TextEncoder | None = None
-    language: LanguageModel | None = None
+_VIEWS = (
+    *((degrees, _HASHED_SIDE, 0, 0) for degrees in range(0, 90, 9)),
+    *((0, side, 0, 0) for side in (38, 42)),
+    *((0, 36, right, down) for right, down in ((-1, -1), (-1, 1), (1, -1), (1, 1))),
+)
+"""Rotation in degrees, side and offset of the hashed square; a wider one undoes a crop. Each is also reflected."""
 
 
 class Encoder:
@@ -100,9 +95,9 @@ class Encoder:
 def hash_views(image: Image.Image) -> Features:
     """Return the bits (variants, 144) of the difference hashes of an image's rotations, reflections and crops."""
     thumbnail, hashes = image.convert("L").resize((_THUMBNAIL_SIDE, _THUMBNAIL_SIDE)), []
-    for degrees, side in _VIEWS:
-        margin = (_THUMBNAIL_SIDE - side) // 2
-        view = thumbnail.rotate(degrees).crop((margin, margin, margin + side, margin + side))
+    for degrees, side, right, down in _VIEWS:
+        left, top = ((_THUMBNAIL_SIDE - side) // 2 + offset for offset in (right, down))
+        view = thumbnail.rotate(degrees).crop((left, top, left + side, top + side))
         hashes += [imagehash.dhash(each, _HASH_SIDE).hash for each in (view, *map(view.transpose, Image.Transpose))]
     return np.array(hashes, np.int8).reshape(len(hashes), -1)
 

@@ -31,7 +31,9 @@ def reject_items(evidence: Evidence, reasons: Reasons, among: Mask) -> None:
         ordered = np.sort(p_values[among])
         significant = ordered[ordered * len(ordered) <= rule.FALSE_DISCOVERIES * np.arange(1, len(ordered) + 1)]
         found = significant.max(initial=-1)
-        threshold = max(signal.floor, found if (ordered <= found).sum() >= max(MIN_FINDINGS, len(ordered) // 20) else -1)
+        threshold = max(
+            signal.floor, found if (ordered <= found).sum() >= max(MIN_FINDINGS, len(ordered) // 20) else -1
+        )
         reasons[among & (p_values <= threshold) & (reasons == "")] = signal.reason
 
 

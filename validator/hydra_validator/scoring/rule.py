@@ -46,7 +46,7 @@ class Signal(NamedTuple):
 # Thin regions are far from the reference too, so only the tail of these two costs pay.
 ANOMALY = Signal("anomaly", OUT_OF_DISTRIBUTION, PERCENT // 2, 5 * PERCENT)
 DISTANCE = Signal("distance", OUT_OF_DISTRIBUTION, PERCENT // 2, 5 * PERCENT)
-LABEL = Signal("label", LABEL_MISMATCH, 2 * PERCENT)
+LABEL = Signal("label", LABEL_MISMATCH, PERCENT)
 FLUENCY = Signal("fluency", NOT_FLUENT, PERCENT // 2)
 COPY = Signal("copy", NEAR_DUPLICATE, 0)
 PARAPHRASE = Signal("paraphrase", NEAR_DUPLICATE, 0)

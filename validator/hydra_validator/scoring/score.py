@@ -14,8 +14,9 @@ import numpy as np
 from hydra_node.campaigns.policy import MIN_REFERENCE, ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
+from hydra_node.inference.roles import Models
 from hydra_validator.scoring import rule
-from hydra_validator.scoring.encoders import Encoder, Models, decode_text
+from hydra_validator.scoring.encoders import Encoder, decode_text
 from hydra_validator.scoring.pieces import in_pieces
 from hydra_validator.scoring.rows import Rows, find_fault
 from hydra_validator.scoring.safety import Safety
@@ -124,7 +125,12 @@ def score_campaign(
     encoder = Encoder(schema, models, reference, seed)
     scorer = Scorer(in_pieces(encoder.encode, reference), schema.classes, seed, raw=encoder.is_raw)
     faults = [_find_faults(() if entry.fault else entry.items, schema, civil=civil) for entry in submissions]
-    sound = [item for entry, each in zip(submissions, faults, strict=True) for item, f in zip(entry.items, each, strict=False) if not f]
+    sound = [
+        item
+        for entry, each in zip(submissions, faults, strict=True)
+        for item, f in zip(entry.items, each, strict=False)
+        if not f
+    ]
     encoded, start, scores = in_pieces(encoder.encode, sound) if sound else None, 0, []
     paid: Counter[str] = Counter()
     for entry, reasons in zip(submissions, faults, strict=True):

@@ -9,9 +9,10 @@ import torch
 import transformers
 from torch import nn
 
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.jobs.planning.options import Note
 from hydra_node.training.config.model_config import TaskName
-from hydra_node.training.models.pretrained import UnsupportedModelError, architecture, library_errors, parse_config
+from hydra_node.training.models.pretrained import architecture, library_errors, parse_config
 
 _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "model*.safetensors", "README.md")
 

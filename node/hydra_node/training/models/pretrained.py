@@ -17,7 +17,7 @@ import transformers
 from torch import nn
 from transformers.pytorch_utils import Conv1D
 
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.training.config.model_config import TaskName
 from hydra_node.training.models.factory import initialize
 
@@ -44,10 +44,6 @@ _loading = threading.Lock()  # from_pretrained temporarily patches torch's globa
 
 transformers.logging.set_verbosity_error()
 transformers.logging.disable_progress_bar()
-
-
-class UnsupportedModelError(HydraError):
-    """A pretrained model cannot be loaded or used for the requested task."""
 
 
 @contextlib.contextmanager

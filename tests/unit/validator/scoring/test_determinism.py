@@ -14,10 +14,10 @@ import pytest
 
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
-from hydra_validator.scoring import crops, encoders, neighbours, pieces, report, subspace
-from hydra_validator.scoring.rows import decode
+from hydra_node.inference.roles import Models
+from hydra_validator.scoring import duplicates, encoders, pieces, report, synthetic
 from hydra_validator.scoring.safety import Safety
-from hydra_validator.scoring.score import CampaignScore, Submission, matrix_digest, score_campaign
+from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign
 from tests.support.paths import ROOT
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
@@ -60,14 +60,14 @@ def unrounded() -> str:
     """Digest the floats behind the seedless signals. Any difference would let a crafted item split the validators."""
     rng, texts = np.random.default_rng(1), [" ".join(["you", "idiot", "thanks"][: n % 3 + 1] * n) for n in range(1, 99)]
     features = (rng.normal(0, 4, (300, 2000)) + rng.normal(0, 25, (300, 1))).astype(np.int8)
-    half, head = subspace.Half.fit(features[:200], 0.003), Safety.load()
+    half, head = synthetic.Half.fit(features[:200], 0.003), Safety.load()
     values = (half.basis, (features - half.centre) @ half.basis.T, head.scores(texts))
     return hashlib.sha256(b"".join((each + 0).tobytes() for each in values)).hexdigest()
 
 
 def test_the_fixed_point_residual_is_that_of_ridge_regression() -> None:
     features = np.random.default_rng(1).integers(-127, 128, (90, 300)).astype(np.int8)
-    half = subspace.Half.fit(features[:60], 0.1)
+    half = synthetic.Half.fit(features[:60], 0.1)
     known, new = features[:60] - half.centre, features[60:] - half.centre
     gram, shared = known @ known.T, known @ new.T
     explained = (shared * np.linalg.solve(gram + 0.1 * np.trace(gram) / 300 * np.eye(60), shared)).sum(axis=0)
@@ -99,19 +99,18 @@ def test_threads_and_instruction_sets_change_nothing(here: list[CampaignScore]) 
 
 @pytest.mark.slow
 def test_the_size_of_batches_changes_nothing(here: list[CampaignScore], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(neighbours, "_CHUNK", 37)
-    monkeypatch.setattr(crops, "_AT_ONCE", 41)
-    monkeypatch.setattr(subspace, "_AT_ONCE", 29)
+    monkeypatch.setattr(duplicates, "_BLOCK_ROWS", 37)
+    monkeypatch.setattr(synthetic, "_AT_ONCE", 29)
     assert scored() == here
 
 
 def test_an_item_has_the_same_row_in_any_company() -> None:
     campaign = cast(1)
     items = campaign.submissions[0].items
-    encoder = encoders.fit(SCHEMA, decode(campaign.reference, SCHEMA).values)
+    encoder = encoders.Encoder(SCHEMA, Models(), campaign.reference, 5)
     shuffled = np.random.default_rng(1).permutation(len(items))
-    rows = encoder.encode(decode(items, SCHEMA).values)
-    others = encoder.encode(decode([items[place] for place in shuffled], SCHEMA).values)
+    rows = encoder.encode(items).features
+    others = encoder.encode([items[place] for place in shuffled]).features
     assert (rows[shuffled] == others).all()
 
 
@@ -119,12 +118,12 @@ def test_a_validator_with_another_matrix_is_outvoted(here: list[CampaignScore]) 
     """One entry that is off by two gives another root, even where no score changes."""
     score = here[0]
     campaign = cast(1)
-    encoder = encoders.fit(SCHEMA, decode(campaign.reference, SCHEMA).values)
-    matrix = encoder.encode(decode(campaign.submissions[0].items, SCHEMA).values)
+    encoder = encoders.Encoder(SCHEMA, Models(), campaign.reference, 5)
+    matrix = encoder.encode(campaign.submissions[0].items).features
     first = score.submissions[0]
-    assert first.matrix == matrix_digest(matrix)
+    assert first.matrix == hashlib.sha256(matrix.tobytes()).digest()
     matrix[3, 20] += 2
-    other = replace(first, matrix=matrix_digest(matrix))
+    other = replace(first, matrix=hashlib.sha256(matrix.tobytes()).digest())
     assert root_of([replace(score, submissions=(other, *score.submissions[1:]))]) != root_of([score])
 
 

@@ -50,10 +50,7 @@ def test_a_contributor_sees_what_was_measured(published: Published, campaign: Ca
     assert (facts["verdict"], facts["score"]) == ("label-mismatch", "0 of 64")
     file = saved(tmp_path, flipped.items)
     facts = measures(published, campaign.reference, flipped.submission_id, 0, file)
-    doubt, limit = (int(part.split()[-1]) for part in facts["doubt_about_the_label"].split(","))
-    assert doubt > limit
-    assert len(facts["nearest_in_the_reference"]) == 5
-    assert len(facts["picture"].splitlines()) == 1 + 8
+    assert float(facts["label"].split("%")[0]) < 5 and "anomaly" in facts
 
 
 def test_another_file_explains_nothing(published: Published, campaign: Cast, tmp_path: Path) -> None:

@@ -1,24 +1,41 @@
-"""Items of a class that the reference lacks earn more, within a limit."""
-
-from __future__ import annotations
+"""Thin classes and thin regions earn more, and their contributors are not mistaken for attackers."""
 
 import numpy as np
+import pytest
 
-from hydra_validator.scoring.groups import Groups
-from hydra_validator.scoring.rows import Rows
-from hydra_validator.scoring.rule import RULE
-
-
-def rows(labels: list[int]) -> Rows:
-    return Rows(np.zeros((len(labels), 1), np.int8), np.array(labels), np.arange(len(labels)))
+from hydra_node.campaigns.coverage import MAX_BONUS_PERCENT, class_weights, most_wanted
+from hydra_validator.scoring.score import Submission, score_campaign
+from tests.support.validator.digits_campaign import SCHEMA, cast
 
 
-def test_the_rarer_the_class_the_higher_the_pay() -> None:
-    groups = Groups.fit(rows([0] * 60 + [1] * 39 + [2]), 3)
-    common, fair, rare = groups.worth(np.full(3, RULE.buckets), np.array([0, 1, 2])).tolist()
-    assert common == fair < rare <= RULE.buckets
-    assert rare <= common * (100 + RULE.bonus) / 100 + 1
+def test_the_thinner_the_class_the_higher_the_pay_unless_nothing_can_confirm_it() -> None:
+    common, thin, thinnest, absent = class_weights([80, 19, 1, 0])
+    assert common == absent < thin < thinnest <= common + MAX_BONUS_PERCENT
 
 
-def test_a_worthless_item_stays_worthless_in_any_class() -> None:
-    assert not Groups.fit(rows([0] * 50), 2).worth(np.zeros(2, np.int64), np.array([0, 1])).any()
+def test_most_wanted_classes_follow_the_reference_and_the_sponsors_weights() -> None:
+    names, counts = ["cat", "dog", "fox", "owl"], [50, 45, 4, 1]
+    assert [text.split()[0] for text in most_wanted(names, counts, {})] == ["owl", "fox"]
+    assert [text.split()[0] for text in most_wanted(names, counts, {3: 10})] == ["fox"]
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_every_honest_submission_of_one_class_is_paid(seed: int) -> None:
+    campaign = cast(seed)
+    by_class = (tuple(item for item in campaign.submissions[0].items if item.label == label) for label in range(10))
+    lots = [Submission(number, str(number), items) for number, items in enumerate(by_class)]
+    scored = score_campaign(campaign.reference, lots, SCHEMA, seed=seed).submissions
+    assert all(entry.score for entry in scored)
+    assert np.mean([accepted for entry in scored for accepted in entry.accepted]) >= 0.9
+
+
+@pytest.mark.parametrize("attacker", [2, 4], ids=["noise", "wrong labels"])
+@pytest.mark.parametrize("count", [10, 100])
+def test_padding_earns_at_most_two_percent_more(attacker: int, count: int) -> None:
+    campaign = cast(1)
+    good = campaign.submissions[0].items[:200]
+    alone, padded = (
+        score_campaign(campaign.reference, [Submission(1, "0x", items)], SCHEMA, seed=1).score
+        for items in (good, good + campaign.submissions[attacker].items[:count])
+    )
+    assert padded <= 1.02 * alone

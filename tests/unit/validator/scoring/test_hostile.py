@@ -81,11 +81,10 @@ def test_items_of_the_reference_are_duplicates(campaign: Cast) -> None:
     assert "exact-duplicate" in entry.reasons
 
 
-def test_single_class_submission_is_judged_item_by_item(campaign: Cast) -> None:
+def test_giving_every_item_one_label_earns_nothing(campaign: Cast) -> None:
     sevens = tuple(Item(item.features, 7) for item in campaign.submissions[4].items)
     entry = attack(campaign, sevens)
-    assert sum(entry.accepted) <= 0.2 * len(sevens)
-    assert set(entry.reasons) <= {"", "label-mismatch", "out-of-distribution"}
+    assert entry.score == 0 and entry.reasons.count("label-mismatch") > len(sevens) / 2
 
 
 def test_a_mislabelled_early_copy_takes_nothing_from_the_owner(campaign: Cast) -> None:

@@ -8,9 +8,10 @@ from sklearn.datasets import load_breast_cancer, load_digits, load_wine
 from sklearn.metrics import roc_auc_score
 
 from hydra_node.campaigns.policy import ItemSchema
-from hydra_validator.scoring import encoders
-from hydra_validator.scoring.labels import Labels
-from hydra_validator.scoring.rows import Rows
+from hydra_node.datasets.items import Item
+from hydra_node.inference.roles import Models
+from hydra_validator.scoring.encoders import Encoder
+from hydra_validator.scoring.labels import LabelChecker
 
 SEEDS = range(10)
 
@@ -31,11 +32,10 @@ def test_flipped_labels_are_doubted(load: object, share: float, bar: float) -> N
         known, judged = np.split(order, [len(labels) // 2])
         flipped = rng.random(len(judged)) < share
         given = (labels[judged] + np.where(flipped, rng.integers(1, classes, len(judged)), 0)) % classes
-        encoder = encoders.fit(schema, features[known].astype(np.float32))
-
-        def rows(which: np.ndarray, shown: np.ndarray, encoder: encoders.Encoder = encoder) -> Rows:
-            return Rows(encoder.encode(features[which].astype(np.float32)), shown, np.arange(len(which)))
-
-        doubt = Labels(rows(known, labels[known])).doubt(rows(judged, given))
+        items = [Item(row.astype("<f4").tobytes(), int(label)) for row, label in zip(features, labels, strict=True)]
+        reference = [items[index] for index in known]
+        encoder = Encoder(schema, Models(), reference, seed)
+        rows = encoder.encode([Item(items[i].features, int(label)) for i, label in zip(judged, given, strict=True)])
+        doubt, _ = LabelChecker(encoder.encode(reference)).measure(rows)
         aurocs.append(roc_auc_score(flipped, doubt))
     assert np.mean(aurocs) >= bar

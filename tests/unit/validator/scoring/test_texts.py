@@ -13,7 +13,6 @@ from hydra_node.campaigns.capacity import Capacity
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_validator.scoring.score import Submission, score_campaign
-from hydra_validator.scoring.wording import Wording
 from tests.support.paths import SHARED_DATA
 
 TWEETS = SHARED_DATA / "hate_offensive_tweets.csv.gz"
@@ -56,7 +55,7 @@ def test_honest_texts_pass_and_edited_copies_do_not(tweets: list[tuple[str, int]
 @pytest.mark.slow
 def test_texts_that_all_collide_stay_within_the_accepted_work() -> None:
     texts = [f"a long common opening of the text {index}" for index in range(8000)]
-    wording, started = Wording.fit(texts[:30]), time.thread_time()
-    wording.rejects(texts)
+    items, started = [Item(text.encode().ljust(64, b"\0"), 0) for text in texts], time.process_time()
     schema = SCHEMA.model_copy(update={"shape": (64,)})
-    assert time.thread_time() - started < Capacity(schema, 30, 4, 2000).window
+    score_campaign(items[:30], [Submission(i, "0x", tuple(items[i::4])) for i in range(4)], schema, seed=1)
+    assert time.process_time() - started < Capacity(schema, 30, 4, 2000).window

@@ -1,0 +1,52 @@
+"""The options that choose a campaign's pretrained models."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+if TYPE_CHECKING:
+    from hydra_node.campaigns.policy import ItemSchema
+
+EncoderOption = Annotated[
+    str,
+    typer.Option(
+        "--encoder",
+        metavar="MODEL",
+        help="Hub name or folder of the model that compares items, multilingual, or none. Default: DINOv2 or MiniLM.",
+    ),
+]
+LanguageModelOption = Annotated[
+    str,
+    typer.Option(
+        "--language-model",
+        metavar="MODEL",
+        help="GPT-2 model that recognizes word salad, or none. Default: distilgpt2, with the default text encoder.",
+    ),
+]
+
+
+def locate_models(
+    schema: ItemSchema, encoder: str, language_model: str, note: Callable[[str], None]
+) -> dict[str, tuple[str, dict[str, Path]]]:
+    """Download the chosen models if necessary, and return the name and the files of each, by role.
+
+    Raises:
+        InvalidPolicyError: The items have a form that no pretrained model reads.
+        UnsupportedModelError: A model does not exist.
+    """
+    from hydra_node.campaigns.policy import check_roles
+    from hydra_node.inference import files
+
+    chosen = files.choose("picture" if schema.is_picture else schema.modality, encoder, language_model)
+    check_roles(schema, chosen)
+    found = {}
+    for role, source in chosen.items():
+        from hydra_node.jobs.planning.base_model import locate
+
+        folder, origin = locate(source, note)
+        found[role] = origin["model"], files.in_folder(folder)
+    return found

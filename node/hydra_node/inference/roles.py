@@ -1,0 +1,35 @@
+"""The pretrained models of one campaign. Importing this module does not import torch."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Self
+
+if TYPE_CHECKING:
+    from hydra_node.inference.models import ImageEncoder, LanguageModel, TextEncoder
+
+
+@dataclass(frozen=True, slots=True)
+class Models:
+    """The models by role; None where a campaign has none."""
+
+    encoder: ImageEncoder | TextEncoder | None = None
+    language: LanguageModel | None = None
+
+    @classmethod
+    def load(cls, files: Mapping[str, Mapping[str, bytes]], modality: str) -> Self:
+        """Build the models from the contents of their files, by role. Raises UnsupportedModelError."""
+        if not files:
+            return cls()
+        from hydra_node.inference import models
+
+        encoder = models.TextEncoder if modality == "text" else models.ImageEncoder
+        return cls(
+            encoder(files["encoder"]) if "encoder" in files else None,
+            models.LanguageModel(files["language"]) if "language" in files else None,
+        )
+
+    def time_item(self, text_bytes: int) -> float:
+        """Run each model on the largest possible item, and return the CPU seconds. Raises UnsupportedModelError."""
+        return sum(model.time_item(text_bytes) for model in (self.encoder, self.language) if model is not None)
