@@ -45,11 +45,11 @@ class DuplicateIndex:
         for block in _blocks(variants):
             rows, earlier = variants[block], np.concatenate([self._pool, variants[kept, 0]])
             flat = rows.reshape(-1, rows.shape[-1])
-            outside = nearest(flat, earlier, NEIGHBORS).reshape(len(rows), -1, NEIGHBORS).min(axis=1)
+            outside = nearest(flat, earlier, NEIGHBORS).reshape(len(rows), -1, NEIGHBORS)
             inside = np.concatenate(list(all_distances(flat, rows[:, 0]))).reshape(len(rows), -1, len(rows))
             for offset, index in enumerate(range(block.start, block.start + len(rows))):
-                among = np.sort(inside[offset][:, kept[block]])[:, :NEIGHBORS].min(axis=0)
-                found = np.sort(np.concatenate([outside[offset], among]))[None, :NEIGHBORS]
+                candidates = np.concatenate([outside[offset], inside[offset][:, kept[block]]], axis=1)
+                found = np.sort(candidates)[:, :NEIGHBORS].min(axis=0, keepdims=True)
                 gaps[index] = found[0, 0]
                 p_values[index] = self._calibration.p_values(_closeness(found), labels[index, None])[0]
                 kept[index] = gaps[index] > self.radius and p_values[index] > floor
