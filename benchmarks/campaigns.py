@@ -33,7 +33,7 @@ from sklearn.model_selection import KFold, cross_val_predict
 from benchmarks.support import lots, result
 from benchmarks.support.lots import Corpus, Lot
 from hydra_node import allocator
-from hydra_node.console.campaign_models import locate_models
+from hydra_node.console.campaign_models import load_located, locate_models
 from hydra_node.errors import HydraError
 from hydra_node.inference import files
 from hydra_node.inference.roles import Models
@@ -58,7 +58,7 @@ def memoize(compute: Callable[[list[Any]], Any], key: Callable[[Any], object]) -
 
 def load_models(corpus: Corpus) -> Models:
     located = locate_models(corpus.schema, "", "", lambda text: print(text, file=sys.stderr))
-    models = Models.load({role: files.read(paths) for role, (_, paths) in located.items()}, corpus.schema.modality)
+    models = load_located(located, corpus.schema)
     encoder, language = cast(Any, models.encoder), cast(Any, models.language)
     embed = memoize(encoder.embed, lambda each: each if isinstance(each, str) else each.tobytes())
     encoder.embed = lambda inputs: np.stack(embed(inputs))

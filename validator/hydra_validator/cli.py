@@ -4,14 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from hydra_node.console import entry
-from hydra_node.console.campaign_models import EncoderOption, LanguageModelOption, locate_models
-from hydra_node.console.data_options import FORMATS, ImageColumn, LabelColumn, SplitOption, TextColumn
+from hydra_node.console.campaign_models import EncoderOption, LanguageModelOption, load_located, locate_models
+from hydra_node.console.data_options import (
+    FORMATS,
+    CompletionColumn,
+    DropColumns,
+    ImageColumn,
+    LabelColumn,
+    MessagesColumn,
+    PromptColumn,
+    SplitOption,
+    TextColumn,
+)
 from hydra_node.console.options import (
     AnnounceOption,
     BootstrapOption,
@@ -129,7 +140,10 @@ def run(
 def score(
     submissions: Annotated[list[Path] | None, typer.Argument(help="Data to score, in the order of commitment.")] = None,
     *,
-    reference: Annotated[Path, typer.Option("--reference", help=f"Clean, labeled reference set: {FORMATS}.")],
+    reference: Annotated[Path | None, typer.Option("--reference", help=f"Clean reference set: {FORMATS}.")] = None,
+    campaign: Annotated[
+        int | None, typer.Option("--campaign", min=1, help="Fetch the reference, models and rules of this campaign.")
+    ] = None,
     encoder: EncoderOption = "",
     language_model: LanguageModelOption = "",
     civil: Annotated[bool, typer.Option("--civil", help="Reject hateful or offensive text.")] = False,
@@ -137,45 +151,47 @@ def score(
     label: LabelColumn = "",
     text: TextColumn = "",
     image: ImageColumn = "",
+    prompt: PromptColumn = "",
+    completion: CompletionColumn = "",
+    messages: MessagesColumn = "",
+    drop: DropColumns = [],  # noqa: B006  as above
     split: SplitOption = "",
+    rpc: RpcOption = "",
+    deployment: DeploymentOption = None,
+    bootstrap: BootstrapOption = [],  # noqa: B006  as above
     as_json: JsonOption = False,
 ) -> None:
-    """Score local files as a campaign would, without a chain. Without submissions, assess the reference itself.
+    """Score local files as a campaign would, without paying a bond. Without submissions, assess the reference itself.
 
     Example: hydra-validator score --reference clean-photos my-photos
     """
-    from hydra_node.campaigns.policy import ItemSchema
-    from hydra_node.campaigns.reading import infer_schema, read_items, to_items
+    from hydra_node.console import session
     from hydra_node.console.output import Output
     from hydra_node.console.progress import waiting_for
     from hydra_node.datasets.readers import ReadOptions
-    from hydra_node.datasets.readers.table import open_table
-    from hydra_node.inference import files
-    from hydra_node.inference.roles import Models
-    from hydra_validator.campaign import local
-    from hydra_validator.scoring.pieces import using
-    from hydra_validator.scoring.score import Submission, score_campaign
+    from hydra_validator.campaign.local import DryRun
 
-    output, options = Output(as_json), ReadOptions(label=label, text=text, image=image, split=split)
-    with open_table(reference, options, output.note) as table:
-        schema = ItemSchema.model_validate(infer_schema(table))
-        known = to_items(table, schema)
-    lots = [
-        Submission(number, str(path), tuple(read_items(path, schema, options, output.note)))
-        for number, path in enumerate(submissions or ())
-    ]
-    located = locate_models(schema, encoder, language_model, output.note)
-    with waiting_for("the scores"), using():
-        models = Models.load({role: files.read(paths) for role, (_, paths) in located.items()}, schema.modality)
-        assessment = {} if lots else local.assess_reference(known, schema, models)
-        scored = score_campaign(known, lots, schema, seed=0, models=models, civil=civil)
-    if assessment:
-        output.details("reference", assessment)
-    for lot in scored.submissions:
-        output.details("submission", {"path": lot.contributor} | local.describe(lot, scored.score))
-        if show_items:
-            rows = [(place, reason) for place, reason in enumerate(lot.reasons) if reason]
-            output.table("rejected", ("item", "reason"), rows, "no item was rejected")
+    output = Output(as_json)
+    options = ReadOptions(label, text, image, prompt, completion, messages, split=split)
+    if reference and not campaign:
+        dry_run = DryRun.from_file(reference, replace(options, drop=tuple(drop)), output.note)
+        lots = dry_run.read(submissions or (), options, output.note)
+        located = locate_models(dry_run.schema, encoder, language_model, output.note)
+        dry_run = replace(dry_run, models=load_located(located, dry_run.schema))
+    elif campaign and not (reference or encoder or language_model or civil or drop):
+        with waiting_for("the campaign's reference and models"):
+            dry_run = session.run(DryRun.fetch(session.open_chain(rpc, deployment), bootstrap, campaign))
+        lots = dry_run.read(submissions or (), options, output.note)
+    else:
+        raise typer.BadParameter("pass either --reference, or --campaign without options that its policy decides")
+    output.note(f"scoring {len(dry_run.reference) + sum(len(lot.items) for lot in lots):,} items")
+    with waiting_for("the scores"):
+        results = dry_run.describe(lots) if lots else [dry_run.assess()]
+    for result in results:
+        rejected = result.pop("rejected_items", [])
+        output.details("submission" if lots else "reference", result)
+        if show_items and lots:
+            output.table("rejected", ("item", "reason"), rejected, "no item was rejected")
 
 
 @app.command()

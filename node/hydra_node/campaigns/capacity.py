@@ -57,6 +57,7 @@ class Capacity:
     def model_seconds(self) -> float:
         """The time that the pretrained models may need for one item, on one core."""
         limits = {"encoder": MAX_TOKENS, "language": FLUENCY_TOKENS}
+        limits["encoder"] *= 1 + self.schema.has_replies
         tokens = {role: min(most, self.schema.shape[0]) for role, most in limits.items()}
         tokens |= {"encoder": _IMAGE_TOKENS} if self.schema.is_picture else {}
         return _SECONDS_PER_BYTE_AND_TOKEN * sum(size * tokens[role] for role, size in self.model_bytes.items())
@@ -72,7 +73,11 @@ class Capacity:
     def _width(self) -> int:
         """The most features of an item."""
         is_raw = self.schema.modality != "text" and not self.model_bytes
-        return math.prod(self.schema.shape) if is_raw else 512 + 512 * bool(self.model_bytes)
+        return (
+            math.prod(self.schema.shape)
+            if is_raw
+            else 512 + 512 * bool(self.model_bytes) + 1024 * self.schema.has_replies
+        )
 
     @property
     def window(self) -> int:

@@ -13,6 +13,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_valida
 
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
+from hydra_node.datasets.features import encoded_columns
 from hydra_node.errors import HydraError, first_validation_error
 
 MAX_POLICY_BYTES = 1024 * 1024
@@ -42,7 +43,7 @@ class ItemSchema(BaseModel):
     scale: float = Field(
         gt=0, allow_inf_nan=False, description="features are divided by this before training and scoring"
     )
-    classes: int = Field(ge=2, le=100_000)
+    classes: int = Field(ge=1, le=100_000, description="1 if the items are unlabeled")
     columns: tuple[dict[str, Any], ...] = Field(
         default=(), fail_fast=True, description="the named columns that items encode"
     )
@@ -55,8 +56,19 @@ class ItemSchema(BaseModel):
             self.modality == "image" and len(sides) == 2 and min(sides) >= MIN_PICTURE_SIDE and channels in {(), (3,)}
         )
 
+    @property
+    def has_replies(self) -> bool:
+        """Whether items are conversations or several texts, whose last part must fit the rest."""
+        columns = encoded_columns(self.typed_columns())
+        return self.modality == "text" and (len(columns) > 1 or columns[0].kind == "messages")
+
+    @property
+    def class_names(self) -> tuple[str, ...]:
+        """The name of each class; empty if the items are unlabeled."""
+        return next((column.names for column in self.typed_columns() if column.role == "label"), ())
+
     def typed_columns(self) -> tuple[Column, ...]:
-        """Return the input columns and the label column with its class names."""
+        """Return the encoded columns and the label column, if there is one."""
         return items.columns_of(self, msgspec.convert(self.columns, tuple[Column, ...]))
 
     @model_validator(mode="after")

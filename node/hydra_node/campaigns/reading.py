@@ -1,6 +1,7 @@
 """Conversion of users' data to a campaign's fixed-shape items."""
 
 import logging
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -23,31 +24,30 @@ def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int
 
     Args:
         table: The reference set.
-        text_bytes: Maximum length of a text. The default is twice the longest reference text.
+        text_bytes: Maximum length of a text or conversation. The default is twice the longest in its column.
         image_size: Side to resize images to. The default is their most common size, reduced to 128 pixels.
 
     Raises:
         InvalidDataError: The data is not suitable for a campaign.
     """
     columns = tuple(table.infer_columns(keep_unused=False).values())
-    inputs, labels = with_role(columns, "input"), with_role(columns, "label")
-    if not labels or (inputs[0].kind == "text" and len(inputs) > 1):
-        raise InvalidDataError(
-            f"{table.name}: campaigns collect labeled images, table rows or single texts",
-            remedy="pass --label or --text",
-        )
+    inputs, labels = features.encoded_columns(columns), with_role(columns, "label")
     first, dtype = inputs[0], features.raw_dtype(inputs)
-    if first.kind == "text":
-        inputs = [replace(first, shape=(text_bytes or 2 * first.shape[0],))]
+    if is_text := first.kind in ("text", "messages"):
+        inputs = [replace(c, shape=(text_bytes or 2 * max(1, table.profiles[c.name].longest),)) for c in inputs]
     elif first.kind == "image" and image_size:
         inputs = [replace(first, shape=(image_size, image_size, *first.shape[2:]))]
+    if labels and len(labels[0].names) < 2:
+        raise InvalidDataError(
+            f"{table.name} has only one class", remedy=f"add another, or for texts pass --drop {labels[0].name}"
+        )
     shape = features.feature_shape(inputs, normalize=False)
     return {
-        "modality": "text" if first.kind == "text" else "image" if dtype == "u1" and len(shape) > 1 else "tabular",
+        "modality": "text" if is_text else "image" if dtype == "u1" and len(shape) > 1 else "tabular",
         "dtype": dtype,
         "shape": shape,
         "scale": {"image": 255, "array": first.scale}.get(first.kind, 1),
-        "classes": len(labels[0].names),
+        "classes": len(labels[0].names) if labels else 1,
         "columns": to_node(inputs + labels),
     }
 
@@ -81,8 +81,9 @@ def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
 def _match_columns(table: Table, columns: tuple[Column, ...]) -> dict[str, Column]:
     """Return the campaign's columns, keyed by their names in `table`."""
     matched: dict[str, Column] = {}
+    per_role = Counter(column.role for column in columns)
     for column in columns:
-        name = _source_name(table, column, single_input=len(columns) == 2)
+        name = _source_name(table, column, alone=per_role[column.role] == 1)
         if name not in table.profiles or name in matched:
             raise InvalidDataError(
                 f"{table.name} has no column {name or column.name!r}",
@@ -103,17 +104,19 @@ def _match_columns(table: Table, columns: tuple[Column, ...]) -> dict[str, Colum
     return matched
 
 
-def _source_name(table: Table, column: Column, *, single_input: bool) -> str:
+def _source_name(table: Table, column: Column, *, alone: bool) -> str:
+    """Return the name of `column` in `table`. If it is `alone` in its role, the table may call it anything."""
     options = table.options
-    given = options.label if column.role == "label" else options.text or options.image
+    given = {"label": options.label, "input": options.text or options.image}.get(column.role, "") if alone else ""
     if given or column.name in table.profiles:
         return given or column.name
     if similar := [name for name in table.profiles if name.casefold() == column.name.casefold()]:
         return similar[0]
     if column.role == "label":
         return roles.find_label(table.profiles, options)
-    if not single_input or column.kind in ("number", "category"):
+    if not alone or column.kind in ("number", "category"):
         return ""
-    kinds = ("text",) if column.kind == "text" else ("image", "array")
-    inputs = [name for name, (kind, _) in roles.assign(table.profiles, options).items() if kind in kinds]
-    return inputs[0] if len(inputs) == 1 else ""
+    kinds = ("image", "array") if column.kind in ("image", "array") else (column.kind,)
+    assigned = roles.assign(table.profiles, options).items()
+    found = [name for name, (kind, role) in assigned if kind in kinds and role == column.role]
+    return found[0] if len(found) == 1 else ""

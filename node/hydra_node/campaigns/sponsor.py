@@ -48,7 +48,7 @@ class Sponsor:
 
     def __init__(self, host: Host, client: ChainClient, report: Reporter) -> None:
         self._host = host
-        self._client = client
+        self.client = client
         self._report = report
         self._history = client.history
 
@@ -73,7 +73,7 @@ class Sponsor:
             InvalidTermsError: The terms are inconsistent or underfunded. No funds have moved.
             InvalidArgumentError: A term does not fit its ABI type. No funds have moved.
         """
-        await asyncio.to_thread(check_campaign, self._client, offer, terms)
+        await asyncio.to_thread(check_campaign, self.client, offer, terms)
         job = await self._open(policy.to_bytes(), policy.digest(), offer, terms)
         fields = {"campaign": job, "reward_wei": offer.reward, "reference": policy.reference}
         self._report("campaign_created", f"campaign {job} is open", fields)
@@ -91,14 +91,14 @@ class Sponsor:
             terms: On-chain step count, rate and stake.
             samples_per_step: Global batch size, used to check that the reward covers the job.
         """
-        await asyncio.to_thread(check_training, self._client, offer, terms, terms.steps * samples_per_step)
+        await asyncio.to_thread(check_training, self.client, offer, terms, terms.steps * samples_per_step)
         job = await self._open(spec, spec_hash, offer, terms)
         self._report("job_created", f"training job {job} is open", {"job": job, "reward_wei": offer.reward})
         return job
 
     async def wait_for_committee(self, job: int) -> None:
         """Serve a job's inputs until validators have accepted it. Raises JobEndedError with their reasons."""
-        await wait_for_committee(self._client, job, self._report)
+        await wait_for_committee(self.client, job, self._report)
 
     async def build_dataset(self, campaign: int) -> Cid:
         """Wait until `campaign` is scored, store the accepted items as a dataset and return the manifest CID.
@@ -106,17 +106,17 @@ class Sponsor:
         Raises:
             CampaignFailedError: The campaign ended without a result, or nothing was accepted.
         """
-        await lifecycle.wait_for(self._client, campaign, lambda job: job.ended_at, "its end")
+        await lifecycle.wait_for(self.client, campaign, lambda job: job.ended_at, "its end")
         if (result := final_result(self._history, campaign)) is None:
             raise self._failure(campaign, lifecycle.end_reason(self._history, campaign))
         document = await asyncio.to_thread(self._host.ipfs.get_node, Cid.parse(result.evidence_cid))
         RewardTree.from_document(campaign, document, result.root)
-        policy = await fetch_policy(self._client, self._host, self._history, campaign)
+        policy = await fetch_policy(self.client, self._host, self._history, campaign)
         manifest = self._manifest(campaign, policy, read_scores(document))
         cid = await asyncio.to_thread(dataset.save, self._host.ipfs, manifest)
         get_keys: dataset.KeyLookup = dataset.no_keys
         if policy.sealed:
-            exchange = KeyExchange(self._host, self._client)
+            exchange = KeyExchange(self._host, self.client)
             await exchange.unlock(manifest, KEY_TIMEOUT)
             get_keys = exchange.ring.get_keys
         # Loading fetches every payload, so this node can provide the entire dataset.
@@ -139,9 +139,9 @@ class Sponsor:
                 await self.wait_for_committee(job)
                 await self._follow(job)
         except TimeoutError:
-            remedy = f"keep waiting with: {self._client.command(f'job wait {job}')}"
+            remedy = f"keep waiting with: {self.client.command(f'job wait {job}')}"
             raise NotSeenOnChainError(f"job {job} was not settled in {timeout:.0f} s", remedy=remedy) from None
-        phase = await asyncio.to_thread(current_phase, self._client, job)
+        phase = await asyncio.to_thread(current_phase, self.client, job)
         fields = {"job": job, "state": lifecycle.job_state(self._history, job).state.name}
         self._report("job_settled", f"{display_name(Kind.TRAINING, job)}: {phase}", fields)
 
@@ -154,13 +154,13 @@ class Sponsor:
 
         while not lifecycle.job_state(self._history, job).ended_at:
             seen, posts = len(self._history.all()), self._history.find("RecordPosted", jobId=job)
-            text = str(await asyncio.to_thread(current_phase, self._client, job))
+            text = str(await asyncio.to_thread(current_phase, self.client, job))
             if steps := max((post.args["lastStep"] + 1 for post in posts), default=0):
                 text += f"; {pluralize(steps, 'step')} posted"
             if text != shown:
                 self._report("progress", f"{display_name(Kind.TRAINING, job)}: {text}", {"job": job, "steps": steps})
                 shown = text
-            await lifecycle.wait_for(self._client, job, news, "its end")
+            await lifecycle.wait_for(self.client, job, news, "its end")
 
     async def refund(self, job: int) -> int:
         """End `job` if that is due, and return the wei that its sponsor received.
@@ -168,14 +168,14 @@ class Sponsor:
         Raises:
             NotRefundableError: The job is still active.
         """
-        amount = await refund(self._client, job)
-        kind = (await asyncio.to_thread(self._client.escrow.job, job)).kind
+        amount = await refund(self.client, job)
+        kind = (await asyncio.to_thread(self.client.escrow.job, job)).kind
         self._report("refunded", format_refund(kind, job, amount), {"job": job, "amount_wei": amount})
         return amount
 
     async def _open(self, spec: bytes, spec_hash: bytes, offer: Offer, terms: CampaignTerms | TrainingTerms) -> int:
         job = offer.job_terms(spec_hash, str(await self.add(spec)))
-        return await asyncio.to_thread(actions.open_job, self._client, job, terms)
+        return await asyncio.to_thread(actions.open_job, self.client, job, terms)
 
     def _failure(self, campaign: int, reason: str) -> CampaignFailedError:
         refunded = format_hydra(self._history.find("JobEnded", jobId=campaign)[0].args["refund"])

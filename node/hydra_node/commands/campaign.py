@@ -15,14 +15,17 @@ import typer
 
 from hydra_node.chain.amounts import format_hydra, parse_hydra
 from hydra_node.console import session
-from hydra_node.console.campaign_models import EncoderOption, LanguageModelOption, locate_models
+from hydra_node.console.campaign_models import EncoderOption, LanguageModelOption, load_located, locate_models
 from hydra_node.console.confirm import confirm
 from hydra_node.console.data_options import (
     FORMATS,
     ClassesOption,
+    CompletionColumn,
     DropColumns,
     ImageColumn,
     LabelColumn,
+    MessagesColumn,
+    PromptColumn,
     ScaleOption,
     SplitOption,
     TextColumn,
@@ -69,12 +72,15 @@ NumberArgument = Annotated[int, typer.Argument(min=1, help="Campaign ID.")]
 
 @app.command()
 def create(
-    reference: Annotated[Path, typer.Option("--reference", help=f"Clean, labeled reference set: {FORMATS}.")],
+    reference: Annotated[Path, typer.Option("--reference", help=f"Clean reference set: {FORMATS}.")],
     reward: Annotated[str, typer.Option("--reward", help='Total reward to escrow, such as "1000 HYDRA".')],
-    title: Annotated[str, typer.Option("--title", help="Short description of the requested data.")] = "labelled data",
+    title: Annotated[str, typer.Option("--title", help="Short description of the requested data.")] = "training data",
     label: LabelColumn = "",
     text: TextColumn = "",
     image: ImageColumn = "",
+    prompt: PromptColumn = "",
+    completion: CompletionColumn = "",
+    messages: MessagesColumn = "",
     drop: DropColumns = [],
     split: SplitOption = "",
     classes: ClassesOption = None,
@@ -147,18 +153,18 @@ def create(
     from hydra_node.campaigns.policy import CampaignPolicy
     from hydra_node.campaigns.reading import infer_schema, to_items
     from hydra_node.campaigns.sponsor import Sponsor
-    from hydra_node.campaigns.terms import Offer, check_campaign, default_fee, default_window, validator_stake
+    from hydra_node.campaigns.terms import Offer, check_campaign, default_fee, default_window
     from hydra_node.chain.bindings.structs import CampaignTerms
     from hydra_node.console import pixel_scale
     from hydra_node.datasets import items
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.datasets.readers.table import open_table
-    from hydra_node.inference import files
-    from hydra_node.inference.roles import Models
 
     wei, bond_wei = positive_amount(reward), parse_hydra(bond)
     output = Output(as_json)
-    read_options = ReadOptions(label, text, image, drop=tuple(drop), split=split, scale=scale, classes=classes)
+    read_options = ReadOptions(
+        label, text, image, prompt, completion, messages, tuple(drop), split, scale=scale, classes=classes
+    )
     with open_table(reference, read_options, output.note) as table:
         schema = infer_schema(table, text_bytes=text_bytes, image_size=image_size)
         policy = CampaignPolicy.from_fields(
@@ -183,9 +189,7 @@ def create(
     models = locate_models(policy.item_schema, encoder, language_model, output.note)
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     # Validators would decline a model that they cannot run, and the opening fee would be lost.
-    Models.load(
-        {role: files.read(paths) for role, (_, paths) in models.items()}, policy.item_schema.modality
-    ).time_item(1)
+    load_located(models, policy.item_schema).time_item(1)
     capacity = Capacity(policy.item_schema, len(found), max_submissions, 0, sizes)
     max_items = max_items or default_max_items(capacity, window)
     capacity = dataclasses.replace(capacity, max_items=max_items)
@@ -213,15 +217,7 @@ def create(
                 "class_counts": tuple(counts[label] for label in range(policy.item_schema.classes)),
             }
             campaign = await sponsor.open_campaign(policy.model_copy(update=update), offer, terms)
-            if wait:
-                await _finish(sponsor, output, campaign, wallet)
-            elif await asyncio.to_thread(validator_stake, client):
-                with output.if_interrupted(_OFFLINE_HINT.format(campaign, wallet), campaign=campaign):
-                    await sponsor.wait_for_committee(campaign)
-                text = f"validators accepted; to build the dataset, run: {client.command(f'campaign wait {campaign}')}"
-                output.event("not_serving", text, campaign=campaign)
-            else:
-                output.event("not_serving", _OFFLINE_HINT.format(campaign, wallet), campaign=campaign)
+            await (_finish if wait else _hand_over)(sponsor, output, campaign, wallet)
 
     session.run(main())
 
@@ -243,6 +239,18 @@ _OFFLINE_HINT = (
     "validators decline a campaign whose reference set is offline; to serve it and build the dataset, run: "
     "hydra-node campaign wait {} --wallet {}"
 )
+
+
+async def _hand_over(sponsor: Sponsor, output: Output, number: int, wallet: str) -> None:
+    """Serve the campaign's inputs only until validators have them."""
+    from hydra_node.campaigns.terms import validator_stake
+
+    text = _OFFLINE_HINT.format(number, wallet)
+    if await asyncio.to_thread(validator_stake, sponsor.client):
+        with output.if_interrupted(text, campaign=number):
+            await sponsor.wait_for_committee(number)
+        text = f"validators accepted; to build the dataset, run: {sponsor.client.command(f'campaign wait {number}')}"
+    output.event("not_serving", text, campaign=number)
 
 
 async def _finish(sponsor: Sponsor, output: Output, number: int, wallet: str) -> None:
@@ -441,7 +449,7 @@ def show(
                 fields.update(policy.item_schema.model_dump(mode="json"))
                 columns = policy.item_schema.typed_columns()
                 fields["columns"] = [f"{column.name!r}: {column.describe()}" for column in columns]
-                fields["class_names"] = next(list(column.names) for column in columns if column.role == "label")
+                fields["class_names"] = list(policy.item_schema.class_names)
                 fields["most_wanted"] = most_wanted(fields["class_names"], policy.class_counts, policy.weights)
         Output(as_json).details("campaign", fields)
 

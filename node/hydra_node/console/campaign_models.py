@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -10,6 +10,7 @@ import typer
 
 if TYPE_CHECKING:
     from hydra_node.campaigns.policy import ItemSchema
+    from hydra_node.inference.roles import Models
 
 EncoderOption = Annotated[
     str,
@@ -50,3 +51,11 @@ def locate_models(
         folder, origin = locate(source, note)
         found[role] = origin["model"], files.in_folder(folder)
     return found
+
+
+def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], schema: ItemSchema) -> Models:
+    """Build the models that `locate_models` found. Raises UnsupportedModelError."""
+    from hydra_node.inference.roles import Models
+
+    files = {role: {name: path.read_bytes() for name, path in paths.items()} for role, (_, paths) in located.items()}
+    return Models.load(files, schema.modality)

@@ -26,7 +26,7 @@ def describe(data: Dataset) -> str:
                 ),
             ),
         ]
-        names = dict(enumerate(with_role(data.columns, "label")[0].names))
+        names = dict(enumerate(next((column.names for column in with_role(data.columns, "label")), ["all"])))
         rows = [
             (_cell(names.get(label, "?")), known, given, taken, f"{1 - taken / given:.1%}" if given else "")
             for label, known, given, taken in manifest.groups

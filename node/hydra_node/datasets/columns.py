@@ -30,7 +30,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         kind: Type of the values. See `Row`.
         role: How training uses the column.
         names: Names of a category's values: `i` means `names[i]`.
-        shape: Shape of an array. For images and texts, the shape used where a fixed size is required:
+        shape: Shape of an array. For images, texts and messages, the shape used where a fixed size is required:
             `(height, width)` if grayscale, `(height, width, 3)`, or `(UTF-8 bytes,)`.
         dtype: Element type of an array, "uint8" or "float32".
         mean: Built-in models receive numbers and arrays as `(value - mean) / scale`.

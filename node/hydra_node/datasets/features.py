@@ -1,25 +1,38 @@
 """Fixed-shape encoding of rows, for the built-in model families and for campaign items.
 
 Categories are one-hot encoded (all zeros if missing). A number column with missing values becomes the value, or the
-column's mean, followed by a missing-value indicator. Texts are zero-padded UTF-8 bytes, and images are resized.
-Several input columns are flattened and concatenated.
+column's mean, followed by a missing-value indicator. Texts are zero-padded UTF-8 bytes, and images are resized. In a
+conversation, a control character starts each message and stands for its role. Several columns are flattened and
+concatenated.
 """
 
 import math
-from collections.abc import Sequence
+import re
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets import images
-from hydra_node.datasets.columns import Column, Row, with_role
+from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
+
+ROLE_MARKS = {"system": "\x01", "user": "\x02", "assistant": "\x03"}
+_ROLES = {mark: role for role, mark in ROLE_MARKS.items()}
+_MESSAGE = re.compile("([\x01-\x03])([^\x01-\x03]*)")
+
+
+def encoded_columns(columns: Sequence[Column], *, normalize: bool = False) -> list[Column]:
+    """Return the columns that become features. Built-in models, which `normalize`, read no prompts or completions."""
+    return [
+        column for column in columns if column.role in (("input",) if normalize else ("input", "prompt", "completion"))
+    ]
 
 
 def feature_shape(columns: Sequence[Column], *, normalize: bool = True) -> tuple[int, ...]:
     """Return the shape of one row's features. Raises InvalidDataError if the inputs have no fixed shape."""
-    shapes = [_shape(column, normalize) for column in with_role(columns, "input")]
+    shapes = [_shape(column, normalize) for column in encoded_columns(columns, normalize=normalize)]
     if not shapes or not all(shapes):
         raise InvalidDataError(
             "the data has no fixed-size input columns",
@@ -31,8 +44,12 @@ def feature_shape(columns: Sequence[Column], *, normalize: bool = True) -> tuple
 
 def raw_dtype(columns: Sequence[Column]) -> str:
     """Return "u1" if the features are bytes before normalization, otherwise "f4"."""
-    inputs = with_role(columns, "input")
-    return "u1" if all(column.kind in ("image", "text") or column.dtype == "uint8" for column in inputs) else "f4"
+    inputs = encoded_columns(columns)
+    return (
+        "u1"
+        if all(column.kind in ("image", "text", "messages") or column.dtype == "uint8" for column in inputs)
+        else "f4"
+    )
 
 
 def to_features(
@@ -54,7 +71,7 @@ def to_features(
     shape = feature_shape(columns, normalize=normalize)
     parts = [
         _encode(column, [row[column.name] for row in rows], normalize).reshape(len(rows), math.prod(_shape(column)))
-        for column in with_role(columns, "input")
+        for column in encoded_columns(columns, normalize=normalize)
     ]
     label = with_role(columns, "label")
     labels = [row[label[0].name] if label else 0 for row in rows]
@@ -65,14 +82,33 @@ def to_features(
 
 def from_features(columns: Sequence[Column], features: NDArray[Any], label: int) -> Row:
     """Return the row that `to_features(..., normalize=False)` encodes as the flat array `features` and `label`."""
-    row: Row = {}
-    for column in columns:
-        if column.role == "input":
-            width = math.prod(_shape(column))
-            row[column.name], features = _decode(column, features[:width]), features[width:]
-        else:
-            row[column.name] = label
-    return row
+    row: Row = {column.name: label for column in with_role(columns, "label")}
+    row |= {column.name: _decode(column, values) for column, values in split(columns, features)}
+    return {column.name: row[column.name] for column in columns}
+
+
+def split(columns: Sequence[Column], features: NDArray[Any]) -> Iterator[tuple[Column, NDArray[Any]]]:
+    """Yield each encoded column with its part (..., width) of flat, unnormalized `features` (..., total)."""
+    start = 0
+    for column in encoded_columns(columns):
+        yield column, features[..., start : (start := start + math.prod(_shape(column)))]
+
+
+def is_canonical(columns: Sequence[Column], features: NDArray[Any]) -> NDArray[np.bool_]:
+    """Return which of the flat, unnormalized `features` (n, total) are the encoding of a row, as (n,).
+
+    Decoding ignores what the others hold besides, so one row could be submitted in many forms.
+    """
+    valid = np.ones(len(features), dtype=np.bool_)
+    for column, values in split(columns, features):
+        if column.kind == "category":
+            valid &= np.isin(values, (0, 1)).all(axis=1) & (np.count_nonzero(values, axis=1) <= 1)
+        elif column.kind == "number" and column.missing:
+            valid &= (values[:, 1] == 0) | ((values[:, 1] == 1) & (values[:, 0] == np.float32(column.mean)))
+        elif column.kind == "messages":
+            valid &= values[:, 0] <= len(ROLE_MARKS)
+            valid &= (values == ord(ROLE_MARKS["assistant"])).any(axis=1) | (column.role == "prompt")
+    return valid
 
 
 def _shape(column: Column, channels_first: bool = False) -> tuple[int, ...]:
@@ -82,7 +118,7 @@ def _shape(column: Column, channels_first: bool = False) -> tuple[int, ...]:
         return (1 + column.missing,)
     if column.kind == "category":
         return (len(column.names),)
-    return () if column.kind in ("messages", "tokens") else column.shape
+    return () if column.kind == "tokens" else column.shape
 
 
 def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:
@@ -91,6 +127,8 @@ def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:
         return np.equal.outer(np.array(values, np.float64), np.arange(len(column.names)))
     if column.kind == "text":
         return _pad(column, [(value or "").encode() for value in values])
+    if column.kind == "messages":
+        return _pad(column, [_join_messages(column, value or []) for value in values])
     if column.kind == "number" and column.missing:
         numbers = np.array(values, np.float64)
         return np.stack([(np.nan_to_num(numbers, nan=column.mean) - mean) / scale, np.isnan(numbers)], axis=1)
@@ -105,6 +143,18 @@ def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:
     return (array - mean) / scale
 
 
+def _join_messages(column: Column, messages: list[dict[str, str]]) -> bytes:
+    roles = {message["role"] for message in messages}
+    if not roles <= ROLE_MARKS.keys() or ("assistant" not in roles and column.role != "prompt"):
+        raise InvalidDataError(
+            f"column {column.name!r}: the roles are {abbreviate(sorted(roles))}",
+            expected="an assistant, and no others than system and user",
+        )
+    if any(_MESSAGE.search(message["content"]) for message in messages):
+        raise InvalidDataError(f"column {column.name!r}: a message has a control character from U+0001 to U+0003")
+    return "".join(ROLE_MARKS[message["role"]] + message["content"] for message in messages).encode()
+
+
 def _pad(column: Column, texts: list[bytes]) -> NDArray[np.uint8]:
     width = math.prod(column.shape)
     if (longest := max(map(len, texts), default=0)) > width:
@@ -117,8 +167,11 @@ def _decode(column: Column, values: NDArray[Any]) -> Any:
         return int(values.argmax()) if values.any() else None
     if column.kind == "number":
         return None if values[1:].any() else float(values[0])
-    if column.kind == "text":
-        return values.astype(np.uint8).tobytes().rstrip(b"\0").decode(errors="replace")
+    if column.kind in ("text", "messages"):
+        text = values.astype(np.uint8).tobytes().rstrip(b"\0").decode(errors="replace")
+        if column.kind == "text":
+            return text
+        return [{"role": _ROLES[mark], "content": content} for mark, content in _MESSAGE.findall(text)]
     if column.kind == "image":
         return images.encode(values.astype(np.uint8).reshape(column.shape))
     return values.astype(column.dtype, copy=False).reshape(column.shape)

@@ -94,15 +94,18 @@ def columns_of(schema: SchemaLike, columns: Sequence[Column]) -> tuple[Column, .
 
     Raises MalformedManifestError or InvalidDataError.
     """
-    from hydra_node.datasets.features import feature_shape
+    from hydra_node.datasets.features import encoded_columns, feature_shape
 
     columns = columns or (
         Column("X", "array", shape=schema.shape, dtype=numpy_dtype(schema).name, scale=schema.scale),
         Column("y", "category", "label", names=tuple(map(str, range(schema.classes)))),
     )
     check_columns(columns)
-    others = [(column.kind, column.role, len(column.names)) for column in columns if column.role != "input"]
-    if others != [("category", "label", schema.classes)] or feature_shape(columns, normalize=False) != schema.shape:
+    encoded = {column.name for column in encoded_columns(columns)}
+    others = [(column.kind, column.role, len(column.names)) for column in columns if column.name not in encoded]
+    is_labeled = others == [("category", "label", schema.classes)]
+    is_unlabeled = not others and schema.classes == 1
+    if not (is_labeled or is_unlabeled) or feature_shape(columns, normalize=False) != schema.shape:
         raise MalformedManifestError("the columns do not match the item schema")
     return tuple(columns)
 
@@ -118,7 +121,7 @@ def item_bytes(schema: SchemaLike) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """One example: raw feature bytes and a class index."""
+    """One example: raw feature bytes and a class index, which is 0 in unlabeled data."""
 
     features: bytes
     label: int

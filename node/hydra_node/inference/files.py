@@ -1,6 +1,5 @@
 """The files of a campaign's pretrained models: which to use by default, and how to find them."""
 
-from collections.abc import Mapping
 from pathlib import Path
 
 FILES = ("config.json", "model.safetensors", "tokenizer.json", "preprocessor_config.json")
@@ -28,8 +27,3 @@ def choose(kind: str, encoder: str, language_model: str) -> dict[str, str]:
 def in_folder(folder: Path) -> dict[str, Path]:
     """Return the files of a model that scoring reads, by name."""
     return {name: folder / name for name in FILES if (folder / name).is_file()}
-
-
-def read(files: Mapping[str, Path]) -> dict[str, bytes]:
-    """Return the contents of `files`."""
-    return {name: path.read_bytes() for name, path in files.items()}

@@ -1,54 +1,104 @@
-"""Scoring of local files without a chain, for `hydra-validator score`."""
+"""Scoring of local files without a transaction, for `hydra-validator score`."""
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Self
 
 import numpy as np
 
-from hydra_node.campaigns.policy import MIN_ITEMS, MIN_REFERENCE, ItemSchema
+from hydra_node.campaigns.policy import MIN_ITEMS, ItemSchema
+from hydra_node.campaigns.reading import infer_schema, read_items, to_items
+from hydra_node.campaigns.submit import fetch_policy
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.console.jobs import ephemeral_host
 from hydra_node.datasets.items import Item
+from hydra_node.datasets.readers import ReadOptions, Report
+from hydra_node.datasets.readers.table import open_table
 from hydra_node.inference.roles import Models
-from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
+from hydra_validator.campaign import published
+from hydra_validator.scoring.pieces import using
+from hydra_validator.scoring.score import NO_MODELS, CampaignScore, Submission, score_campaign
 
 MIN_HONEST_ACCEPTED, MAX_WRONG_ACCEPTED = 0.9, 0.05
 _HELD_OUT = 5  # every fifth item
+_MIN_ASSESSED = 2 * MIN_ITEMS * _HELD_OUT
 
 
-def describe(entry: SubmissionScore, total: int) -> dict[str, Any]:
-    """Return the outcome of a submission, given the `total` score of all."""
-    return {
-        "items": len(entry.reasons),
-        "accepted": sum(entry.accepted),
-        "pay_share": round(entry.score / max(1, total), 4),
-        "rejected": dict(Counter(filter(None, entry.reasons)).most_common()),
-    }
+@dataclass(frozen=True)
+class DryRun:
+    """What a campaign scores against. It knows neither the final seed nor other contributors' items."""
 
+    schema: ItemSchema
+    reference: Sequence[Item]
+    models: Models = NO_MODELS
+    weights: Mapping[int, int] = field(default_factory=dict)
+    max_items_each: int | None = None
 
-def assess_reference(reference: Sequence[Item], schema: ItemSchema, models: Models) -> dict[str, Any]:
-    """Hold out a fifth of the reference, and submit it once as it is and once with wrong labels."""
-    order = np.random.default_rng(0).permutation(len(reference))
-    held_out, rest = ([reference[i] for i in part] for part in np.split(order, [len(order) // _HELD_OUT]))
-    if len(held_out) < 2 * MIN_ITEMS or len(rest) < MIN_REFERENCE:
-        return {
-            "items": len(reference),
-            "advice": f"too small to assess; use at least {2 * MIN_ITEMS * _HELD_OUT} items",
-        }
-    shifts = np.random.default_rng(1).integers(1, schema.classes, len(held_out)).tolist()
-    wrong = [Item(item.features, (item.label + by) % schema.classes) for item, by in zip(held_out, shifts, strict=True)]
-    lots = [Submission(number, "", tuple(items)) for number, items in enumerate((wrong, held_out))]
-    scored = score_campaign(rest, lots, schema, seed=0, models=models).submissions
-    mislabeled, honest = (round(float(np.mean(entry.accepted)), 3) for entry in scored)
-    enough = honest >= MIN_HONEST_ACCEPTED and mislabeled <= MAX_WRONG_ACCEPTED
-    counts = np.bincount([item.label for item in reference], minlength=schema.classes)
-    return {
-        "items": len(reference),
-        "smallest_class": int(counts.min()),
-        "honest_accepted": honest,
-        "wrong_labels_accepted": mislabeled,
-        "advice": "large enough"
-        if enough
-        else "add items, above all to the smallest classes, or try another --encoder",
-    }
+    @classmethod
+    def from_file(cls, path: Path, options: ReadOptions, report: Report) -> Self:
+        """Read a reference set as `campaign create` does. Raises InvalidDataError."""
+        with open_table(path, options, report) as table:
+            schema = ItemSchema.model_validate(infer_schema(table))
+            return cls(schema, to_items(table, schema))
+
+    @classmethod
+    async def fetch(cls, client: ChainClient, bootstrap: list[str], campaign: int) -> Self:
+        """Fetch a campaign's inputs from peers. Raises NoSuchCampaignError, StorageError or UnsupportedModelError."""
+        async with ephemeral_host(bootstrap, client) as host:
+            policy = await fetch_policy(client, host, client.history, campaign)
+            reference = await published.fetch_reference(host, policy)
+            models = await asyncio.to_thread(published.load_models, host.ipfs, policy)
+        return cls(policy.item_schema, reference, models, policy.weights, policy.max_items_each)
+
+    def read(self, paths: Sequence[Path], options: ReadOptions, report: Report) -> list[Submission]:
+        """Read each path as the submission of another contributor. Raises InvalidDataError."""
+        found = (tuple(read_items(path, self.schema, options, report)) for path in paths)
+        return [Submission(number, str(paths[number]), items) for number, items in enumerate(found)]
+
+    def describe(self, submissions: Sequence[Submission]) -> list[dict[str, Any]]:
+        """Return the outcome of each submission. Raises InvalidReferenceError."""
+        scored = self._score(submissions)
+        return [
+            {
+                "path": entry.contributor,
+                "items": len(entry.reasons),
+                "accepted": sum(entry.accepted),
+                "pay_share": round(entry.score / max(1, scored.score), 4),
+                "rejected": dict(Counter(filter(None, entry.reasons)).most_common()) or None,
+                "rejected_items": [(place, reason) for place, reason in enumerate(entry.reasons) if reason],
+            }
+            for entry in scored.submissions
+        ]
+
+    def assess(self) -> dict[str, Any]:
+        """Hold out a fifth of the reference, and submit it as it is and, if it has labels, with wrong ones."""
+        facts: dict[str, Any] = {"items": len(self.reference)}
+        if len(self.reference) < _MIN_ASSESSED:
+            return facts | {"advice": f"too small to assess; use at least {_MIN_ASSESSED} items"}
+        random, classes = np.random.default_rng(0), self.schema.classes
+        shuffled = [self.reference[index] for index in random.permutation(len(self.reference))]
+        lots = {"honest_accepted": shuffled[: len(shuffled) // _HELD_OUT]}
+        if classes > 1:
+            facts["smallest_class"] = int(np.bincount([item.label for item in shuffled], minlength=classes).min())
+            wrong = [
+                replace(item, label=(item.label + int(random.integers(1, classes))) % classes)
+                for item in lots["honest_accepted"]
+            ]
+            # These come first, or they would be rejected as copies.
+            lots = {"wrong_labels_accepted": wrong, **lots}
+        rest = replace(self, reference=shuffled[len(shuffled) // _HELD_OUT :], max_items_each=None)
+        for entry in rest._score([Submission(0, name, tuple(lot)) for name, lot in lots.items()]).submissions:
+            facts[entry.contributor] = round(float(np.mean(entry.accepted)), 3)
+        if facts["honest_accepted"] < MIN_HONEST_ACCEPTED or facts.get("wrong_labels_accepted", 0) > MAX_WRONG_ACCEPTED:
+            return facts | {"advice": "add items, above all to the smallest classes, or try another --encoder"}
+        return facts | {"advice": "large enough"}
+
+    def _score(self, submissions: Sequence[Submission]) -> CampaignScore:
+        rules: dict[str, Any] = {"models": self.models, "weights": self.weights, "max_items_each": self.max_items_each}
+        with using():
+            return score_campaign(self.reference, submissions, self.schema, seed=0, **rules)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Self
@@ -15,6 +16,8 @@ from PIL import Image
 from sklearn.feature_extraction.text import HashingVectorizer
 
 from hydra_node.campaigns.policy import FLUENCY_TOKENS, ItemSchema
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.features import ROLE_MARKS, split
 from hydra_node.datasets.items import Item, numpy_dtype
 from hydra_node.inference.roles import Models
 from hydra_validator.scoring.rows import Features, Rows
@@ -36,6 +39,8 @@ _VIEWS = (
     *((0, 36, right, down) for right, down in ((-1, -1), (-1, 1), (1, -1), (1, 1))),
 )
 """Rotation in degrees, side and offset of the hashed square; a wider one undoes a crop. Each is also reflected."""
+_BOUNDARY = re.compile(rb"[\0-\3]+")
+_SYSTEM, _ASSISTANT = (re.compile(ROLE_MARKS[role].encode() + rb"[^\0-\3]*") for role in ("system", "assistant"))
 
 
 class Encoder:
@@ -66,6 +71,10 @@ class Encoder:
             spelling = hash_characters(texts)
             if self._models.language is not None:
                 self._read(self._models.language, texts, tokens)
+            if self._schema.has_replies:
+                columns, embed = self._schema.typed_columns(), model.embed if model else hash_characters
+                sides = zip(*(split_reply(columns, item.features) for item in items), strict=True)
+                return Rows(labels, np.hstack([embed(side) for side in sides]), spelling[:, None], tokens)
             return Rows(labels, model.embed(texts) if model else spelling, spelling[:, None], tokens)
         values = self._values(items)
         if not self._schema.is_picture:
@@ -137,12 +146,22 @@ def hash_characters(texts: Sequence[str]) -> Features:
     return _rounded(np.sign(counts) * np.sqrt(np.abs(counts)) / np.maximum(length, 1) * _TEXT_LENGTH)
 
 
+def split_reply(columns: Sequence[Column], encoded: bytes) -> tuple[str, str]:
+    """Return the prompt and the reply of an item: the reply is the assistant's messages, or the last column."""
+    *parts, (column, last) = ((each, part.tobytes()) for each, part in split(columns, np.frombuffer(encoded, np.uint8)))
+    prompt = b"\0".join(part for _, part in parts)
+    if column.kind == "messages":
+        prompt, last = prompt + _ASSISTANT.sub(b"", last), b"".join(_ASSISTANT.findall(last))
+    return decode_text(_SYSTEM.sub(b"", prompt)), decode_text(last)
+
+
 def decode_text(features: bytes) -> str:
     """Decode an item's text so that every Python release finds the same words and cases in it.
 
     Releases differ in their Unicode version, so characters added since 3.2 become private-use ones, which are inert.
+    Columns and messages become lines.
     """
-    text = features.rstrip(b"\0").decode(errors="replace")
+    text = _BOUNDARY.sub(b"\n", features.strip(b"\0\1\2\3")).decode(errors="replace")
     if text.isascii():
         return text
     return "".join(chr(0xF0000 + ord(each) % 0xFFFE) if ucd_3_2_0.category(each) == "Cn" else each for each in text)

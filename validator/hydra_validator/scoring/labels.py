@@ -1,4 +1,4 @@
-"""Is an item nearer to its own class than to any other? Only the reference is asked, so no submission can vouch."""
+"""Does an item fit its label or its reply? Only the reference is asked, so no submission can vouch."""
 
 from __future__ import annotations
 
@@ -12,8 +12,15 @@ EVEN = 1000
 _NEIGHBORS = 3
 
 
+def measure_replies(rows: Rows) -> Integers:
+    """Return how far each reply is from its prompt, and how near, as (2, n): an echo is no answer either."""
+    prompts, replies = np.hsplit(rows.features.astype(np.int32), 2)
+    distances = root(((prompts - replies) ** 2).sum(axis=1, dtype=np.int64))
+    return np.stack([distances, -distances])
+
+
 class LabelChecker:
-    """Fitted on the `reference`. `usual` holds the measures (2, n) of its items."""
+    """Fitted on the classes of the `reference`. `usual` holds the measures (2, n) of its items."""
 
     def __init__(self, reference: Rows) -> None:
         self._reference = reference

@@ -9,12 +9,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.datasets import items
+from hydra_node.datasets import features, items
+from hydra_node.datasets.columns import Column
 
 WRONG_SHAPE = "wrong-shape"
 NOT_FINITE = "not-finite"
 LABEL_OUT_OF_RANGE = "label-out-of-range"
 NOT_TEXT = "not-text"
+NOT_CANONICAL = "not-canonical"
+_AT_ONCE = 256  # items
 
 Features = NDArray[np.int8]
 Integers = NDArray[np.int64]
@@ -27,7 +30,7 @@ class Rows:
 
     Attributes:
         labels: Class indices (n,).
-        features: What an item means (n, d).
+        features: What an item means (n, d). If it has a reply, the second half is that of the reply.
         fingerprints: What it looks like (n, variants, f). The first variant is the item as submitted, and the others
             undo transformations that could disguise a copy.
         tokens: An (n,) object array of a language model's token IDs and losses, (2, length) each; or of None.
@@ -51,20 +54,27 @@ class Rows:
         return cls(*(np.concatenate([getattr(part, field.name) for part in parts]) for field in fields(cls)))
 
 
-def find_fault(item: items.Item, schema: ItemSchema) -> str:
-    """Return why an item does not fit the schema, or an empty string."""
-    if len(item.features) != items.item_bytes(schema):
-        return WRONG_SHAPE
-    if schema.dtype == "f4" and not np.isfinite(np.frombuffer(item.features, "<f4")).all():
-        return NOT_FINITE
-    if not 0 <= item.label < schema.classes:
-        return LABEL_OUT_OF_RANGE
-    return NOT_TEXT if schema.modality == "text" and not _is_text(item.features) else ""
+def find_faults(found: Sequence[items.Item], schema: ItemSchema) -> list[str]:
+    """Return why each item does not fit the schema, or an empty string."""
+    columns, size, faults = schema.typed_columns(), items.item_bytes(schema), []
+    for start in range(0, len(found), _AT_ONCE):
+        part = found[start : start + _AT_ONCE]
+        joined = b"".join(item.features if len(item.features) == size else bytes(size) for item in part)
+        values = np.frombuffer(joined, items.numpy_dtype(schema)).reshape(len(part), -1)
+        checks = {
+            WRONG_SHAPE: [len(item.features) == size for item in part],
+            NOT_FINITE: np.isfinite(values).all(axis=1),
+            LABEL_OUT_OF_RANGE: [0 <= item.label < schema.classes for item in part],
+            NOT_TEXT: [schema.modality != "text" or _is_text(columns, row) for row in values],
+            NOT_CANONICAL: features.is_canonical(columns, values),
+        }
+        faults += [next((fault for fault, passed in checks.items() if not passed[i]), "") for i in range(len(part))]
+    return faults
 
 
-def _is_text(features: bytes) -> bool:
+def _is_text(columns: Sequence[Column], values: NDArray[np.uint8]) -> bool:
     try:
-        text = features.rstrip(b"\0").decode("utf-8")
+        texts = [part.tobytes().rstrip(b"\0").decode() for _, part in features.split(columns, values)]
     except UnicodeDecodeError:
         return False
-    return bool(text.strip()) and "\0" not in text
+    return bool(texts[-1].strip()) and not any("\0" in text for text in texts)

@@ -18,7 +18,7 @@ from hydra_node.inference.roles import Models
 from hydra_validator.scoring import rule
 from hydra_validator.scoring.encoders import Encoder, decode_text
 from hydra_validator.scoring.pieces import in_pieces
-from hydra_validator.scoring.rows import Rows, find_fault
+from hydra_validator.scoring.rows import Rows, find_faults
 from hydra_validator.scoring.safety import Safety
 from hydra_validator.scoring.scorer import Scorer
 
@@ -123,7 +123,9 @@ def score_campaign(
     if not any(entry.items and not entry.fault for entry in submissions):
         return CampaignScore(tuple(_unscored(entry) for entry in submissions))
     encoder = Encoder(schema, models, reference, seed)
-    scorer = Scorer(in_pieces(encoder.encode, reference), schema.classes, seed, raw=encoder.is_raw)
+    scorer = Scorer(
+        in_pieces(encoder.encode, reference), schema.classes, seed, raw=encoder.is_raw, replies=schema.has_replies
+    )
     faults = [_find_faults(() if entry.fault else entry.items, schema, civil=civil) for entry in submissions]
     sound = [
         item
@@ -146,13 +148,13 @@ def check_reference(items: Sequence[Item], schema: ItemSchema) -> None:
     if not MIN_REFERENCE <= len(items) <= MAX_REFERENCE:
         expected = f"{MIN_REFERENCE} to {MAX_REFERENCE}"
         raise InvalidReferenceError(f"the reference set has {len(items)} items", expected=expected, remedy=remedy)
-    for place, item in enumerate(items):
-        if fault := find_fault(item, schema):
+    for place, fault in enumerate(find_faults(items, schema)):
+        if fault:
             raise InvalidReferenceError(f"item {place} of the reference set is malformed ({fault})", remedy=remedy)
 
 
 def _find_faults(items: Sequence[Item], schema: ItemSchema, *, civil: bool) -> list[str]:
-    faults = [find_fault(item, schema) for item in items]
+    faults = find_faults(items, schema)
     if civil and schema.modality == "text" and (sound := [place for place, fault in enumerate(faults) if not fault]):
         offensive = Safety.load().objects([decode_text(items[place].features) for place in sound])
         for place in np.compress(offensive, sound):

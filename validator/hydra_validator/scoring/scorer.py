@@ -12,14 +12,14 @@ from hydra_validator.scoring.anomaly import AnomalyDetector
 from hydra_validator.scoring.calibration import CERTAIN, Calibration
 from hydra_validator.scoring.duplicates import DuplicateIndex
 from hydra_validator.scoring.evidence import Reasons
-from hydra_validator.scoring.labels import EVEN, LabelChecker
+from hydra_validator.scoring.labels import EVEN, LabelChecker, measure_replies
 from hydra_validator.scoring.rows import Features, Integers, Rows
 from hydra_validator.scoring.rule import Signal
 from hydra_validator.scoring.synthetic import SyntheticDetector
 
 
 class Verdicts(NamedTuple):
-    """For each of `n` items: its bucket (0 if rejected), its reason ("" if accepted), its anomaly score and p-values."""
+    """For each of `n` items: its bucket (0 if rejected), reason ("" if accepted), anomaly score and p-values."""
 
     buckets: Integers
     reasons: Reasons
@@ -35,13 +35,17 @@ class Scorer:
         classes: The number of classes in the schema.
         seed: Fixes the isolation forests.
         raw: Whether the features are the items' own numbers, in which noise and averaging can be seen.
+        replies: Whether they are those of a prompt and its reply.
     """
 
-    def __init__(self, reference: Rows, classes: int, seed: int, *, raw: bool) -> None:
+    def __init__(self, reference: Rows, classes: int, seed: int, *, raw: bool, replies: bool) -> None:
         self._anomalies, self._labels = AnomalyDetector(reference.features, seed), LabelChecker(reference)
         usual = {rule.ANOMALY: self._anomalies.usual[0], rule.DISTANCE: self._anomalies.usual[1]}
         usual[rule.LABEL], self._gaps = self._labels.usual[0], np.sort(self._labels.usual[1])
         self._fluency = self._synthetic = None
+        self._replies = replies
+        if replies:
+            usual |= zip(rule.REPLY, measure_replies(reference), strict=True)
         if reference.tokens[0] is not None:
             from hydra_validator.scoring.fluency import FluencyChecker
 
@@ -85,6 +89,8 @@ class Scorer:
         """Return the measures that depend on the reference alone, and the distances to the own class."""
         (anomaly, distance), (label, gaps) = self._anomalies.measure(rows.features), self._labels.measure(rows)
         measures = {rule.ANOMALY: anomaly, rule.DISTANCE: distance, rule.LABEL: label}
+        if self._replies:
+            measures |= zip(rule.REPLY, measure_replies(rows), strict=True)
         if self._fluency is not None:
             measures[rule.FLUENCY] = self._fluency.measure(rows)
         if self._synthetic is not None:

@@ -1,4 +1,4 @@
-"""Was an item made from reference items, by adding noise or averaging? For tables and raw pixels, which lack an encoder.
+"""Was an item made from reference items, by adding noise or averaging? For tables and raw pixels.
 
 Noise has as much in each direction, and an average of several items has less in the reference's weak directions than
 any real item. Both show in the residual of ridge regression on the reference, which is the predictive variance of a

@@ -34,7 +34,7 @@ class Profile:
         sizes: Number of images by `(height, width)`.
         shape: Shape of the first array.
         corrupt: Locations of unreadable images, with reasons.
-        longest: Length of the longest text, in UTF-8 bytes.
+        longest: Length of the longest text or conversation, in UTF-8 bytes.
         squares: Sum of the numbers' squared deviations from `mean`.
     """
 
@@ -140,6 +140,7 @@ class Profile:
     def _add_nested(self, value: Any, where: str) -> None:
         if isinstance(value, list) and value and all(type(v) is dict and v.keys() & {"role", "from"} for v in value):
             self._count("messages", where)
+            self.longest = max(self.longest, len(to_text(value).encode(errors="replace")))
             if any(turn.keys() - _MESSAGE_FIELDS for turn in value):
                 self._count("message fields", where)
             return
