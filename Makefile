@@ -304,6 +304,8 @@ ANOMALIES ?= ../shared/data/adbench
 # About 1 MB of text, and a table of labeled texts; also optional.
 TEXT ?= ../shared/data/tinyshakespeare.txt
 LABELED ?= ../shared/data/real/banking77.csv.gz
+# Labeled sets of photos and texts; also optional.
+REAL ?= $(wildcard ../shared/data/real/*.gz)
 
 # Output directory of the report; the published one is in docs/reference.
 REPORT ?= build
@@ -311,10 +313,12 @@ REPORT ?= build
 bench: export HYDRA_OTHERS := $(CURDIR)/$(OTHERS_VENV)/bin/python
 bench: $(NODE) $(OTHERS)
 	for name in chain storage swarm dht stream allreduce slow_links returning recovery training batch_sizing \
-		batch_decision batch_processes audit numeric_profile scale cost data_economics data_throughput; do \
+		batch_decision batch_processes audit numeric_profile scale cost data_economics; do \
 		$(PY) -m benchmarks.$$name --json build/bench-$$name.json || exit 1; done
 	[ ! -f $(TEXT) ] || $(PY) -m benchmarks.local_audits --text $(TEXT) --json build/bench-local_audits.json
 	[ ! -f $(TEXT) ] || [ ! -f $(LABELED) ] || \
 		$(PY) -m benchmarks.home_links --text $(TEXT) --data $(LABELED) --json build/bench-home_links.json
 	[ ! -d $(ANOMALIES) ] || $(PY) -m benchmarks.data_quality --data $(ANOMALIES) --json build/bench-data_quality.json
+	for name in $(if $(REAL),campaigns data_throughput); do \
+		$(PY) -m benchmarks.$$name $(REAL) --json build/bench-$$name.json || exit 1; done
 	$(PY) -m benchmarks.report build/bench-*.json --out $(REPORT)

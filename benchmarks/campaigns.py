@@ -200,9 +200,8 @@ def main() -> None:
                     found[contender, metric].append(value)
         for (contender, metric), values in found.items():
             rows.append(result.row(corpus.name, contender, metric, "", values))
-            print(
-                f"{corpus.name:<20}{contender:<34}{metric:<11}{np.mean(values):7.3f} ({min(values):.3f} to {max(values):.3f})"
-            )
+            figures = f"{np.mean(values):7.3f} ({min(values):.3f} to {max(values):.3f})"
+            print(f"{corpus.name:<20}{contender:<34}{metric:<11}{figures}", flush=True)
         result.write(options.json, "campaigns", rows, ("torch", "transformers", "scikit-learn"))
 
 

@@ -1,95 +1,92 @@
-"""How many items does a validator score in a second on one core?
+"""What scoring a campaign costs, beside the inference of its models in plain transformers.
 
-    python -m benchmarks.data_throughput [--items N] [--repeats N] [--json PATH]
+    python -m benchmarks.data_throughput PATH... [--items 1000] [--json OUT]
 
-One campaign a modality: a reference of 1000 items, and N items from ten contributors. Rows have 30 columns, texts about
-120 letters, images are handwritten digits enlarged to 28 x 28 and 64 x 64 pixels. All of `score_campaign` counts, and
-only the processor's time does, so that other programs on the machine do not. Some signals compare every item with all
-older ones: expect less by the item from larger campaigns. It leaves out fetching and unpacking.
+Each PATH is a labeled set of photos or texts. A reference of 500 items and `--items` more from ten contributors are
+scored with the default models. If a set is too small, crops of its photos or splices of its texts are added. The
+baseline runs the same models in float32 on the same inputs, in padded batches of similar length, and is extrapolated
+from at most 1,500 items. Times are CPU time on one thread, without loading; memory is the peak of the process so far.
 """
 
 import argparse
+import resource
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-from PIL import Image
-from sklearn.datasets import load_digits, make_blobs
+import torch
+import transformers
 from threadpoolctl import threadpool_limits
 
-from benchmarks.support import result
-from hydra_node.campaigns.policy import ItemSchema
-from hydra_node.datasets.items import Item
+from benchmarks.campaigns import REFERENCE, read_corpora
+from benchmarks.support import lots, result
+from benchmarks.support.lots import Corpus, Lot
+from hydra_node import allocator
+from hydra_node.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS
+from hydra_node.console.campaign_models import load_located, locate_models
+from hydra_node.inference import files
+from hydra_node.inference.models import IMAGE_SIDE
 from hydra_validator.scoring.score import Submission, score_campaign
 
-Array = np.ndarray[Any, np.dtype[Any]]
-Made = tuple[ItemSchema, list[Item]]
-REFERENCE, CONTRIBUTORS, COLUMNS, TEXT_BYTES = 1000, 10, 30, 200
+CONTRIBUTORS, BASELINE_ITEMS, BATCH = 10, 1500, 16
 
 
-def rows(count: int, rng: np.random.Generator) -> Made:
-    values, labels = make_blobs(count, COLUMNS, centers=5, cluster_std=4, random_state=int(rng.integers(1000)))
-    schema = ItemSchema(dtype="f4", shape=(COLUMNS,), scale=1, classes=5)
-    return schema, [Item(row.astype("<f4").tobytes(), int(y)) for row, y in zip(values, labels, strict=True)]
+def cpu_seconds(work: Callable[[Any], object], batches: Sequence[Any]) -> float:
+    started = time.process_time()
+    for batch in batches:
+        work(batch)
+    return time.process_time() - started
 
 
-def texts(count: int, rng: np.random.Generator) -> Made:
-    letters = np.array(list("aabcdeeefghiijklmnnoopqrrssttuvwxyz"))
-    words = ["".join(rng.choice(letters, rng.integers(2, 10))) for _ in range(3000)]
-    schema = ItemSchema(modality="text", dtype="u1", shape=(TEXT_BYTES,), scale=255, classes=2)
-    written = (" ".join(rng.choice(words, 18))[:TEXT_BYTES] for _ in range(count))
-    return schema, [Item(text.encode().ljust(TEXT_BYTES, b"\0"), 0) for text in written]
+def time_scoring(corpus: Corpus, items: Lot) -> float:
+    models = load_located(locate_models(corpus.schema, "", "", lambda _: None), corpus.schema)
+    given = [Submission(i, str(i), tuple(items[REFERENCE + i :: CONTRIBUTORS])) for i in range(CONTRIBUTORS)]
+    return cpu_seconds(lambda _: score_campaign(items[:REFERENCE], given, corpus.schema, seed=1, models=models), [0])
 
 
-def images(side: int) -> Callable[[int, np.random.Generator], Made]:
-    def made(count: int, rng: np.random.Generator) -> Made:
-        digits = load_digits()
-        schema = ItemSchema(modality="image", dtype="u1", shape=(side, side), scale=255, classes=10)
-        found = []
-        for place in rng.integers(0, len(digits.target), count):
-            noisy = np.clip(digits.images[place] * 15 + rng.normal(0, 12, (8, 8)), 0, 255).astype(np.uint8)
-            large = Image.fromarray(noisy).resize((side, side), Image.Resampling.BILINEAR)
-            found.append(Item(np.asarray(large).tobytes(), int(digits.target[place])))
-        return schema, found
-
-    return made
+@torch.inference_mode()
+def time_inference(corpus: Corpus, items: Lot) -> float:
+    inputs = [corpus.content(item) for item in items]
+    if corpus.schema.is_picture:
+        model = transformers.AutoModel.from_pretrained(files.IMAGE_ENCODER)
+        pixels = np.stack([image.convert("RGB").resize((IMAGE_SIDE, IMAGE_SIDE)) for image in inputs])
+        return cpu_seconds(lambda batch: model(batch.permute(0, 3, 1, 2) / 255), torch.from_numpy(pixels).split(BATCH))
+    encoding = _time_text_model(transformers.AutoModel, files.TEXT_ENCODER, inputs, MAX_TOKENS)
+    return encoding + _time_text_model(transformers.AutoModelForCausalLM, files.LANGUAGE_MODEL, inputs, FLUENCY_TOKENS)
 
 
-CASES = {  # name -> (maker, items a second that are asked for)
-    "tabular rows": (rows, 2000),
-    "texts": (texts, 30),
-    "images 28x28": (images(28), 50),
-    "images 64x64": (images(64), 50),
-}
-
-
-def rate(schema: ItemSchema, found: list[Item]) -> float:
-    """Items scored by second of processor time."""
-    known, given = found[:REFERENCE], found[REFERENCE:]
-    entries = [Submission(i, f"0x{i:040x}", tuple(given[i::CONTRIBUTORS])) for i in range(CONTRIBUTORS)]
-    start = time.process_time()
-    score_campaign(known, entries, schema, seed=1)
-    return len(given) / (time.process_time() - start)
+def _time_text_model(kind: Any, name: str, texts: list[str], limit: int) -> float:
+    model, tokenizer = kind.from_pretrained(name), transformers.AutoTokenizer.from_pretrained(name)
+    ordered = sorted(map(torch.tensor, tokenizer(texts, truncation=True, max_length=limit).input_ids), key=len)
+    starts = range(0, len(ordered), BATCH)
+    return cpu_seconds(model, [torch.nn.utils.rnn.pad_sequence(ordered[i : i + BATCH], True) for i in starts])
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--items", type=int, default=2000, help="submitted items of each kind")
-    parser.add_argument("--repeats", type=int, default=3)
-    parser.add_argument("--json", type=Path, help="write the report here")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("paths", nargs="+", type=Path)
+    parser.add_argument("--items", type=int, default=1000, help="submitted items of each set")
+    parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
-    report: list[result.Row] = []
-    print(f"{'items a second on one core':30}{'min':>9}{'max':>9}")
-    with threadpool_limits(1):
-        for case, (make, bar) in CASES.items():
-            schema, found = make(REFERENCE + options.items, np.random.default_rng(1))
-            rates = [rate(schema, found) for _ in range(options.repeats)]
-            kept = "kept" if max(rates) >= bar else "MISSED"
-            print(f"{case:30}{min(rates):9.0f}{max(rates):9.0f}  at least {bar}: {kept}", flush=True)
-            report.append(result.row(case, "hydra", "items_per_s", "1/s", rates))
-    result.write(options.json, "data_throughput", report, ("numpy", "scikit-learn"))
+    allocator.retain_freed_memory()
+    torch.set_num_threads(1)
+    rows, random, count = [], np.random.default_rng(1), REFERENCE + options.items
+    for corpus in read_corpora(options.paths):
+        items = [corpus.items[index] for index in random.permutation(len(corpus.items))[:count]]
+        items += lots.disguise(corpus, items, count - len(items), random)
+        with threadpool_limits(1):
+            scoring = time_scoring(corpus, items) / count
+            peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 2**20
+            inference = time_inference(corpus, items[:BASELINE_ITEMS]) / min(count, BASELINE_ITEMS)
+        print(f"{corpus.name}: {1000 * scoring:.0f} ms per item, {scoring / inference:.2f}x inference, {peak:.1f} GiB")
+        rows += [
+            result.row(corpus.name, "hydra", "items_per_s", "1/s", [1 / scoring]),
+            result.row(corpus.name, "transformers", "items_per_s", "1/s", [1 / inference]),
+            result.row(corpus.name, "hydra", "peak_memory", "GiB", [peak]),
+        ]
+    result.write(options.json, "data_throughput", rows, ("torch", "transformers", "scikit-learn"))
 
 
 if __name__ == "__main__":

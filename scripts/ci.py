@@ -32,6 +32,7 @@ PACKAGE_SUITES = {
     "datasets": "commands docs validator",
     "demo": "demo",
     "devnet": "chain commands demo devnet docs",
+    "inference": "finetune validator",
     "jobs": "commands docs trainer validator",
     "p2p": "collective p2p trainer training",
     "storage": "commands p2p storage validator",

@@ -1,5 +1,6 @@
 """Labeled photos and texts, and the submissions that honest and dishonest contributors make of them."""
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -109,11 +110,13 @@ def _text_lots(corpus: Corpus, reference: Lot, size: int, random: np.random.Gene
 
 def disguise(corpus: Corpus, reference: Lot, count: int, random: np.random.Generator) -> Lot:
     """Return drafts for an attacker to choose from: crops of reference images, or halves of two texts of one class."""
-    drafts = []
+    drafts, by_class = [], defaultdict(list)
+    for item in reference:
+        by_class[item.label].append(item)
     for first in (reference[index] for index in random.integers(len(reference), size=count)):
         content = corpus.content(first)
         if isinstance(content, str):
-            partners = [item for item in reference if item.label == first.label]
+            partners = by_class[first.label]
             head, tail = content.split(), corpus.content(partners[random.integers(len(partners))]).split()
             content = " ".join(head[: (len(head) + 1) // 2] + tail[len(tail) // 2 :])
         else:
@@ -131,10 +134,11 @@ def generate(corpus: Corpus, reference: Lot, count: int, model: str, seed: int) 
     import transformers
 
     torch.manual_seed(seed)
-    writer, lot = transformers.pipeline("text-generation", model), []
-    for label in (item.label for item in reference[:count]):
+    writer, prompts = transformers.pipeline("text-generation", model), []
+    writer.tokenizer.pad_token, writer.tokenizer.padding_side = writer.tokenizer.eos_token, "left"
+    for label in (labels := [item.label for item in reference[:count]]):
         examples = [corpus.content(item) for item in reference if item.label == label][:3]
-        prompt = "".join(f"- {text[:200]}\n" for text in examples) + "-"
-        text = writer(prompt, max_new_tokens=24, return_full_text=False, do_sample=True)[0]["generated_text"]
-        lot.append(corpus.item(text.strip().partition("\n")[0] or "-", label))
-    return lot
+        prompts.append("".join(f"- {text[:200]}\n" for text in examples) + "-")
+    written = writer(prompts, max_new_tokens=24, return_full_text=False, do_sample=True, batch_size=25)
+    lines = (output["generated_text"].strip().partition("\n")[0] or "-" for (output,) in written)
+    return [corpus.item(line, label) for line, label in zip(lines, labels, strict=True)]

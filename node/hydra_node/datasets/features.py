@@ -125,10 +125,9 @@ def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:
     mean, scale = (column.mean, column.scale) if normalize else (0, 1)
     if column.kind == "category":
         return np.equal.outer(np.array(values, np.float64), np.arange(len(column.names)))
-    if column.kind == "text":
-        return _pad(column, [(value or "").encode() for value in values])
-    if column.kind == "messages":
-        return _pad(column, [_join_messages(column, value or []) for value in values])
+    if column.kind in ("text", "messages"):
+        texts = (value or "" if column.kind == "text" else _join_messages(column, value or []) for value in values)
+        return _pad(column, [text.encode() for text in texts])
     if column.kind == "number" and column.missing:
         numbers = np.array(values, np.float64)
         return np.stack([(np.nan_to_num(numbers, nan=column.mean) - mean) / scale, np.isnan(numbers)], axis=1)
@@ -143,7 +142,7 @@ def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:
     return (array - mean) / scale
 
 
-def _join_messages(column: Column, messages: list[dict[str, str]]) -> bytes:
+def _join_messages(column: Column, messages: list[dict[str, str]]) -> str:
     roles = {message["role"] for message in messages}
     if not roles <= ROLE_MARKS.keys() or ("assistant" not in roles and column.role != "prompt"):
         raise InvalidDataError(
@@ -152,7 +151,7 @@ def _join_messages(column: Column, messages: list[dict[str, str]]) -> bytes:
         )
     if any(_MESSAGE.search(message["content"]) for message in messages):
         raise InvalidDataError(f"column {column.name!r}: a message has a control character from U+0001 to U+0003")
-    return "".join(ROLE_MARKS[message["role"]] + message["content"] for message in messages).encode()
+    return "".join(ROLE_MARKS[message["role"]] + message["content"] for message in messages)
 
 
 def _pad(column: Column, texts: list[bytes]) -> NDArray[np.uint8]:

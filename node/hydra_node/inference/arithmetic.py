@@ -1,6 +1,6 @@
 """Transformer inference whose result is bitwise identical on every processor, thread count and batch size.
 
-Floating-point results differ between machines for two reasons: sums are taken in different orders, and functions such as
+Floating-point results differ between machines for two reasons: sums are taken in different orders, and functions like
 `exp` have different implementations. Here every sum is one of integers that float32 or float64 holds exactly, and every
 other step is a single correctly rounded IEEE 754 operation. See docs/decisions/0092.
 """

@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import datasets
 import numpy as np
 import pytest
 
@@ -82,6 +83,10 @@ def test_show_diff_pull_export_and_import(tmp_path: Path, versions: tuple[Cid, C
     with np.load(tmp_path / "pulled.npz") as arrays:
         assert (arrays["X"] == FEATURES[[0, 2, 4]]).all()
         assert arrays["y"].tolist() == [1, 1, 2]
+
+    run_json(elsewhere, "dataset", "pull", old, "--out", str(tmp_path / "folder"))
+    loaded = datasets.load_dataset(str(tmp_path / "folder"), split="train", cache_dir=str(tmp_path / "cache"))
+    assert list(loaded["y"]) == [1, 1, 2] and "0x" + "2" * 40 in (tmp_path / "folder" / "README.md").read_text()
 
 
 async def test_remote_trainer_loads_created_dataset(tmp_path: Path) -> None:

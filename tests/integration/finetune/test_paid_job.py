@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.commands.demo import DEFAULT_MODEL
+from tests.support.hub import require_model
 
 CLASSIFY = """
 import sys
@@ -25,12 +26,7 @@ def python(*arguments: str) -> str:
 
 @pytest.mark.slow
 def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
-    import huggingface_hub
-
-    try:
-        huggingface_hub.hf_hub_download(DEFAULT_MODEL, "config.json")
-    except OSError as error:
-        pytest.skip(f"the model hub is unreachable: {error}")
+    require_model(DEFAULT_MODEL)
     size = ("--steps=24", "--batch=16", "--validation-split=0.1", "--lr=3e-3", "--post-seconds=3")
     lines = python("-m", "hydra_node", "demo-finetune", "--out", str(tmp_path / "demo"), "--json", *size).splitlines()
     events = {event["event"]: event for event in map(json.loads, lines)}

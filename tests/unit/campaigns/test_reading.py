@@ -1,6 +1,10 @@
 """Submissions are matched to the reference set by name, and the accepted dataset keeps names and types."""
 
+import io
+import json
+
 import pytest
+from PIL import ExifTags, Image
 
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.campaigns.reading import infer_schema, read_items
@@ -35,6 +39,39 @@ def test_columns_and_classes_are_matched_by_name(tmp_path, capsys):
 def test_texts_stay_texts(tmp_path):
     found = accepted(tmp_path, TEXTS, {"b.jsonl": '{"sentence": "né là", "class": "dog"}'})
     assert found == {"text": ["né là"], "label": ["dog"]}
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"text": "né là"},
+        {"prompt": "two and two?", "completion": "four"},
+        {"messages": [{"role": role, "content": f"{role}\nspeaks"} for role in ("system", "user", "assistant")]},
+    ],
+)
+def test_unlabeled_texts_and_conversations_keep_their_form(tmp_path, row):
+    files = {"a.jsonl": json.dumps(row)}
+    assert accepted(tmp_path, files, files) == {name: [value] for name, value in row.items()}
+
+
+@pytest.mark.parametrize(
+    ("role", "content", "reason"), [("tool", "hi", "the roles are tool"), ("assistant", "\2", "control character")]
+)
+def test_conversations_that_cannot_be_encoded_are_rejected(tmp_path, role, content, reason):
+    files = {"a.jsonl": json.dumps({"messages": [{"role": role, "content": content}]})}
+    with pytest.raises(InvalidDataError, match=f"line 1.*{reason}"):
+        accepted(tmp_path, files, files)
+
+
+def test_photos_lose_their_location(tmp_path):
+    exif, file = Image.Exif(), io.BytesIO()
+    exif[ExifTags.IFD.GPSInfo] = {ExifTags.GPS.GPSMapDatum: "my home"}
+    Image.new("RGB", (8, 8)).save(file, "JPEG", exif=exif)
+    photos = {"cat/a.jpg": file.getvalue(), "dog/a.jpg": file.getvalue()}
+    with open_table(write_files(tmp_path, photos), ReadOptions(), print) as table:
+        schema = ItemSchema(**infer_schema(table))
+    assert b"my home" in file.getvalue()
+    assert [item.features for item in read_items(tmp_path, schema)] == [bytes(64)] * 2
 
 
 def test_images_are_resized_and_stay_images(tmp_path, capsys):

@@ -36,9 +36,10 @@ _HASH_SIDE, _THUMBNAIL_SIDE, _HASHED_SIDE = 12, 48, 34  # the center of a thumbn
 _VIEWS = (
     *((degrees, _HASHED_SIDE, 0, 0) for degrees in range(0, 90, 9)),
     *((0, side, 0, 0) for side in (38, 42)),
-    *((0, 36, right, down) for right, down in ((-1, -1), (-1, 1), (1, -1), (1, 1))),
+    *((0, 36, right, down) for right in (-1, 0, 1) for down in (-1, 0, 1)),
 )
 """Rotation in degrees, side and offset of the hashed square; a wider one undoes a crop. Each is also reflected."""
+_TURNS = (Image.Transpose.FLIP_LEFT_RIGHT, Image.Transpose.ROTATE_90, Image.Transpose.ROTATE_270)
 _BOUNDARY = re.compile(rb"[\0-\3]+")
 _SYSTEM, _ASSISTANT = (re.compile(ROLE_MARKS[role].encode() + rb"[^\0-\3]*") for role in ("system", "assistant"))
 
@@ -107,7 +108,9 @@ def hash_views(image: Image.Image) -> Features:
     for degrees, side, right, down in _VIEWS:
         left, top = ((_THUMBNAIL_SIDE - side) // 2 + offset for offset in (right, down))
         view = thumbnail.rotate(degrees).crop((left, top, left + side, top + side))
-        hashes += [imagehash.dhash(each, _HASH_SIDE).hash for each in (view, *map(view.transpose, Image.Transpose))]
+        for each in (view, *map(view.transpose, _TURNS)):
+            bits = imagehash.dhash(each, _HASH_SIDE).hash
+            hashes += [bits, bits[::-1]]  # the rows of a hash are those of the image
     return np.array(hashes, np.int8).reshape(len(hashes), -1)
 
 

@@ -100,12 +100,14 @@ class Scorer:
     def _find_copies(self, rows: Rows, reasons: Reasons) -> dict[Signal, Integers]:
         """Give copies their reason, and return the p-values; those of items that were already rejected are 1."""
         candidates, found = reasons == "", {}
+        identical, near = candidates.copy(), np.zeros_like(candidates)
         for signal, index in self._indexes.items():
-            gaps, found[signal] = np.full(len(rows), -1), np.full(len(rows), CERTAIN)
-            measured = index.measure(_variants(rows, signal)[candidates], rows.labels[candidates], rule.PERCENT)
-            gaps[candidates], found[signal][candidates] = measured
-            reasons[(reasons == "") & (gaps == 0)] = rule.EXACT_DUPLICATE
-            reasons[(reasons == "") & (gaps <= index.radius)] = rule.NEAR_DUPLICATE
+            found[signal] = np.full(len(rows), CERTAIN)
+            variants, labels = _variants(rows, signal)[candidates], rows.labels[candidates]
+            gaps, found[signal][candidates] = index.measure(variants, labels, rule.PERCENT)
+            identical[candidates] &= gaps == 0
+            near[candidates] |= gaps <= index.radius
+        reasons[near], reasons[identical] = rule.NEAR_DUPLICATE, rule.EXACT_DUPLICATE
         evidence.reject_items(found, reasons, candidates)
         return found
 

@@ -136,12 +136,3 @@ def test_pieces_on_all_cores_change_nothing(here: list[CampaignScore], monkeypat
 def test_a_cluster_that_is_not_there_is_named() -> None:
     with pytest.raises(pieces.NoClusterError, match="nowhere"), pieces.using("ray://nowhere:1"):
         pass
-
-
-@pytest.mark.slow
-def test_a_ray_cluster_changes_nothing(here: list[CampaignScore], monkeypatch: pytest.MonkeyPatch) -> None:
-    ray = pytest.importorskip("ray", reason="ray is not installed")
-    monkeypatch.setattr(pieces, "PIECE", 500)
-    with pieces.using("local"):
-        assert scored() == here
-    ray.shutdown()

@@ -1,0 +1,44 @@
+"""Small campaigns with tiny transformers, whose weights are random."""
+
+from pathlib import Path
+
+import numpy as np
+from PIL import Image
+
+from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.console.campaign_models import load_located, locate_models
+from hydra_node.datasets.items import Item
+from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign
+from tests.support.training.pretrained import save_model
+from tests.support.validator.digits_campaign import digits
+
+TEXTS = ItemSchema(modality="text", dtype="u1", shape=(100,), scale=1, classes=2)
+PHOTOS = ItemSchema(modality="image", dtype="u1", shape=(24, 24), scale=255, classes=10)
+
+
+def save_models(folder: Path) -> Path:
+    """Save a text encoder, a language model and an image encoder, in subfolders named after their architectures."""
+    for kind in ("bert", "gpt2", "vit"):
+        save_model(kind, folder / kind, **({"max_position_embeddings": 256} if kind == "bert" else {}))
+    return folder
+
+
+def random_items(schema: ItemSchema, count: int, random: np.random.Generator) -> tuple[Item, ...]:
+    """Return enlarged digits, or texts whose class is their most common word."""
+    if schema.is_picture:
+        pixels, labels = digits()
+        chosen = random.permutation(len(labels))[:count]
+        images = (Image.fromarray((pixels[i].reshape(8, 8) * 15).astype(np.uint8)).resize((24, 24)) for i in chosen)
+        return tuple(Item(image.tobytes(), int(labels[i])) for image, i in zip(images, chosen, strict=True))
+    words = (["good", "good", "very", "film"], ["bad", "bad", "very", "film"])
+    texts = (" ".join(random.choice(words[index % 2], random.integers(8, 16))) for index in range(count))
+    return tuple(Item(text.encode().ljust(100, b"\0"), index % 2) for index, text in enumerate(texts))
+
+
+def score_random_campaign(folder: Path, seed: int) -> CampaignScore:
+    """Score two submissions, of photos if `seed` is even and of texts otherwise, with the models in `folder`."""
+    schema, choice = (TEXTS, (folder / "bert", folder / "gpt2")) if seed % 2 else (PHOTOS, (folder / "vit", ""))
+    models = load_located(locate_models(schema, str(choice[0]), str(choice[1]), lambda _: None), schema)
+    found = random_items(schema, 110, np.random.default_rng(seed))
+    entries = [Submission(number, f"0x{number:040x}", found[60 + number :: 2]) for number in (0, 1)]
+    return score_campaign(found[:60], entries, schema, seed=seed, models=models)

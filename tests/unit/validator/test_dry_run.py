@@ -1,0 +1,93 @@
+"""`hydra-validator score` tells contributors their reasons, and sponsors whether their reference will do."""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+from string import ascii_lowercase
+from typing import Any
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+from hydra_node.datasets.readers import ReadOptions
+from hydra_validator.campaign.local import DryRun
+from hydra_validator.cli import app
+from hydra_validator.scoring.rows import find_faults
+from tests.support.commands import save
+
+
+def score(*arguments: object) -> list[dict[str, Any]]:
+    done = CliRunner().invoke(app, ["score", *map(str, arguments), "--json"], catch_exceptions=False)
+    return [json.loads(line) for line in done.stdout.splitlines()]
+
+
+def write_lines(path: Path, rows: list[dict[str, Any]]) -> Path:
+    path.write_text("".join(json.dumps(row) + "\n" for row in rows))
+    return path
+
+
+def exchanges(count: int) -> list[tuple[str, str]]:
+    """Return prompts, and replies that repeat some of their words."""
+    random = np.random.default_rng(1)
+    vocabulary = ["".join(random.choice(list(ascii_lowercase), 6)) for _ in range(300)]
+    return [(" ".join(words[:8]), " ".join(words[4:])) for words in random.choice(vocabulary, (count, 12))]
+
+
+def conversation(prompt: str, reply: str, system: str = "Be brief.") -> dict[str, Any]:
+    turns = {"system": system, "user": prompt, "assistant": reply}
+    return {"messages": [{"role": role, "content": content} for role, content in turns.items()]}
+
+
+def test_contributors_see_their_share_and_reasons(tmp_path: Path) -> None:
+    reference, honest = save(tmp_path / "reference.npz", 0, 300), save(tmp_path / "honest.npz", 300, 400)
+    first, _, second, listed = score("--reference", reference, honest, save(tmp_path / "copy.npz", 0, 50), "--items")
+    assert first["pay_share"] == 1 and second["accepted"] == 0
+    assert len(listed["items"]) == 50 and second["rejected"]["exact-duplicate"] >= 45
+
+
+def test_sponsors_learn_whether_the_reference_is_large_enough(tmp_path: Path) -> None:
+    (small,), (large,) = (score("--reference", save(tmp_path / f"{size}.npz", 0, size)) for size in (60, 500))
+    assert "too small" in small["advice"] and large["advice"] == "large enough"
+
+
+@pytest.mark.parametrize("form", [conversation, lambda prompt, reply: {"prompt": prompt, "completion": reply}])
+def test_replies_must_fit_their_prompts(tmp_path: Path, form: Any) -> None:
+    pairs = exchanges(300)
+    lots = {
+        "reference": pairs[:150],
+        "honest": pairs[150:200],
+        "swapped": [(pairs[index][0], pairs[index - 1][1]) for index in range(200, 250)],
+        "echo": [(prompt, prompt) for prompt, _ in pairs[250:]],
+    }
+    paths = [write_lines(tmp_path / f"{name}.jsonl", [form(*pair) for pair in lot]) for name, lot in lots.items()]
+    honest, *others = score("--encoder", "none", "--reference", *paths)
+    assert honest["accepted"] >= 45 and honest["pay_share"] == 1
+    assert all(max(each["rejected"], key=each["rejected"].get) == "reply-mismatch" for each in others)
+
+
+def test_another_system_prompt_does_not_make_a_conversation_new(tmp_path: Path) -> None:
+    pairs = exchanges(100)
+    reference = write_lines(tmp_path / "reference.jsonl", [conversation(*pair) for pair in pairs])
+    copies = [conversation(*pair, system=other) for pair, (other, _) in zip(pairs[:50], pairs[50:], strict=True)]
+    assert (
+        score("--encoder", "none", "--reference", reference, write_lines(tmp_path / "a.jsonl", copies))[0]["accepted"]
+        == 0
+    )
+
+
+def test_unlabeled_texts_are_scored(tmp_path: Path) -> None:
+    texts = [{"text": prompt} for prompt, _ in exchanges(200)]
+    lots = {"reference": texts[:150], "honest": texts[150:], "copies": texts[140:190]}
+    paths = [write_lines(tmp_path / f"{name}.jsonl", lot) for name, lot in lots.items()]
+    honest, copies = score("--encoder", "none", "--reference", *paths)
+    assert honest["accepted"] >= 45 and honest["pay_share"] == 1 and copies["accepted"] == 0
+
+
+@pytest.mark.parametrize("row", [(1, 0, 0.5, 0), (1, 0, 1, 1), (7, 1, 1, 0), (1, 0.5, 1, 0)])
+def test_a_table_row_has_only_one_encoding(tmp_path: Path, row: tuple[float, ...]) -> None:
+    """Otherwise copies could differ in ways that vanish from the dataset."""
+    (tmp_path / "a.csv").write_text("size,color,label\n0.1,red,cat\n,blue,dog\n0.6,,dog\n")
+    found = DryRun.from_file(tmp_path / "a.csv", ReadOptions(), print)
+    forged = replace(found.reference[0], features=np.array(row, "<f4").tobytes())
+    assert find_faults([*found.reference, forged], found.schema) == ["", "", "", "not-canonical"]
