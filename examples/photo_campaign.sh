@@ -42,5 +42,5 @@ hydra-node stake-and-train --wallet trainer --stake "200 HYDRA" --yes --json > "
 trainer=$!
 hydra-node job create --wallet sponsor --model facebook/dinov2-small --head-only --data "$dataset" --epochs 1 \
     --batch 8 --min-trainers 1 --reward "100 HYDRA" --yes
-await $trainer trainer claimed message
+echo "the trainer claimed $(await $trainer trainer claimed amount_wei) wei"
 hydra-node job export $((campaign + 1)) --wallet sponsor --out "$out/model"

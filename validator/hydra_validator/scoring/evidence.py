@@ -52,3 +52,13 @@ def confidence(evidence: Evidence) -> Integers:
     shares = [p_values * CERTAIN // signal.full_pay for signal, p_values in evidence.items()]
     least: Integers = np.minimum(CERTAIN, np.min(shares, axis=0))
     return least
+
+
+def retained_percent(reasons: Reasons) -> int:
+    """Return the share of its pay that a submission keeps after the charge for its rejected items.
+
+    For every few bad items that are rejected, one passes by chance, so padding would pay without a charge. Exact
+    duplicates are free, since they never pass.
+    """
+    accepted, rejected = int((reasons == "").sum()), int(((reasons != "") & (reasons != rule.EXACT_DUPLICATE)).sum())
+    return max(0, 100 - rule.REJECTION_COST_PERCENT * rejected // max(1, accepted))

@@ -15,6 +15,8 @@ SUSPICIOUS = 20 * PERCENT
 """An item with a lower p-value earns less, in proportion."""
 FALSE_DISCOVERIES = 15 * PERCENT
 """The expected share of honest items among those that one signal rejects from a submission."""
+REJECTION_COST_PERCENT = 33
+"""What a rejected item costs its submission, relative to the pay of an accepted one."""
 BONUS_PERCENT = 50
 """The most that an item earns more for a thin region of its class."""
 
@@ -53,4 +55,4 @@ REPLY = (Signal("relevance", REPLY_MISMATCH, PERCENT), Signal("echo", REPLY_MISM
 FLUENCY = Signal("fluency", NOT_FLUENT, PERCENT // 2)
 COPY = Signal("copy", NEAR_DUPLICATE, 0)
 PARAPHRASE = Signal("paraphrase", NEAR_DUPLICATE, 0)
-SYNTHETIC = tuple(Signal(name, DERIVED, -1) for name in ("noise", "smoothness", "blend"))
+NOISE, SMOOTHNESS, BLEND = (Signal(name, DERIVED, -1) for name in ("noise", "smoothness", "blend"))

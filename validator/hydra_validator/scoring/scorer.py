@@ -15,7 +15,7 @@ from hydra_validator.scoring.evidence import Reasons
 from hydra_validator.scoring.labels import EVEN, LabelChecker, measure_replies
 from hydra_validator.scoring.rows import Features, Integers, Rows
 from hydra_validator.scoring.rule import Signal
-from hydra_validator.scoring.synthetic import SyntheticDetector
+from hydra_validator.scoring.synthetic import ResidualDetector, measure_blend
 
 
 class Verdicts(NamedTuple):
@@ -42,8 +42,9 @@ class Scorer:
         self._anomalies, self._labels = AnomalyDetector(reference.features, seed), LabelChecker(reference)
         usual = {rule.ANOMALY: self._anomalies.usual[0], rule.DISTANCE: self._anomalies.usual[1]}
         usual[rule.LABEL], self._gaps = self._labels.usual[0], np.sort(self._labels.usual[1])
-        self._fluency = self._synthetic = None
-        self._replies = replies
+        self._fluency = self._residuals = None
+        self._replies, self._raw = replies, raw
+        self._sources = self._surface(reference)
         if replies:
             usual |= zip(rule.REPLY, measure_replies(reference), strict=True)
         if reference.tokens[0] is not None:
@@ -52,8 +53,9 @@ class Scorer:
             self._fluency = FluencyChecker(reference)
             usual[rule.FLUENCY] = self._fluency.usual
         if raw:
-            self._synthetic = SyntheticDetector(reference.features)
-            usual |= zip(rule.SYNTHETIC, self._synthetic.usual, strict=True)
+            self._residuals = ResidualDetector(reference.features)
+            usual[rule.NOISE], usual[rule.SMOOTHNESS] = self._residuals.usual
+        usual[rule.BLEND] = measure_blend(self._sources, self._sources, leave_one_out=True)
         self._calibrations = {signal: Calibration(each, reference.labels, classes) for signal, each in usual.items()}
         has_meaning = not np.array_equal(reference.features, reference.fingerprints[:, 0])
         self._indexes = {
@@ -69,7 +71,7 @@ class Scorer:
         # However hard an example is for its class, a label is not doubted if no other class is nearer.
         found[rule.LABEL] = np.maximum(found[rule.LABEL], rule.SUSPICIOUS * (measures[rule.LABEL] <= EVEN))
         reasons, everything = np.full(len(rows), "", dtype=object), np.ones(len(rows), dtype=np.bool_)
-        evidence.reject_items({s: p for s, p in found.items() if s not in rule.SYNTHETIC}, reasons, everything)
+        evidence.reject_items({s: p for s, p in found.items() if s.reason != rule.DERIVED}, reasons, everything)
         # Copies are sought after these signals, so that a mislabeled early copy takes nothing from the owner.
         copies = self._find_copies(rows, reasons)
         # Copies of good items would dilute the evidence against the others.
@@ -82,6 +84,7 @@ class Scorer:
             index.add(_variants(rows, signal)[accepted])
         thinness = 100 + rule.BONUS_PERCENT * np.searchsorted(self._gaps, gaps) // len(self._gaps)
         worth = evidence.confidence(found) * thinness * self._class_weights[rows.labels]
+        worth = worth * evidence.retained_percent(reasons) // 100
         buckets = worth * rule.BUCKETS // (CERTAIN * (100 + rule.BONUS_PERCENT) * self._class_weights.max())
         return Verdicts(np.maximum(buckets, 1) * accepted, reasons, measures[rule.ANOMALY], found)
 
@@ -93,9 +96,14 @@ class Scorer:
             measures |= zip(rule.REPLY, measure_replies(rows), strict=True)
         if self._fluency is not None:
             measures[rule.FLUENCY] = self._fluency.measure(rows)
-        if self._synthetic is not None:
-            measures |= zip(rule.SYNTHETIC, self._synthetic.measure(rows.features), strict=True)
+        if self._residuals is not None:
+            measures[rule.NOISE], measures[rule.SMOOTHNESS] = self._residuals.measure(rows.features)
+        measures[rule.BLEND] = measure_blend(self._surface(rows), self._sources)
         return measures, gaps
+
+    def _surface(self, rows: Rows) -> Features:
+        """Return the representation in which a mixture of items is their average."""
+        return rows.features if self._raw else rows.fingerprints[:, 0]
 
     def _find_copies(self, rows: Rows, reasons: Reasons) -> dict[Signal, Integers]:
         """Give copies their reason, and return the p-values; those of items that were already rejected are 1."""

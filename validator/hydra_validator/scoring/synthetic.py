@@ -1,9 +1,9 @@
-"""Was an item made from reference items, by adding noise or averaging? For tables and raw pixels.
+"""Was an item made from reference items, by adding noise, averaging or splicing?
 
 Noise has as much in each direction, and an average of several items has less in the reference's weak directions than
 any real item. Both show in the residual of ridge regression on the reference, which is the predictive variance of a
-Gaussian process with a linear kernel (Rasmussen and Williams 2006, section 2.2). An average of two items also lies near
-the line between them.
+Gaussian process with a linear kernel (Rasmussen and Williams 2006, section 2.2). An average of two items lies near the
+line between them, and so do the character counts of a text that joins parts of two.
 
 The reference is public, so a contributor could aim an item at any rounding boundary. LAPACK is therefore not used, and
 all matrix products are of integers that float64 sums exactly in any order.
@@ -33,28 +33,29 @@ _RATIO_UNIT = 100_000
 Values = NDArray[np.float64]
 
 
-class SyntheticDetector:
-    """Fitted on the reference's `features` (n, d). `usual` holds the measures (3, n) of these items."""
+class ResidualDetector:
+    """Fitted on the reference's raw `features` (n, d). `usual` holds the measures (2, n) of these items."""
 
     def __init__(self, features: Features) -> None:
-        self._features = features
         self._weakest, noise = Subspace.fit(features, _NOISE_RIDGE)
         self._weak, detail = Subspace.fit(features, _DETAIL_RIDGE)
-        self.usual = np.stack([root(noise.clip(0)), -root(detail.clip(0)), self._blend(features, leave_one_out=True)])
+        self.usual = np.stack([root(noise.clip(0)), -root(detail.clip(0))])
 
     def measure(self, features: Features) -> Integers:
-        """Return how noisy and how smooth each row is, and how near to a line between reference items, as (3, n)."""
+        """Return how noisy and how smooth each row is, as (2, n)."""
         noise, detail = (root(each.left(features).clip(0)) for each in (self._weakest, self._weak))
-        return np.stack([noise, -detail, self._blend(features, leave_one_out=False)])
+        return np.stack([noise, -detail])
 
-    def _blend(self, features: Features, *, leave_one_out: bool) -> Integers:
-        found: list[int] = []
-        for squared in all_distances(features, self._features, leave_one_out=leave_one_out):
-            for distances in squared:
-                closest = np.argsort(distances, kind="stable")[:_NEIGHBORS]
-                gap = _distance_to_lines(features[len(found)], self._features[closest[:_ENDS]])
-                found.append(-gap * _RATIO_UNIT // max(1, int(root(distances[closest]).sum())))
-        return np.array(found)
+
+def measure_blend(features: Features, reference: Features, *, leave_one_out: bool = False) -> Integers:
+    """Return how near each row (n, d) is to a line between two rows of `reference`, as (n,)."""
+    found: list[int] = []
+    for squared in all_distances(features, reference, leave_one_out=leave_one_out):
+        for distances in squared:
+            closest = np.argsort(distances, kind="stable")[:_NEIGHBORS]
+            gap = _distance_to_lines(features[len(found)], reference[closest[:_ENDS]])
+            found.append(-gap * _RATIO_UNIT // max(1, int(root(distances[closest]).sum())))
+    return np.array(found)
 
 
 def _distance_to_lines(item: Features, ends: Features) -> int:
