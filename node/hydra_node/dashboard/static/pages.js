@@ -98,7 +98,7 @@ function campaign(each) {
     ["Reward", (row) => row.reward_wei && amount(row.reward_wei), "number"],
     ["Notes", (row) => row.why || (row.state === "revealed" ? "" : row.state)],
   ];
-  const asked = each.shape && `${each.shape.join(" × ")} values and one of ${count(each.classes)} labels`;
+  const asked = each.shape && `${each.shape.join(" × ")} values${each.classes > 1 ? ` and one of ${count(each.classes)} labels` : ""}`;
   return h(
     "section",
     { class: "panel" },
