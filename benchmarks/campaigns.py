@@ -196,6 +196,7 @@ def main() -> None:
             trial = Trial(corpus, others, models, seed)
             for part in options.parts:
                 print(f"{corpus.name}: seed {seed}, {part}", file=sys.stderr)
+                trial.random = np.random.default_rng([seed, 1])  # so that no part depends on which others run
                 for contender, metric, value in PARTS[part](trial):
                     found[contender, metric].append(value)
         for (contender, metric), values in found.items():

@@ -13,7 +13,7 @@ from hydra_validator.scoring.rows import Integers
 
 CERTAIN = 10_000
 """The p-value 1."""
-_MEAN_PRIOR, _SPREAD_PRIOR = 1, 20  # the weight of all classes in a class's statistics, in items
+_MEAN_PRIOR, _STRICT_MEAN_PRIOR, _SPREAD_PRIOR = 1, 20, 20  # the weight of all classes in a class's statistics, in items
 _MARGIN = 1.0  # in mean absolute deviations
 _WINSORIZED = 50  # the most extreme fiftieth at each end does not move the statistics any further
 
@@ -35,7 +35,7 @@ class Calibration:
         # Sums of integers are exact in any order, and the rest are single IEEE operations.
         self._counts, self._offsets = np.bincount(labels, minlength=classes), np.bincount(labels, offsets, classes)
         others = self._counts[labels] - 1
-        mean = (self._offsets[labels] - offsets) / (others + _MEAN_PRIOR)
+        mean = _shrunk_mean(self._offsets[labels] - offsets, others)
         deviations = np.rint(np.abs(offsets - mean))
         self._spread = max(1.0, deviations.sum() / len(values))
         self._deviations = np.bincount(labels, deviations, classes)
@@ -47,9 +47,8 @@ class Calibration:
         The item counts as one of them, unless it is far beyond them all; its p-value is then 0.
         """
         counts = self._counts[labels]
-        scores = self._standardize(
-            values, self._offsets[labels] / (counts + _MEAN_PRIOR), self._deviations[labels], counts
-        )
+        mean = _shrunk_mean(self._offsets[labels], counts)
+        scores = self._standardize(values, mean, self._deviations[labels], counts)
         at_least = len(self._usual) - np.searchsorted(self._usual, scores)
         return np.where(scores > self._usual[-1] + _MARGIN, 0, (at_least + 1) * CERTAIN // (len(self._usual) + 1))
 
@@ -59,3 +58,8 @@ class Calibration:
         spread = (deviations + _SPREAD_PRIOR * self._spread) / (counts + _SPREAD_PRIOR)
         # The mean of a small class is uncertain, which widens what is usual for it.
         return (values - self._center - mean) / (spread * np.sqrt(1 + 1 / (counts + _MEAN_PRIOR)))
+
+
+def _shrunk_mean(totals: NDArray[np.float64], counts: Integers) -> NDArray[np.float64]:
+    """Return class means, needing more items to judge a class strictly than leniently: a few may be alike by chance."""
+    return totals / (counts + np.where(totals < 0, _STRICT_MEAN_PRIOR, _MEAN_PRIOR))

@@ -29,7 +29,7 @@ def reject_items(evidence: Evidence, reasons: Reasons, among: Mask) -> None:
     """Give a reason to the items `among` those of one submission that a signal rejects, unless they have one."""
     for signal, p_values in evidence.items():
         ordered = np.sort(p_values[among])
-        significant = ordered[ordered * len(ordered) <= rule.FALSE_DISCOVERIES * np.arange(1, len(ordered) + 1)]
+        significant = ordered[ordered * len(ordered) <= signal.false_discoveries * np.arange(1, len(ordered) + 1)]
         found = significant.max(initial=-1)
         threshold = max(
             signal.floor, found if (ordered <= found).sum() >= max(MIN_FINDINGS, len(ordered) // 20) else -1

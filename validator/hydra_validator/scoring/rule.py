@@ -13,8 +13,6 @@ BUCKETS = 64
 PERCENT = CERTAIN // 100
 SUSPICIOUS = 20 * PERCENT
 """An item with a lower p-value earns less, in proportion."""
-FALSE_DISCOVERIES = 15 * PERCENT
-"""The expected share of honest items among those that one signal rejects from a submission."""
 REJECTION_COST_PERCENT = 33
 """What a rejected item costs its submission, relative to the pay of an accepted one."""
 BONUS_PERCENT = 50
@@ -39,12 +37,21 @@ REASONS = (
 
 
 class Signal(NamedTuple):
-    """A test of items. It rejects with `reason`, always up to the p-value `floor`, and lowers pay below `full_pay`."""
+    """A test of items.
+
+    Attributes:
+        name: Its name in explanations.
+        reason: What it rejects with.
+        floor: It always rejects up to this p-value.
+        full_pay: It lowers the pay of items below this one.
+        false_discoveries: The expected share of honest items among those that it rejects from a submission.
+    """
 
     name: str
     reason: str
     floor: int
     full_pay: int = SUSPICIOUS
+    false_discoveries: int = 15 * PERCENT
 
 
 # Thin regions are far from the reference too, so only the tail of these two costs pay.
@@ -53,6 +60,7 @@ DISTANCE = Signal("distance", OUT_OF_DISTRIBUTION, PERCENT // 2, 5 * PERCENT)
 LABEL = Signal("label", LABEL_MISMATCH, PERCENT)
 REPLY = (Signal("relevance", REPLY_MISMATCH, PERCENT), Signal("echo", REPLY_MISMATCH, PERCENT // 2, 5 * PERCENT))
 FLUENCY = Signal("fluency", NOT_FLUENT, PERCENT // 2)
-COPY = Signal("copy", NEAR_DUPLICATE, 0)
-PARAPHRASE = Signal("paraphrase", NEAR_DUPLICATE, 0)
+# Honest items resemble each other more often as a class fills than they do in the reference.
+COPY = Signal("copy", NEAR_DUPLICATE, 0, false_discoveries=5 * PERCENT)
+PARAPHRASE = COPY._replace(name="paraphrase")
 NOISE, SMOOTHNESS, BLEND = (Signal(name, DERIVED, -1) for name in ("noise", "smoothness", "blend"))
