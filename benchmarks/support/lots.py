@@ -66,7 +66,7 @@ def dishonest_lots(
     lots = {"wrong labels": mislabel(unused[:size], classes, random)}
     if others:
         sources = (others[index % len(others)] for index in range(size))
-        foreign = (other.content(other.items[random.integers(len(other.items))]) for other in sources)
+        foreign = (other.content(other.items[int(random.integers(len(other.items)))]) for other in sources)
         lots["off-topic"] = [corpus.item(content, int(random.integers(classes))) for content in foreign]
     if corpus.schema.modality == "text":
         return lots | _text_lots(corpus, reference, size, random)

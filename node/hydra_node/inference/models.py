@@ -126,7 +126,7 @@ class ImageEncoder(Model):
         with torch.inference_mode():
             for start in range(0, len(images), self._batch):
                 # Pillow resizes 8-bit images in fixed-point arithmetic.
-                batch = [each.convert("RGB").resize(size) for each in images[start : start + self._batch]]
+                batch = [np.asarray(each.convert("RGB").resize(size)) for each in images[start : start + self._batch]]
                 pixels = (torch.from_numpy(np.stack(batch)).permute(0, 3, 1, 2) - self._mean) / self._deviation
                 parts.append(_to_int8(self._forward(pixel_values=pixels).last_hidden_state[:, 0]))
         return np.concatenate(parts)

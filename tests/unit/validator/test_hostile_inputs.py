@@ -10,6 +10,7 @@ from hydra_node.datasets import sealing
 from hydra_node.datasets.errors import WrongKeyError
 from hydra_node.storage.errors import MalformedNodeError
 from hydra_node.storage.ipld import dag
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.training.models import pretrained
 
 SIZE = 200_000
@@ -56,5 +57,5 @@ def test_colliding_class_weights_are_rejected_before_they_are_hashed() -> None:
 
 
 def test_colliding_labels_of_a_model_are_rejected_before_they_are_hashed() -> None:
-    with pytest.raises(pretrained.UnsupportedModelError, match="id2label"):
+    with pytest.raises(UnsupportedModelError, match="id2label"):
         pretrained.parse_config(json.dumps({"model_type": "bert", "id2label": {COLLIDING: "x"}}).encode())

@@ -78,7 +78,7 @@ class _Campaign:
     payloads: Payloads
 
     def capacity(self, submissions: int, items_each: int) -> Capacity:
-        sizes = {role: model.size for role, model in self.policy.models.items()}
+        sizes: dict[str, int] = {role: model.size for role, model in self.policy.models.items()}
         return Capacity(self.policy.item_schema, self.reference_items, submissions, items_each, sizes)
 
     def memory(self, submitted: int) -> int:

@@ -13,7 +13,8 @@ from hydra_validator.scoring.rows import Integers
 
 CERTAIN = 10_000
 """The p-value 1."""
-_MEAN_PRIOR, _STRICT_MEAN_PRIOR, _SPREAD_PRIOR = 1, 20, 20  # the weight of all classes in a class's statistics, in items
+# The weight of all classes in a class's statistics, in items.
+_MEAN_PRIOR, _STRICT_MEAN_PRIOR, _SPREAD_PRIOR = 1, 20, 20
 _MARGIN = 1.0  # in mean absolute deviations
 _WINSORIZED = 50  # the most extreme fiftieth at each end does not move the statistics any further
 
@@ -33,12 +34,13 @@ class Calibration:
         self._center = int(bounded.sum()) // len(values)
         offsets = bounded - self._center
         # Sums of integers are exact in any order, and the rest are single IEEE operations.
-        self._counts, self._offsets = np.bincount(labels, minlength=classes), np.bincount(labels, offsets, classes)
+        self._counts = np.bincount(labels, minlength=classes)
+        self._offsets = np.bincount(labels, offsets, classes).astype(np.float64)
         others = self._counts[labels] - 1
         mean = _shrunk_mean(self._offsets[labels] - offsets, others)
         deviations = np.rint(np.abs(offsets - mean))
         self._spread = max(1.0, deviations.sum() / len(values))
-        self._deviations = np.bincount(labels, deviations, classes)
+        self._deviations = np.bincount(labels, deviations, classes).astype(np.float64)
         self._usual = np.sort(self._standardize(values, mean, self._deviations[labels] - deviations, others))
 
     def p_values(self, values: Integers, labels: Integers) -> Integers:

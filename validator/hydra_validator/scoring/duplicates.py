@@ -64,7 +64,7 @@ class DuplicateIndex:
         inside = np.concatenate(list(all_distances(flat, rows[:, 0]))).reshape(len(rows), -1, len(rows))
         inside[np.arange(len(rows)), :, np.arange(len(rows))] = FAR
         outside = nearest(flat, others, NEIGHBORS).reshape(len(rows), -1, NEIGHBORS)
-        return np.sort(np.concatenate([outside, inside], axis=2))[..., :NEIGHBORS].min(axis=1)
+        return np.asarray(np.sort(np.concatenate([outside, inside], axis=2))[..., :NEIGHBORS].min(axis=1))
 
 
 def _blocks(variants: Features) -> list[slice]:

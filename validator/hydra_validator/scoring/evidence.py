@@ -7,6 +7,7 @@ some of its good ones.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 
 import numpy as np
@@ -20,6 +21,7 @@ from hydra_validator.scoring.rule import Signal
 
 MIN_FINDINGS = 4
 """Fewer low p-values than this, or than 5% of a submission, arise by chance under one signal or another."""
+MOST_SUSPICIOUS = 75 * rule.PERCENT
 
 Reasons = NDArray[np.object_]
 Evidence = Mapping[Signal, Integers]
@@ -37,11 +39,19 @@ def reject_items(evidence: Evidence, reasons: Reasons, among: Mask) -> None:
         reasons[among & (p_values <= threshold) & (reasons == "")] = signal.reason
 
 
-def reject_submission(evidence: Evidence, reasons: Reasons, among: Mask) -> None:
-    """Reject the rest of a submission if its items `among` are mostly bad, since those then passed by chance."""
+def reject_submission(evidence: Evidence, reasons: Reasons, among: Mask, limits: Mapping[Signal, int]) -> None:
+    """Reject the rest of a submission if its items `among` are mostly bad, since those then passed by chance.
+
+    They are if two thirds were rejected, or if a signal finds more of them suspicious than `MOST_SUSPICIOUS`, or than
+    its share in `limits` if that is lower and beyond chance.
+    """
     accepted, count = reasons == "", int(among.sum())
-    suspicious = max(int((p_values[among] < rule.SUSPICIOUS).sum()) for p_values in evidence.values())
-    if 3 * accepted.sum() < count or 4 * suspicious > 3 * count:
+    by_chance = rule.SUSPICIOUS + 4 * math.isqrt(rule.SUSPICIOUS * (CERTAIN - rule.SUSPICIOUS) // max(1, count))
+    if 3 * accepted.sum() < count or any(
+        (p_values[among] < rule.SUSPICIOUS).sum() * CERTAIN
+        > count * min(MOST_SUSPICIOUS, max(by_chance, limits.get(signal, CERTAIN)))
+        for signal, p_values in evidence.items()
+    ):
         reasons[accepted] = rule.POOR_SUBMISSION
     elif accepted.sum() < MIN_ITEMS:
         reasons[accepted] = rule.TOO_FEW

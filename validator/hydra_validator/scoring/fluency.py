@@ -31,7 +31,7 @@ class FluencyChecker:
         return self._normalize(*self._excess(rows, leave_one_out=False))
 
     def _normalize(self, excess: Integers, lengths: Integers) -> Integers:
-        return ((excess - self._per_token * lengths) / np.sqrt(lengths)).astype(np.int64)
+        return np.asarray((excess - self._per_token * lengths) / np.sqrt(lengths), np.int64)
 
     def _excess(self, rows: Rows, *, leave_one_out: bool) -> tuple[Integers, Integers]:
         excess, lengths = [], []

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import numpy as np
 
 from hydra_validator.scoring.neighbors import FAR, all_distances, root
@@ -36,6 +38,13 @@ class LabelChecker:
         The ratio compares the mean distances to the three nearest items of its own and of the nearest other class.
         """
         return self._combine(*self._distances(rows, leave_one_out=False))
+
+    def measure_as(self, labels: Integers) -> Integers:
+        """Return the label ratios (n,) that the reference's own items would have with these `labels` (n,)."""
+        ratios: Integers = self._combine(*self._distances(replace(self._reference, labels=labels), leave_one_out=True))[
+            0
+        ]
+        return ratios
 
     def _combine(self, own: Integers, other: Integers) -> Integers:
         # A class with too few items is assumed to have further ones at a typical distance.

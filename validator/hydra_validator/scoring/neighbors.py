@@ -43,4 +43,4 @@ def all_distances(queries: Features, pool: Features, *, leave_one_out: bool = Fa
 
 def root(squared: Integers) -> Integers:
     """Return distances in `DISTANCE_UNIT`, rounded down."""
-    return np.sqrt(squared * float(DISTANCE_UNIT**2)).astype(np.int64)
+    return np.asarray(np.sqrt(squared * float(DISTANCE_UNIT**2)), np.int64)

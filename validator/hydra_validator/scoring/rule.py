@@ -61,6 +61,6 @@ LABEL = Signal("label", LABEL_MISMATCH, PERCENT)
 REPLY = (Signal("relevance", REPLY_MISMATCH, PERCENT), Signal("echo", REPLY_MISMATCH, PERCENT // 2, 5 * PERCENT))
 FLUENCY = Signal("fluency", NOT_FLUENT, PERCENT // 2)
 # Honest items resemble each other more often as a class fills than they do in the reference.
-COPY = Signal("copy", NEAR_DUPLICATE, 0, false_discoveries=5 * PERCENT)
-PARAPHRASE = COPY._replace(name="paraphrase")
+COPY = Signal("copy", NEAR_DUPLICATE, 0, false_discoveries=10 * PERCENT)
+PARAPHRASE = Signal("paraphrase", NEAR_DUPLICATE, 0, false_discoveries=5 * PERCENT)
 NOISE, SMOOTHNESS, BLEND = (Signal(name, DERIVED, -1) for name in ("noise", "smoothness", "blend"))

@@ -57,6 +57,7 @@ class Scorer:
             usual[rule.NOISE], usual[rule.SMOOTHNESS] = self._residuals.usual
         usual[rule.BLEND] = measure_blend(self._sources, self._sources, leave_one_out=True)
         self._calibrations = {signal: Calibration(each, reference.labels, classes) for signal, each in usual.items()}
+        self._limits = {rule.LABEL: self._fit_label_limit(reference.labels, classes)} if classes > 1 else {}
         has_meaning = not np.array_equal(reference.features, reference.fingerprints[:, 0])
         self._indexes = {
             signal: DuplicateIndex(_variants(reference, signal), reference.labels, classes)
@@ -67,9 +68,7 @@ class Scorer:
     def score(self, rows: Rows) -> Verdicts:
         """Score the well-formed items of the next submission, of which there must be at least one."""
         measures, gaps = self._measure(rows)
-        found = {signal: self._calibrations[signal].p_values(each, rows.labels) for signal, each in measures.items()}
-        # However hard an example is for its class, a label is not doubted if no other class is nearer.
-        found[rule.LABEL] = np.maximum(found[rule.LABEL], rule.SUSPICIOUS * (measures[rule.LABEL] <= EVEN))
+        found = {signal: self._p_values(signal, each, rows.labels) for signal, each in measures.items()}
         reasons, everything = np.full(len(rows), "", dtype=object), np.ones(len(rows), dtype=np.bool_)
         evidence.reject_items({s: p for s, p in found.items() if s.reason != rule.DERIVED}, reasons, everything)
         # Copies are sought after these signals, so that a mislabeled early copy takes nothing from the owner.
@@ -78,7 +77,7 @@ class Scorer:
         original = (reasons != rule.EXACT_DUPLICATE) & (reasons != rule.NEAR_DUPLICATE)
         evidence.reject_items(found, reasons, original)
         found |= copies
-        evidence.reject_submission(found, reasons, reasons != rule.EXACT_DUPLICATE)
+        evidence.reject_submission(found, reasons, reasons != rule.EXACT_DUPLICATE, self._limits)
         accepted = reasons == ""
         for signal, index in self._indexes.items():
             index.add(_variants(rows, signal)[accepted])
@@ -87,6 +86,23 @@ class Scorer:
         worth = worth * evidence.retained_percent(reasons) // 100
         buckets = worth * rule.BUCKETS // (CERTAIN * (100 + rule.BONUS_PERCENT) * self._class_weights.max())
         return Verdicts(np.maximum(buckets, 1) * accepted, reasons, measures[rule.ANOMALY], found)
+
+    def _p_values(self, signal: Signal, measures: Integers, labels: Integers) -> Integers:
+        found = self._calibrations[signal].p_values(measures, labels)
+        # However hard an example is for its class, a label is not doubted if no other class is nearer.
+        return np.maximum(found, rule.SUSPICIOUS * (measures <= EVEN)) if signal is rule.LABEL else found
+
+    def _fit_label_limit(self, labels: Integers, classes: int) -> int:
+        """Return the share of suspicious labels that marks a submission as mostly mislabeled.
+
+        Where classes overlap, few wrong labels are suspicious. The reference shows how few, if it is given wrong ones.
+        """
+        wrong = (labels + 1 + np.arange(len(labels)) % (classes - 1)) % classes
+        usual, mislabeled = (
+            int((self._p_values(rule.LABEL, self._labels.measure_as(each), each) < rule.SUSPICIOUS).sum())
+            for each in (labels, wrong)
+        )
+        return (usual + 3 * mislabeled) * CERTAIN // (4 * len(labels))
 
     def _measure(self, rows: Rows) -> tuple[dict[Signal, Integers], Integers]:
         """Return the measures that depend on the reference alone, and the distances to the own class."""

@@ -88,6 +88,17 @@ def test_ten_wallets_earn_what_one_does() -> None:
     assert split[0] == alone[0]
 
 
+@pytest.mark.parametrize("how", ["noisy reference", "blends"])
+def test_padding_with_bad_items_adds_nothing(how: str) -> None:
+    campaign = cast(1)
+    good, bad = campaign.submissions[0].items, forged(campaign, how, np.random.default_rng(1))
+    alone, *padded = (
+        score_campaign(campaign.reference, [Submission(0, "", good + bad[:count])], SCHEMA, seed=1).score
+        for count in (0, 10, 40, SPARE)
+    )
+    assert max(padded) <= 1.02 * alone
+
+
 def test_sending_the_same_data_twice_earns_nothing_more() -> None:
     campaign = cast(1)
     once, _ = earned(campaign)

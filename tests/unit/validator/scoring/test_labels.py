@@ -12,6 +12,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.inference.roles import Models
 from hydra_validator.scoring.encoders import Encoder
 from hydra_validator.scoring.labels import LabelChecker
+from hydra_validator.scoring.score import Submission, score_campaign
 
 SEEDS = range(10)
 
@@ -39,3 +40,17 @@ def test_flipped_labels_are_doubted(load: object, share: float, bar: float) -> N
         doubt, _ = LabelChecker(encoder.encode(reference)).measure(rows)
         aurocs.append(roc_auc_score(flipped, doubt))
     assert np.mean(aurocs) >= bar
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_wrong_labels_earn_nothing_where_classes_overlap(seed: int) -> None:
+    """A fifth of the honest items are nearer to the other class, so most wrong labels look plausible one by one."""
+    random = np.random.default_rng(seed)
+    labels = random.integers(2, size=900)
+    rows = (random.normal(size=(900, 8)) + 0.65 * labels[:, None]).astype("<f4")
+    labels[700:] = 1 - labels[700:]
+    items = tuple(Item(row.tobytes(), int(label)) for row, label in zip(rows, labels, strict=True))
+    lots = [Submission(0, "honest", items[500:700]), Submission(1, "wrong", items[700:])]
+    schema = ItemSchema(dtype="f4", shape=(8,), scale=1, classes=2)
+    honest, wrong = score_campaign(items[:500], lots, schema, seed=seed).submissions
+    assert np.mean(honest.accepted) >= 0.9 and wrong.score == 0
