@@ -20,7 +20,7 @@ DEFAULT_MEMORY_BYTES = 4 * 2**30
 _TIME_MARGIN = 2
 _SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core
 _IMAGE_TOKENS = 65
-_HASH_BYTES = 24_200  # of the perceptual hashes of one image
+_HASH_BYTES = 32_000  # of the perceptual hashes and the color histogram of one image
 _SMALLER = "lower --max-items, --max-submissions or the size of an item"
 
 

@@ -33,6 +33,7 @@ _PLACES = 1 << 20  # in a column's range, when its deviation is measured
 _TEXT_FEATURES = 512
 _TEXT_LENGTH = 400  # of an encoded text: single features seldom reach LIMIT
 _HASH_SIDE, _THUMBNAIL_SIDE, _HASHED_SIDE = 12, 48, 34  # the center of a thumbnail stays inside it when rotated
+_COLOR_BINS = 16  # per channel
 _VIEWS = (
     *((degrees, _HASHED_SIDE, 0, 0) for degrees in range(0, 90, 9)),
     *((0, side, 0, 0) for side in (38, 42)),
@@ -67,6 +68,7 @@ class Encoder:
         """Encode at least one item. Each row is independent of the others."""
         labels, tokens = np.array([item.label for item in items]), np.full(len(items), None)
         model: Any = self._models.encoder
+        colors = np.zeros((len(items), 0), np.int8)
         if self._schema.modality == "text":
             texts = [decode_text(item.features) for item in items]
             spelling = hash_characters(texts)
@@ -75,16 +77,17 @@ class Encoder:
             if self._schema.has_replies:
                 columns, embed = self._schema.typed_columns(), model.embed if model else hash_characters
                 sides = zip(*(split_reply(columns, item.features) for item in items), strict=True)
-                return Rows(labels, np.hstack([embed(side) for side in sides]), spelling[:, None], tokens)
-            return Rows(labels, model.embed(texts) if model else spelling, spelling[:, None], tokens)
+                return Rows(labels, np.hstack([embed(side) for side in sides]), spelling[:, None], colors, tokens)
+            return Rows(labels, model.embed(texts) if model else spelling, spelling[:, None], colors, tokens)
         values = self._values(items)
         if not self._schema.is_picture:
             features = self._table.encode(values) if self._table else self._pixels(values)
-            return Rows(labels, features, features[:, None], tokens)
+            return Rows(labels, features, features[:, None], colors, tokens)
         levels = np.clip(np.rint(values * np.float32(255 / self._schema.scale)), 0, 255).astype(np.uint8)
         images = [Image.fromarray(each.reshape(self._schema.shape)) for each in levels]
         hashes = np.stack([hash_views(image) for image in images])
-        return Rows(labels, model.embed(images) if model else self._pixels(values), hashes, tokens)
+        colors = np.stack([count_colors(each) for each in levels]) if self._schema.shape[2:] else colors
+        return Rows(labels, model.embed(images) if model else self._pixels(values), hashes, colors, tokens)
 
     def _values(self, items: Sequence[Item]) -> Values:
         return np.array([np.frombuffer(item.features, numpy_dtype(self._schema)) for item in items], np.float32)
@@ -112,6 +115,12 @@ def hash_views(image: Image.Image) -> Features:
             bits = imagehash.dhash(each, _HASH_SIDE).hash
             hashes += [bits, bits[::-1]]  # the rows of a hash are those of the image
     return np.array(hashes, np.int8).reshape(len(hashes), -1)
+
+
+def count_colors(pixels: NDArray[np.uint8]) -> Features:
+    """Return the square roots (4096,) of the histogram of flat RGB `pixels` (Swain and Ballard 1991)."""
+    bins = (pixels.reshape(-1, 3).astype(np.int64) * _COLOR_BINS // 256) @ _COLOR_BINS ** np.arange(3)
+    return _rounded(np.sqrt(np.bincount(bins, minlength=_COLOR_BINS**3) / len(bins)) * LIMIT)
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,11 +64,16 @@ def confidence(evidence: Evidence) -> Integers:
     return least
 
 
-def retained_percent(reasons: Reasons) -> int:
-    """Return the share of its pay that a submission keeps after the charge for its rejected items.
+def retained_percent(evidence: Evidence, reasons: Reasons) -> int:
+    """Return the share of its pay that a submission keeps after the charges that make padding unprofitable.
 
-    For every few bad items that are rejected, one passes by chance, so padding would pay without a charge. Exact
-    duplicates are free, since they never pass.
+    For every few bad items that are rejected, one passes by chance. Exact duplicates are free, since they never pass.
+    Edited copies are seldom certain one by one, but they raise the number of low p-values. The charges are convex, so
+    splitting a submission cannot lower them.
     """
     accepted, rejected = int((reasons == "").sum()), int(((reasons != "") & (reasons != rule.EXACT_DUPLICATE)).sum())
-    return max(0, 100 - rule.REJECTION_COST_PERCENT * rejected // max(1, accepted))
+    similar = np.isin(reasons, ("", *rule.REDUNDANT))
+    suspicious = max((p[similar] < rule.SUSPICIOUS).sum() for s, p in evidence.items() if s.reason in rule.REDUNDANT)
+    excess = max(0, int(suspicious) - int(similar.sum()) * rule.SUSPICIOUS // CERTAIN)
+    charge = rule.REJECTION_COST_PERCENT * rejected + rule.REDUNDANCY_COST_PERCENT * excess
+    return max(0, 100 - charge // max(1, accepted))

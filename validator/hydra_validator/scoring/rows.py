@@ -33,12 +33,14 @@ class Rows:
         features: What an item means (n, d). If it has a reply, the second half is that of the reply.
         fingerprints: What it looks like (n, variants, f). The first variant is the item as submitted, and the others
             undo transformations that could disguise a copy.
+        colors: The color histograms (n, c) of photos, which a crop hardly changes. For other items, c is 0.
         tokens: An (n,) object array of a language model's token IDs and losses, (2, length) each; or of None.
     """
 
     labels: Integers
     features: Features
     fingerprints: Features
+    colors: Features
     tokens: NDArray[np.object_]
 
     def __len__(self) -> int:

@@ -15,6 +15,8 @@ SUSPICIOUS = 20 * PERCENT
 """An item with a lower p-value earns less, in proportion."""
 REJECTION_COST_PERCENT = 33
 """What a rejected item costs its submission, relative to the pay of an accepted one."""
+REDUNDANCY_COST_PERCENT = 80
+"""Likewise for each item beyond those expected that is suspiciously similar to earlier ones."""
 BONUS_PERCENT = 50
 """The most that an item earns more for a thin region of its class."""
 
@@ -29,6 +31,7 @@ OFFENSIVE = "offensive-text"
 POOR_SUBMISSION = "poor-submission"
 TOO_FEW = "too-few-items"
 OVER_LIMIT = "over-the-limit"
+REDUNDANT = (NEAR_DUPLICATE, DERIVED)
 REASONS = (
     *("", rows.WRONG_SHAPE, rows.NOT_FINITE, rows.LABEL_OUT_OF_RANGE, rows.NOT_TEXT, rows.NOT_CANONICAL, OFFENSIVE),
     *(OUT_OF_DISTRIBUTION, LABEL_MISMATCH, REPLY_MISMATCH, NOT_FLUENT, EXACT_DUPLICATE, NEAR_DUPLICATE, DERIVED),
@@ -62,5 +65,7 @@ REPLY = (Signal("relevance", REPLY_MISMATCH, PERCENT), Signal("echo", REPLY_MISM
 FLUENCY = Signal("fluency", NOT_FLUENT, PERCENT // 2)
 # Honest items resemble each other more often as a class fills than they do in the reference.
 COPY = Signal("copy", NEAR_DUPLICATE, 0, false_discoveries=10 * PERCENT)
-PARAPHRASE = Signal("paraphrase", NEAR_DUPLICATE, 0, false_discoveries=5 * PERCENT)
-NOISE, SMOOTHNESS, BLEND = (Signal(name, DERIVED, -1) for name in ("noise", "smoothness", "blend"))
+PARAPHRASE, COLORS = (
+    Signal(name, NEAR_DUPLICATE, 0, false_discoveries=5 * PERCENT) for name in ("paraphrase", "colors")
+)
+NOISE, SMOOTHNESS, BLEND, SPLICE = (Signal(name, DERIVED, 0) for name in ("noise", "smoothness", "blend", "splice"))

@@ -15,7 +15,7 @@ from hydra_validator.scoring.evidence import Reasons
 from hydra_validator.scoring.labels import EVEN, LabelChecker, measure_replies
 from hydra_validator.scoring.rows import Features, Integers, Rows
 from hydra_validator.scoring.rule import Signal
-from hydra_validator.scoring.synthetic import ResidualDetector, measure_blend
+from hydra_validator.scoring.synthetic import ResidualDetector, measure_mixture
 
 
 class Verdicts(NamedTuple):
@@ -55,14 +55,15 @@ class Scorer:
         if raw:
             self._residuals = ResidualDetector(reference.features)
             usual[rule.NOISE], usual[rule.SMOOTHNESS] = self._residuals.usual
-        usual[rule.BLEND] = measure_blend(self._sources, self._sources, leave_one_out=True)
+        usual[rule.BLEND], usual[rule.SPLICE] = measure_mixture(self._sources)
         self._calibrations = {signal: Calibration(each, reference.labels, classes) for signal, each in usual.items()}
         self._limits = {rule.LABEL: self._fit_label_limit(reference.labels, classes)} if classes > 1 else {}
-        has_meaning = not np.array_equal(reference.features, reference.fingerprints[:, 0])
         self._indexes = {
-            signal: DuplicateIndex(_variants(reference, signal), reference.labels, classes)
-            for signal in ((rule.COPY, rule.PARAPHRASE) if has_meaning else (rule.COPY,))
+            signal: DuplicateIndex(variants, reference.labels, classes)
+            for signal, variants in _views(reference).items()
         }
+        if np.array_equal(reference.features, reference.fingerprints[:, 0]):
+            del self._indexes[rule.PARAPHRASE]
         self._class_weights = np.array(class_weights(np.bincount(reference.labels, minlength=classes).tolist()))
 
     def score(self, rows: Rows) -> Verdicts:
@@ -80,10 +81,11 @@ class Scorer:
         evidence.reject_submission(found, reasons, reasons != rule.EXACT_DUPLICATE, self._limits)
         accepted = reasons == ""
         for signal, index in self._indexes.items():
-            index.add(_variants(rows, signal)[accepted])
+            index.add(_views(rows)[signal][accepted])
+        self._sources = np.concatenate([self._sources, self._surface(rows)[accepted]])
         thinness = 100 + rule.BONUS_PERCENT * np.searchsorted(self._gaps, gaps) // len(self._gaps)
         worth = evidence.confidence(found) * thinness * self._class_weights[rows.labels]
-        worth = worth * evidence.retained_percent(reasons) // 100
+        worth = worth * evidence.retained_percent(found, reasons) // 100
         buckets = worth * rule.BUCKETS // (CERTAIN * (100 + rule.BONUS_PERCENT) * self._class_weights.max())
         return Verdicts(np.maximum(buckets, 1) * accepted, reasons, measures[rule.ANOMALY], found)
 
@@ -105,7 +107,7 @@ class Scorer:
         return (usual + 3 * mislabeled) * CERTAIN // (4 * len(labels))
 
     def _measure(self, rows: Rows) -> tuple[dict[Signal, Integers], Integers]:
-        """Return the measures that depend on the reference alone, and the distances to the own class."""
+        """Return the measures of all signals except those for copies, and the distances to the own class."""
         (anomaly, distance), (label, gaps) = self._anomalies.measure(rows.features), self._labels.measure(rows)
         measures = {rule.ANOMALY: anomaly, rule.DISTANCE: distance, rule.LABEL: label}
         if self._replies:
@@ -114,7 +116,7 @@ class Scorer:
             measures[rule.FLUENCY] = self._fluency.measure(rows)
         if self._residuals is not None:
             measures[rule.NOISE], measures[rule.SMOOTHNESS] = self._residuals.measure(rows.features)
-        measures[rule.BLEND] = measure_blend(self._surface(rows), self._sources)
+        measures[rule.BLEND], measures[rule.SPLICE] = measure_mixture(self._surface(rows), self._sources)
         return measures, gaps
 
     def _surface(self, rows: Rows) -> Features:
@@ -127,14 +129,17 @@ class Scorer:
         identical, near = candidates.copy(), np.zeros_like(candidates)
         for signal, index in self._indexes.items():
             found[signal] = np.full(len(rows), CERTAIN)
-            variants, labels = _variants(rows, signal)[candidates], rows.labels[candidates]
-            gaps, found[signal][candidates] = index.measure(variants, labels, rule.PERCENT)
+            variants, labels = _views(rows)[signal][candidates], rows.labels[candidates]
+            gaps, found[signal][candidates] = index.measure(variants, labels, signal.floor)
             identical[candidates] &= gaps == 0
-            near[candidates] |= gaps <= index.radius
+            # All images of some kinds have similar colors, so only the ratio counts for those.
+            near[candidates] |= (gaps <= index.radius) & (signal is not rule.COLORS)
         reasons[near], reasons[identical] = rule.NEAR_DUPLICATE, rule.EXACT_DUPLICATE
         evidence.reject_items(found, reasons, candidates)
         return found
 
 
-def _variants(rows: Rows, signal: Signal) -> Features:
-    return rows.fingerprints if signal is rule.COPY else rows.features[:, None]
+def _views(rows: Rows) -> dict[Signal, Features]:
+    """Return the representations (n, variants, f) in which copies are sought."""
+    views = {rule.COPY: rows.fingerprints, rule.PARAPHRASE: rows.features[:, None], rule.COLORS: rows.colors[:, None]}
+    return {signal: each for signal, each in views.items() if each.shape[-1]}

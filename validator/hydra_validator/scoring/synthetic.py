@@ -1,9 +1,9 @@
-"""Was an item made from reference items, by adding noise, averaging or splicing?
+"""Was an item made from earlier items, by adding noise, averaging or splicing?
 
 Noise has as much in each direction, and an average of several items has less in the reference's weak directions than
 any real item. Both show in the residual of ridge regression on the reference, which is the predictive variance of a
 Gaussian process with a linear kernel (Rasmussen and Williams 2006, section 2.2). An average of two items lies near the
-line between them, and so do the character counts of a text that joins parts of two.
+line between them, and a splice or an excerpt near the box that they span, since it takes each feature from one of them.
 
 The reference is public, so a contributor could aim an item at any rounding boundary. LAPACK is therefore not used, and
 all matrix products are of integers that float64 sums exactly in any order.
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from typing import Self
+from typing import Any, Self
 
 import numpy as np
 from numpy.typing import NDArray
@@ -27,7 +27,7 @@ _AT_ONCE = 4096  # rows
 _FACTOR_SCALE, _BASIS_SCALE, _COORDINATE_SCALE = 2**34, 2**32, 2**12
 
 _NOISE_RIDGE, _DETAIL_RIDGE = 0.003, 0.1
-_NEIGHBORS, _ENDS = 20, 8  # reference items that give the scale, and those between which lines are drawn
+_NEIGHBORS, _ENDS = 20, 8  # the nearest items that give the scale, and those that may be sources
 _RATIO_UNIT = 100_000
 
 Values = NDArray[np.float64]
@@ -47,26 +47,39 @@ class ResidualDetector:
         return np.stack([noise, -detail])
 
 
-def measure_blend(features: Features, reference: Features, *, leave_one_out: bool = False) -> Integers:
-    """Return how near each row (n, d) is to a line between two rows of `reference`, as (n,)."""
-    found: list[int] = []
-    for squared in all_distances(features, reference, leave_one_out=leave_one_out):
-        for distances in squared:
-            closest = np.argsort(distances, kind="stable")[:_NEIGHBORS]
-            gap = _distance_to_lines(features[len(found)], reference[closest[:_ENDS]])
-            found.append(-gap * _RATIO_UNIT // max(1, int(root(distances[closest]).sum())))
-    return np.array(found)
+def measure_mixture(features: Features, earlier: Features | None = None) -> Integers:
+    """Return how near each row is to the line and to the box between two other rows, as (2, n).
+
+    Args:
+        features: The rows (n, d).
+        earlier: The rows (m, d) before them. A row is then compared with those before it, and otherwise with all.
+    """
+    pool = features if earlier is None else np.concatenate([earlier, features])
+    found: list[list[int]] = []
+    for chunk in all_distances(features, pool, leave_one_out=earlier is None):
+        for squared in chunk:
+            known = squared if earlier is None else squared[: len(earlier) + len(found)]
+            # Unique keys make the choice among equal distances the same in every implementation.
+            keys = np.sort(np.partition(known * len(known) + np.arange(len(known)), _NEIGHBORS)[:_NEIGHBORS])
+            offsets = pool[keys[:_ENDS] % len(known)].astype(np.float64) - features[len(found)]
+            scale = max(1, int(root(keys // len(known)).sum()))
+            found.append([-int(root(gap(offsets))) * _RATIO_UNIT // scale for gap in (_to_lines, _to_boxes)])
+    return np.array(found).T
 
 
-def _distance_to_lines(item: Features, ends: Features) -> int:
-    """Return the distance from `item` (d,) to the nearest line segment between two of `ends` (k, d)."""
-    offsets = ends.astype(np.float64) - item
-    products = offsets @ offsets.T
+def _to_lines(ends: Values) -> Any:
+    """Return the squared distance from the origin to the nearest line segment between two of `ends` (k, d)."""
+    products = ends @ ends.T
     first, second = np.diagonal(products)[:, None], np.diagonal(products)[None, :]
     length, along = first + second - 2 * products, first - products
     beside = first - along * along / np.where(length > 0, length, 1)
-    squared = np.where((along > 0) & (along < length), beside, np.minimum(first, second)).min()
-    return int(root(np.maximum(squared, 0)))
+    return np.where((along > 0) & (along < length), beside, np.minimum(first, second)).min().clip(0)
+
+
+def _to_boxes(corners: Values) -> Any:
+    """Return the squared distance from the origin to the nearest box that two of `corners` (k, d) span."""
+    first, second = (corners[each] for each in np.triu_indices(len(corners), 1))
+    return np.square(np.clip(0, np.minimum(first, second), np.maximum(first, second))).sum(axis=1).min()
 
 
 @dataclass(frozen=True, slots=True)
