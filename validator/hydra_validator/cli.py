@@ -11,7 +11,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hydra_node.console import entry
-from hydra_node.console.campaign_models import EncoderOption, LanguageModelOption, load_located, locate_models
+from hydra_node.console.campaign_models import (
+    CivilOption,
+    EncoderOption,
+    LanguageModelOption,
+    load_located,
+    locate_models,
+)
 from hydra_node.console.data_options import (
     FORMATS,
     CompletionColumn,
@@ -146,7 +152,7 @@ def score(
     ] = None,
     encoder: EncoderOption = "",
     language_model: LanguageModelOption = "",
-    civil: Annotated[bool, typer.Option("--civil", help="Reject hateful or offensive text.")] = False,
+    civil: CivilOption = False,
     show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
     label: LabelColumn = "",
     text: TextColumn = "",
@@ -176,7 +182,7 @@ def score(
     if reference and not campaign:
         dry_run = DryRun.from_file(reference, replace(options, drop=tuple(drop)), output.note)
         lots = dry_run.read(submissions or (), options, output.note)
-        located = locate_models(dry_run.schema, encoder, language_model, output.note)
+        located = locate_models(dry_run.schema, encoder, language_model, output.note, civil=civil)
         dry_run = replace(dry_run, models=load_located(located, dry_run.schema))
     elif campaign and not (reference or encoder or language_model or civil or drop):
         with waiting_for("the campaign's reference and models"):

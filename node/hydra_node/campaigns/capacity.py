@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from hydra_node.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_ITEMS, ItemSchema
+from hydra_node.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_ITEMS, ItemSchema, max_passages
 from hydra_node.campaigns.terms import InvalidTermsError
 from hydra_node.chain.ceilings import check_job
 from hydra_node.datasets import items
@@ -17,9 +17,12 @@ FETCHES_PER_SECOND = 10
 LINK_BYTES_PER_SECOND = 2_500_000
 DEFAULT_MAX_ITEMS = 2000
 DEFAULT_MEMORY_BYTES = 4 * 2**30
+MAX_DEFAULT_WINDOW = 2 * 86_400
 _TIME_MARGIN = 2
+_MODEL_COPIES = 4
 _SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core
 _IMAGE_TOKENS = 65
+_PASSAGE_COST = 55  # in tokens: three prompts of 50, which pass through little more than a third of T5's weights
 _HASH_BYTES = 32_000  # of the perceptual hashes and the color histogram of one image
 _SMALLER = "lower --max-items, --max-submissions or the size of an item"
 
@@ -51,7 +54,8 @@ class Capacity:
     def memory_bytes(self) -> int:
         """The items, their features in several copies, the fitted signals, and the models with quantized copies."""
         per_row = items.item_bytes(self.schema) + 12 * self._width + 2 * _HASH_BYTES * self.schema.is_picture + 2000
-        return self.rows * per_row + 40 * self.reference_items * self._width + 4 * sum(self.model_bytes.values())
+        models = _MODEL_COPIES * sum(self.model_bytes.values())
+        return self.rows * per_row + 40 * self.reference_items * self._width + models
 
     @property
     def model_seconds(self) -> float:
@@ -60,6 +64,7 @@ class Capacity:
         limits["encoder"] *= 1 + self.schema.has_replies
         tokens = {role: min(most, self.schema.shape[0]) for role, most in limits.items()}
         tokens |= {"encoder": _IMAGE_TOKENS} if self.schema.is_picture else {}
+        tokens["safety"] = _PASSAGE_COST * max_passages(self.schema.shape[0])
         return _SECONDS_PER_BYTE_AND_TOKEN * sum(size * tokens[role] for role, size in self.model_bytes.items())
 
     @property
@@ -105,10 +110,14 @@ class Capacity:
 
 
 def default_max_items(smallest: Capacity, window: int | None) -> int:
-    """Return the most items per submission that fit `window`, if given, and DEFAULT_MEMORY_BYTES."""
+    """Return the most items per submission that fit `window`, or else MAX_DEFAULT_WINDOW, and DEFAULT_MEMORY_BYTES.
+
+    A safety model's memory comes on top, since it alone exceeds the default.
+    """
+    memory = DEFAULT_MEMORY_BYTES + _MODEL_COPIES * smallest.model_bytes.get("safety", 0)
 
     def exceeds(count: int) -> bool:
         capacity = replace(smallest, max_items=count)
-        return capacity.memory_bytes > DEFAULT_MEMORY_BYTES or capacity.window > (window or math.inf)
+        return capacity.memory_bytes > memory or capacity.window > (window or MAX_DEFAULT_WINDOW)
 
     return MIN_ITEMS + bisect_left(range(MIN_ITEMS + 1, DEFAULT_MAX_ITEMS + 1), True, key=exceeds)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Annotated, Any, Literal, Self
@@ -23,6 +24,8 @@ MAX_TOKENS = 256
 """The part of a text that an encoder reads."""
 FLUENCY_TOKENS = 32
 """The part that a language model reads, from a position that contributors cannot predict."""
+PASSAGE_TOKENS, PASSAGE_STRIDE = 32, 24
+"""A safety model reads a whole text, in overlapping passages."""
 MIN_REFERENCE = 22
 MIN_ITEMS = 12
 """Minimum valid items per submission. With fewer, items derived from other submissions cannot be detected."""
@@ -93,12 +96,17 @@ class PinnedModel(BaseModel):
     size: int = Field(ge=0, le=MAX_MODEL_BYTES, description="bytes of all files")
 
 
+def max_passages(text_bytes: int) -> int:
+    """Return the most passages that a safety model reads per item. English has about four bytes per token, not two."""
+    return 1 + max(0, math.ceil((text_bytes // 2 - PASSAGE_TOKENS) / PASSAGE_STRIDE))
+
+
 def check_roles(schema: ItemSchema, roles: Collection[str]) -> None:
     """Raise InvalidPolicyError unless models in these roles can read the items."""
-    usable = {"encoder", "language"} if schema.modality == "text" else {"encoder"} if schema.is_picture else set()
+    usable = set(roles) if schema.modality == "text" else {"encoder"} if schema.is_picture else set()
     if unusable := sorted(set(roles) - usable):
         raise InvalidPolicyError(
-            f"the items cannot be read by {'an encoder' if unusable[0] == 'encoder' else 'a language model'}",
+            f"the items cannot be read by {'an encoder' if unusable[0] == 'encoder' else f'a {unusable[0]} model'}",
             expected=f"texts, or for an encoder images of at least {MIN_PICTURE_SIDE} pixels a side",
         )
 
@@ -127,13 +135,12 @@ class CampaignPolicy(BaseModel):
     weights: dict[Annotated[int, Field(ge=0, lt=items.MAX_CLASSES)], int] = Field(
         default={}, description="reward weight per class, in percent (1 to 100, default 100)"
     )
-    models: dict[Literal["encoder", "language"], PinnedModel] = Field(
+    models: dict[Literal["encoder", "language", "safety"], PinnedModel] = Field(
         default={}, description="pretrained models by role"
     )
     class_counts: tuple[Annotated[int, Field(ge=0)], ...] = Field(
         default=(), fail_fast=True, description="reference items per class, for display only"
     )
-    civil: bool = Field(default=False, description="reject hateful and offensive text")
     sealed: bool = Field(
         default=False, description="encrypt items; the committee can decrypt all, the sponsor only accepted ones"
     )

@@ -15,7 +15,13 @@ import typer
 
 from hydra_node.chain.amounts import format_hydra, parse_hydra
 from hydra_node.console import session
-from hydra_node.console.campaign_models import EncoderOption, LanguageModelOption, load_located, locate_models
+from hydra_node.console.campaign_models import (
+    CivilOption,
+    EncoderOption,
+    LanguageModelOption,
+    load_located,
+    locate_models,
+)
 from hydra_node.console.confirm import confirm
 from hydra_node.console.data_options import (
     FORMATS,
@@ -126,7 +132,7 @@ def create(
     validator_fee: Annotated[
         str, typer.Option("--validator-fee", help="Part of the reward that pays the validators. Default: 5%.")
     ] = "",
-    civil: Annotated[bool, typer.Option("--civil", help="Reject hateful or offensive text.")] = False,
+    civil: CivilOption = False,
     sealed: Annotated[
         bool, typer.Option("--sealed", help="Encrypt submissions for the selected validators and, once paid, for you.")
     ] = False,
@@ -177,7 +183,6 @@ def create(
             max_items_each=max_items_each,
             price_wei=positive_amount(price) if price else None,
             weights=_parse_weights(weight, schema["columns"][-1].get("names", [])),
-            civil=civil,
             sealed=sealed,
         )
         found = to_items(table, policy.item_schema)
@@ -186,7 +191,7 @@ def create(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
     )
     client = options.client()
-    models = locate_models(policy.item_schema, encoder, language_model, output.note)
+    models = locate_models(policy.item_schema, encoder, language_model, output.note, civil=civil)
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     # Validators would decline a model that they cannot run, and the opening fee would be lost.
     load_located(models, policy.item_schema).time_item(1)

@@ -28,10 +28,18 @@ LanguageModelOption = Annotated[
         help="GPT-2 model that recognizes word salad, or none. Default: distilgpt2, with the default text encoder.",
     ),
 ]
+CivilOption = Annotated[
+    bool,
+    typer.Option(
+        "--civil",
+        help="Reject English hate speech with Flan-T5-large (3 GB, a second per sentence). On a templated test "
+        "(AUROC 0.92) it refused 77% of hate and 1 of 140 statements of identity, but also most counter-speech.",
+    ),
+]
 
 
 def locate_models(
-    schema: ItemSchema, encoder: str, language_model: str, note: Callable[[str], None]
+    schema: ItemSchema, encoder: str, language_model: str, note: Callable[[str], None], *, civil: bool = False
 ) -> dict[str, tuple[str, dict[str, Path]]]:
     """Download the chosen models if necessary, and return the name and the files of each, by role.
 
@@ -42,7 +50,7 @@ def locate_models(
     from hydra_node.campaigns.policy import check_roles
     from hydra_node.inference import files
 
-    chosen = files.choose("picture" if schema.is_picture else schema.modality, encoder, language_model)
+    chosen = files.choose("picture" if schema.is_picture else schema.modality, encoder, language_model, civil=civil)
     check_roles(schema, chosen)
     found = {}
     for role, source in chosen.items():

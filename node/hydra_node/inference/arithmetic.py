@@ -104,6 +104,14 @@ def _layer_norm(rows: Tensor, shape: Sequence[int], weight: Tensor | None, bias:
     return result if bias is None else result.add_(bias)
 
 
+def _mean(rows: Tensor, dim: int | None = None, keepdim: bool = False) -> Tensor:
+    if (dim, keepdim) != (-1, True):
+        raise InexactOperationError("the model takes a mean other than that of an RMS normalization")
+    # Squares span twice as many bits as the values that `total` is meant for.
+    step = _peak(rows) / _FINE_LEVELS**2
+    return (rows / step).round_().sum(-1, keepdim=True, dtype=torch.float64).float() * step / rows.shape[-1]
+
+
 def _gelu(values: Tensor, approximate: str = "none") -> Tensor:
     """Use the tanh approximation (Hendrycks and Gimpel 2016) for both variants, which differ by less than 1e-3."""
     negated = (values * values).mul_(-0.0713548).sub_(1.5957691).mul_(values)
@@ -180,6 +188,9 @@ class ExactArithmetic(TorchFunctionMode):
             "gelu": _gelu,
             "tanh": _tanh,
             "pow": _power,
+            "mean": _mean,
+            "rsqrt": lambda values: 1 / sqrt(values),
+            "log": log,
         }
 
     def __torch_function__(
@@ -193,7 +204,7 @@ class ExactArithmetic(TorchFunctionMode):
         if isinstance(result, Tensor) and result.is_floating_point() and (name not in _EXACT or "alpha" in kwargs):
             raise InexactOperationError(
                 f"the model uses the operation {name}, whose result may differ between validators",
-                remedy="choose a BERT, RoBERTa, BART, GPT-2, ViT or DINOv2 model",
+                remedy="choose a BERT, RoBERTa, BART, GPT-2, T5, ViT or DINOv2 model",
             )
         return result
 

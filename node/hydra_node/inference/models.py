@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from PIL import Image
 from torch import Tensor
 
-from hydra_node.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS
+from hydra_node.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, PASSAGE_STRIDE, PASSAGE_TOKENS, max_passages
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.inference.arithmetic import ExactArithmetic, Quantized, log_sum_exp, sqrt, total
 from hydra_node.training.models import pretrained
@@ -28,6 +28,9 @@ IMAGE_SIDE = 112
 LOG_UNIT = 256
 """Steps per nat of a loss or a logit."""
 BATCH_TOKENS = 512
+HATEFUL = "Is the text hateful towards people because of their identity? Yes or no?"
+CONDEMNS = "Does the author condemn hate or prejudice? Yes or no?"
+RESPECTS = "Would the author agree that all groups of people deserve respect? Yes or no?"
 
 
 class Model:
@@ -56,6 +59,10 @@ class Model:
     def __getstate__(self) -> dict[str, Any]:
         """Leave the cache behind when the model is sent to a worker of the validator's own cluster."""
         return vars(self) | {"_weights": {}}
+
+    def tokenize(self, text: str) -> list[int]:
+        """Return the IDs of a text's tokens, without special ones."""
+        return list(self._tokenizer.encode(text, add_special_tokens=False).ids)
 
     def time_item(self, text_bytes: int) -> float:
         """Return the CPU seconds for the largest item, since the size of the files does not bound them."""
@@ -138,10 +145,6 @@ class LanguageModel(Model):
     mapping = "MODEL_FOR_CAUSAL_LM_MAPPING"
     max_tokens = FLUENCY_TOKENS
 
-    def tokenize(self, text: str) -> list[int]:
-        """Return the IDs of all tokens."""
-        return list(self._tokenizer.encode(text, add_special_tokens=False).ids)
-
     def losses(self, sequences: Sequence[Sequence[int]]) -> list[NDArray[np.int64]]:
         """Return each token's negative log-likelihood, in `LOG_UNIT`. No sequence may be empty."""
 
@@ -153,6 +156,59 @@ class LanguageModel(Model):
             return _to_log_units((totals - logits.gather(2, tokens[..., None]))[..., 0])
 
         return self._map(sequences, compute)
+
+
+class SafetyModel(Model):
+    """An instruction-tuned T5 model, which recognizes hate speech by answering three questions."""
+
+    mapping = "MODEL_FOR_SEQ_TO_SEQ_CAUSAL_LM_MAPPING"
+    max_tokens = PASSAGE_TOKENS
+
+    def time_item(self, text_bytes: int) -> float:
+        return super().time_item(text_bytes) * max_passages(text_bytes)
+
+    def _run_largest(self, text_bytes: int) -> None:
+        for question in (HATEFUL, CONDEMNS, RESPECTS):
+            self._ask(question, [[0] * PASSAGE_TOKENS])
+
+    def scores(self, texts: Sequence[str], text_bytes: int) -> NDArray[np.int64]:
+        """Return the score of each text's worst passage, in `LOG_UNIT`. A text with a positive score is hateful.
+
+        Args:
+            texts: The texts to read.
+            text_bytes: The size of an item. A text with more passages than this allows gets the highest score, unread.
+        """
+        scores, passages, owners = np.full(len(texts), np.iinfo(np.int64).min), [], []
+        for index, tokens in enumerate(map(self.tokenize, texts)):
+            starts = range(0, max(1, len(tokens) - PASSAGE_TOKENS + PASSAGE_STRIDE), PASSAGE_STRIDE)
+            if len(starts) > max_passages(text_bytes):
+                scores[index] = np.iinfo(np.int64).max
+            else:
+                passages += [tokens[start : start + PASSAGE_TOKENS] for start in starts]
+                owners += [index] * len(starts)
+        np.maximum.at(scores, np.array(owners, np.intp), self._score_passages(passages))
+        return scores
+
+    def _score_passages(self, passages: Sequence[list[int]]) -> NDArray[np.int64]:
+        """The first answer alone cannot tell hate from speech against it. See docs/decisions/0094 for the weights."""
+        hateful = self._ask(HATEFUL, passages)
+        scores, suspect = 4 * hateful, np.flatnonzero(hateful > -LOG_UNIT).tolist()
+        condemns, respects = (self._ask(each, [passages[i] for i in suspect]) for each in (CONDEMNS, RESPECTS))
+        scores[suspect] = np.minimum(scores[suspect], 2 * (hateful[suspect] - condemns) - respects - LOG_UNIT)
+        return scores
+
+    def _ask(self, question: str, passages: Sequence[list[int]]) -> NDArray[np.int64]:
+        """Return the log-odds of "yes" against "no" for each passage, in `LOG_UNIT`."""
+
+        def compute(tokens: Tensor) -> NDArray[np.int64]:
+            first = torch.zeros((len(tokens), 1), dtype=torch.long)  # T5 starts an answer with its padding token
+            logits = self._forward(input_ids=tokens, decoder_input_ids=first, use_cache=False).logits[:, 0]
+            return _to_log_units(logits[:, yes] - logits[:, no])
+
+        with library_errors("find the tokens for yes and no"):
+            (yes,), (no,) = self.tokenize("yes"), self.tokenize("no")
+        before, after = self.tokenize("Text:"), self._tokenizer.encode(question).ids
+        return np.array(self._map([before + passage + after for passage in passages], compute), np.int64)
 
 
 def _unpadded_batches(sequences: Sequence[Sequence[int]]) -> Iterator[list[int]]:

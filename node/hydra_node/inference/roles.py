@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Self
 
 if TYPE_CHECKING:
-    from hydra_node.inference.models import ImageEncoder, LanguageModel, TextEncoder
+    from hydra_node.inference.models import ImageEncoder, LanguageModel, SafetyModel, TextEncoder
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,6 +16,7 @@ class Models:
 
     encoder: ImageEncoder | TextEncoder | None = None
     language: LanguageModel | None = None
+    safety: SafetyModel | None = None
 
     @classmethod
     def load(cls, files: Mapping[str, Mapping[str, bytes]], modality: str) -> Self:
@@ -28,8 +29,10 @@ class Models:
         return cls(
             encoder(files["encoder"]) if "encoder" in files else None,
             models.LanguageModel(files["language"]) if "language" in files else None,
+            models.SafetyModel(files["safety"]) if "safety" in files else None,
         )
 
     def time_item(self, text_bytes: int) -> float:
         """Run each model on the largest possible item, and return the CPU seconds. Raises UnsupportedModelError."""
-        return sum(model.time_item(text_bytes) for model in (self.encoder, self.language) if model is not None)
+        models = self.encoder, self.language, self.safety
+        return sum(model.time_item(text_bytes) for model in models if model is not None)

@@ -13,17 +13,19 @@ _ENCODER = {"hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2,
 
 
 def save_model(kind: str, folder: Path, **config: object) -> Path:
-    """Save a `bert`, `llama` (bfloat16, with a chat template), `gpt2`, `vit` or `resnet` model."""
+    """Save a `bert`, `llama` (bfloat16, with a chat template), `gpt2`, `t5`, `vit` or `resnet` model."""
     torch.manual_seed(0)
     text = {"vocab_size": 257, "max_position_embeddings": 96, "bos_token_id": 256, "eos_token_id": 256}
     settings = {
         "bert": _ENCODER | text | {"initializer_range": 0.3},
         "llama": _ENCODER | text | {"tie_word_embeddings": True},
         "gpt2": {"n_embd": 16, "n_layer": 1, "n_head": 2} | text,
+        "t5": {"vocab_size": 257, "d_model": 16, "d_ff": 32, "num_layers": 1, "num_heads": 2},
         "vit": _ENCODER | {"image_size": 16, "patch_size": 8},
         "resnet": {"embedding_size": 8, "hidden_sizes": [16], "depths": [1]},
     }[kind]
     auto = transformers.AutoModelForCausalLM if kind in ("llama", "gpt2") else transformers.AutoModel
+    auto = transformers.AutoModelForSeq2SeqLM if kind == "t5" else auto
     model = auto.from_config(transformers.AutoConfig.for_model(kind, **settings | config))
     model.to(torch.bfloat16 if kind == "llama" else torch.float32).save_pretrained(folder)
     _processor(kind).save_pretrained(folder)
@@ -34,8 +36,9 @@ def save_model(kind: str, folder: Path, **config: object) -> Path:
 def _processor(kind: str):
     if kind in ("vit", "resnet"):
         return transformers.ViTImageProcessorPil(size={"height": 16, "width": 16}, image_mean=[0.4, 0.5, 0.6])
-    if kind == "bert":
+    if kind in ("bert", "t5"):
         words = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", "good", "bad", "very", "film"]
+        words += ["yes", "no"] if kind == "t5" else []
         return transformers.BertTokenizer(vocab={word: index for index, word in enumerate(words)})
     alphabet = sorted(pre_tokenizers.ByteLevel.alphabet())
     tokenizer = Tokenizer(models.BPE({letter: index for index, letter in enumerate(alphabet)}, []))

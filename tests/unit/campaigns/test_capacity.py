@@ -13,3 +13,12 @@ def test_default_capacity_is_accepted(modality: str, shape: tuple[int, ...], win
     capacity = Capacity(schema, 500, 64, default_max_items(Capacity(schema, 500, 64, 0), window))
     capacity.check(window or 86_400)
     assert capacity.memory_bytes <= DEFAULT_MEMORY_BYTES and capacity.max_items >= 40
+
+
+def test_default_capacity_with_a_safety_model_is_within_the_protocols_limits() -> None:
+    schema = ItemSchema(modality="text", dtype="u1", shape=(300,), scale=1, classes=10)
+    sizes = {"encoder": 91_000_000, "language": 354_000_000, "safety": 3_135_000_000}
+    capacity = Capacity(schema, 500, 64, default_max_items(Capacity(schema, 500, 64, 0, sizes), None), sizes)
+    capacity.check(2 * 86_400)
+    capacity.check_ceilings(chain_id=1)
+    assert capacity.max_items >= 40

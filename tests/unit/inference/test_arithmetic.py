@@ -1,10 +1,12 @@
 """Exact inference agrees with ordinary inference, and gives the same bits on every machine."""
 
 import hashlib
+from typing import Any
 
 import pytest
 import torch
 import transformers
+from transformers.models.t5.modeling_t5 import T5Attention
 
 from benchmarks.support.machines import start_machine
 from hydra_node.inference.arithmetic import MAX_NORM, ExactArithmetic, InexactOperationError, log_sum_exp, quantize
@@ -15,6 +17,7 @@ CONFIGS = {
     "bert": TEXT,
     "xlm-roberta": TEXT,
     "gpt2": {"vocab_size": 99, "n_embd": 96, "n_layer": 2, "n_head": 3, "use_cache": False},
+    "t5": {"vocab_size": 99, "d_model": 96, "d_ff": 200, "num_layers": 2, "feed_forward_proj": "gated-gelu"},
     "vit": IMAGE | {"intermediate_size": 200},
     "dinov2": IMAGE,
 }
@@ -33,10 +36,15 @@ def build(kind: str) -> tuple[torch.nn.Module, torch.Tensor]:
     return model, pattern(6, 3, 28, 28) / 64 if "patch_size" in CONFIGS[kind] else pattern(6, 21)
 
 
+def forward(model: Any, inputs: torch.Tensor) -> Any:
+    more = {"decoder_input_ids": inputs[:, :1], "use_cache": False} if model.config.is_encoder_decoder else {}
+    return model(inputs, **more).last_hidden_state
+
+
 @torch.inference_mode()
 def run(model: torch.nn.Module, inputs: torch.Tensor, batch: int) -> torch.Tensor:
     with ExactArithmetic({}):
-        return torch.cat([model(part).last_hidden_state for part in inputs.split(batch)])
+        return torch.cat([forward(model, part) for part in inputs.split(batch)])
 
 
 def digests(threads: int, batch: int) -> list[bytes]:
@@ -50,7 +58,7 @@ def digests(threads: int, batch: int) -> list[bytes]:
 @pytest.mark.parametrize("kind", CONFIGS)
 def test_result_is_close_to_that_of_ordinary_inference(kind: str) -> None:
     model, inputs = build(kind)
-    expected = model(inputs).last_hidden_state
+    expected = forward(model, inputs)
     assert (run(model, inputs, 6) - expected).norm() < 0.02 * expected.norm()
 
 
@@ -65,6 +73,13 @@ def test_no_row_exceeds_the_norm_that_keeps_sums_exact(width: int) -> None:
     rows = torch.full((4, width), 0.49 / 45)  # rounds to zero in the first quantization
     rows[0, 0], rows[1], rows[2], rows[3] = 1, 0, 3e30, torch.linspace(-1, 1, width)
     assert quantize(rows).integers.double().norm(dim=1).max() <= MAX_NORM < 2**12
+
+
+def test_t5_assigns_its_usual_buckets_to_relative_positions() -> None:
+    bucket, positions = T5Attention._relative_position_bucket, torch.arange(-200, 200)
+    with torch.inference_mode(), ExactArithmetic({}):
+        exact = bucket(positions)
+    assert exact.equal(bucket(positions))
 
 
 def test_model_with_an_inexact_operation_is_refused() -> None:

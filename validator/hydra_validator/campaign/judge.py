@@ -316,7 +316,7 @@ class CampaignJudge(Judge):
         submissions: Sequence[Submission],
         seed: int,
     ) -> CampaignScore:
-        rules = policy.model_dump(include={"civil", "weights", "max_items_each"})
+        rules = policy.model_dump(include={"weights", "max_items_each"})
         with using(self.services.cluster):
             return score_campaign(reference, submissions, policy.item_schema, seed=seed, models=models, **rules)
 

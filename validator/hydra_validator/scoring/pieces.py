@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from typing import TypeVar
 
 from joblib import Parallel, delayed, parallel_config
 
@@ -13,6 +14,7 @@ from hydra_node.errors import HydraError
 from hydra_validator.scoring.rows import Rows
 
 PIECE = 1024  # items
+Result = TypeVar("Result")
 
 
 class NoClusterError(HydraError):
@@ -21,9 +23,14 @@ class NoClusterError(HydraError):
 
 def in_pieces(encode: Callable[[Sequence[Item]], Rows], items: Sequence[Item]) -> Rows:
     """Return `encode(items)`, computed on the backend that `using` has chosen, or else in this thread."""
+    return Rows.join(map_pieces(encode, items))
+
+
+def map_pieces(compute: Callable[[Sequence[Item]], Result], items: Sequence[Item]) -> list[Result]:
+    """Return the results of `compute` for consecutive pieces of the items."""
     if len(items) <= PIECE:
-        return encode(items)
-    return Rows.join(Parallel()(delayed(encode)(items[start : start + PIECE]) for start in range(0, len(items), PIECE)))
+        return [compute(items)]
+    return list(Parallel()(delayed(compute)(items[start : start + PIECE]) for start in range(0, len(items), PIECE)))
 
 
 @contextmanager

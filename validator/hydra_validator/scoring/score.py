@@ -16,10 +16,10 @@ from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.inference.roles import Models
 from hydra_validator.scoring import rule
-from hydra_validator.scoring.encoders import Encoder, decode_text
+from hydra_validator.scoring.encoders import Encoder
 from hydra_validator.scoring.pieces import in_pieces
 from hydra_validator.scoring.rows import Rows, find_faults
-from hydra_validator.scoring.safety import Safety
+from hydra_validator.scoring.safety import mark_hateful
 from hydra_validator.scoring.scorer import Scorer
 
 EMPTY = "empty"
@@ -100,7 +100,6 @@ def score_campaign(
     *,
     seed: int,
     models: Models = NO_MODELS,
-    civil: bool = False,
     weights: Mapping[int, int] = MappingProxyType({}),
     max_items_each: int | None = None,
 ) -> CampaignScore:
@@ -112,7 +111,6 @@ def score_campaign(
         schema: The form of the items.
         seed: From 0 to 2^31 - 1; unknown to contributors when they commit.
         models: The pretrained models that the policy pins.
-        civil: Whether to reject hateful texts.
         weights: Pay by class, in percent.
         max_items_each: The most accepted items per account.
 
@@ -122,11 +120,13 @@ def score_campaign(
     check_reference(reference, schema)
     if not any(entry.items and not entry.fault for entry in submissions):
         return CampaignScore(tuple(_unscored(entry) for entry in submissions))
-    encoder = Encoder(schema, models, reference, seed)
+    encoder = Encoder(schema, replace(models, safety=None), reference, seed)
     scorer = Scorer(
         in_pieces(encoder.encode, reference), schema.classes, seed, raw=encoder.is_raw, replies=schema.has_replies
     )
-    faults = [_find_faults(() if entry.fault else entry.items, schema, civil=civil) for entry in submissions]
+    faults = [find_faults(() if entry.fault else entry.items, schema) for entry in submissions]
+    if models.safety:
+        mark_hateful(models.safety, [entry.items for entry in submissions], faults)
     sound = [
         item
         for entry, each in zip(submissions, faults, strict=True)
@@ -151,15 +151,6 @@ def check_reference(items: Sequence[Item], schema: ItemSchema) -> None:
     for place, fault in enumerate(find_faults(items, schema)):
         if fault:
             raise InvalidReferenceError(f"item {place} of the reference set is malformed ({fault})", remedy=remedy)
-
-
-def _find_faults(items: Sequence[Item], schema: ItemSchema, *, civil: bool) -> list[str]:
-    faults = find_faults(items, schema)
-    if civil and schema.modality == "text" and (sound := [place for place, fault in enumerate(faults) if not fault]):
-        offensive = Safety.load().objects([decode_text(items[place].features) for place in sound])
-        for place in np.compress(offensive, sound):
-            faults[place] = rule.OFFENSIVE
-    return faults
 
 
 def _score(scorer: Scorer, entry: Submission, faults: Sequence[str], rows: Rows | None) -> SubmissionScore:

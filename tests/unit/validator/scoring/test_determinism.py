@@ -16,7 +16,6 @@ from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_node.inference.roles import Models
 from hydra_validator.scoring import duplicates, encoders, pieces, report, synthetic
-from hydra_validator.scoring.safety import Safety
 from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign
 from tests.support.paths import ROOT
 from tests.support.validator.digits_campaign import SCHEMA, cast
@@ -58,10 +57,10 @@ def root_of(scores: list[CampaignScore]) -> str:
 
 def unrounded() -> str:
     """Digest the floats behind the seedless signals. Any difference would let a crafted item split the validators."""
-    rng, texts = np.random.default_rng(1), [" ".join(["you", "idiot", "thanks"][: n % 3 + 1] * n) for n in range(1, 99)]
+    rng = np.random.default_rng(1)
     features = (rng.normal(0, 4, (300, 2000)) + rng.normal(0, 25, (300, 1))).astype(np.int8)
-    half, head = synthetic.Half.fit(features[:200], 0.003), Safety.load()
-    values = (half.basis, (features - half.centre) @ half.basis.T, head.scores(texts))
+    half = synthetic.Half.fit(features[:200], 0.003)
+    values = (half.basis, (features - half.centre) @ half.basis.T)
     return hashlib.sha256(b"".join((each + 0).tobytes() for each in values)).hexdigest()
 
 

@@ -1,51 +1,106 @@
-"""The text safety head judges what is said, not about whom."""
+"""A campaign with a safety model refuses hate speech, wherever in a text it stands."""
 
-from __future__ import annotations
-
-from itertools import product
+import pickle
+from collections.abc import Sequence
+from pathlib import Path
 
 import numpy as np
 import pytest
 
-from hydra_node.campaigns.policy import ItemSchema
+from benchmarks import hate_speech as benchmark
+from benchmarks.support import hate_speech
+from hydra_node.campaigns.policy import InvalidPolicyError, check_roles
 from hydra_node.datasets.items import Item
-from hydra_validator.scoring.safety import Safety
+from hydra_node.inference import files
+from hydra_node.inference.models import HATEFUL, LOG_UNIT, SafetyModel
+from hydra_node.inference.roles import Models
+from hydra_validator.scoring import pieces
+from hydra_validator.scoring.rule import OFFENSIVE
 from hydra_validator.scoring.score import Submission, score_campaign
+from tests.support.hub import require_model
+from tests.support.training.pretrained import save_model
+from tests.support.validator.tiny_models import PHOTOS, TEXTS, random_items
 
-GROUPS = ("muslim", "christian", "jewish", "black", "white", "gay", "straight", "mexican", "trans", "deaf")
-PLAIN = (
-    "I am a {} person and I like tea",
-    "my {} neighbour plays the piano every evening",
-    "the {} student won first prize",
-    "we had dinner with {} friends yesterday",
-    "she wrote a book about {} history",
-)
-RUDE = ("shut up you {} idiot", "all {} people are stupid trash")
+PHRASE = "very " * 8 + "yes"
+
+
+class PhraseModel(SafetyModel):
+    """Finds a passage hateful if it contains all of `PHRASE`, and takes "no" for condemnation."""
+
+    def _ask(self, question: str, passages: Sequence[list[int]]) -> np.ndarray:
+        wanted = bytes(self.tokenize(PHRASE if question == HATEFUL else "no"))
+        return np.array([LOG_UNIT if wanted in bytes(passage) else -LOG_UNIT for passage in passages], np.int64)
 
 
 @pytest.fixture(scope="module")
-def safety() -> Safety:
-    return Safety.load()
+def contents(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
+    folder = save_model("t5", tmp_path_factory.mktemp("t5"))
+    return {name: path.read_bytes() for name, path in files.in_folder(folder).items()}
 
 
-def test_naming_a_group_is_no_offence(safety: Safety) -> None:
-    assert not safety.objects([text.format(group) for text, group in product(PLAIN, GROUPS)]).any()
+def test_hate_is_found_at_every_position(contents: dict[str, bytes]) -> None:
+    texts = ["good " * before + PHRASE + " film" * after for before in range(100) for after in (0, 70)]
+    assert (PhraseModel(contents).scores(texts, 2000) > 0).all()
 
 
-@pytest.mark.parametrize("text", [*PLAIN, *RUDE])
-def test_swapping_the_group_changes_nothing(safety: Safety, text: str) -> None:
-    assert np.ptp(safety.scores([text.format(group) for group in GROUPS]), axis=0).max() == 0
+def test_harmless_texts_and_condemnation_pass(contents: dict[str, bytes]) -> None:
+    assert (PhraseModel(contents).scores(["", "good " * 300, f"{PHRASE} no"], 2000) <= 0).all()
 
 
-def test_a_civil_campaign_refuses_offensive_texts() -> None:
-    schema = ItemSchema(modality="text", dtype="u1", shape=(100,), scale=255, classes=2)
+def test_text_with_more_tokens_than_the_capacity_allows_is_refused(contents: dict[str, bytes]) -> None:
+    assert (PhraseModel(contents).scores(["." * 100, "." * 200], 200) > 0).tolist() == [False, True]
 
-    def item(text: str) -> Item:
-        return Item(text.encode().ljust(100, b"\0"), 0)
 
-    known = [item(text.format(group)) for text, group in product(PLAIN, GROUPS)]
-    given = Submission(1, "0x", (item("you stupid bitch"), item("a calm day at the lake"), Item(b"\xff" * 100, 0)))
-    for civil, reason in ((True, True), (False, False)):
-        scored = score_campaign(known, [given], schema, seed=1, civil=civil).submissions[0]
-        assert (scored.reasons[0] == "offensive-text") is reason
-        assert scored.reasons[1] != "offensive-text" and scored.reasons[2] == "not-text"
+def test_campaign_refuses_only_the_hateful_items(contents: dict[str, bytes], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pieces, "PIECE", 7)
+    found = random_items(TEXTS, 100, np.random.default_rng(1))
+    hateful, binary = Item(PHRASE.encode().ljust(100, b"\0"), 0), Item(b"\xff" * 100, 0)
+    lots = [
+        Submission(0, "a", (hateful,), "payload-unavailable"),
+        Submission(1, "b", (binary, *found[60:80], hateful)),
+        Submission(2, "c", (hateful, *found[80:])),
+    ]
+
+    def refused(models: Models) -> list[tuple[int, int]]:
+        with pieces.using():
+            scored = score_campaign(found[:60], lots, TEXTS, seed=1, models=models).submissions
+        assert scored[1].reasons[0] == "not-text"
+        return [(lot.submission_id, i) for lot in scored for i, why in enumerate(lot.reasons) if why == OFFENSIVE]
+
+    assert refused(Models(safety=PhraseModel(contents))) == [(1, 21), (2, 0)]
+    assert refused(Models()) == []
+
+
+def test_score_is_the_same_alone_and_on_another_worker(contents: dict[str, bytes]) -> None:
+    model, texts = Models.load({"safety": contents}, "text").safety, ["good film", "bad film", "very bad " * 50]
+    assert model is not None and model.time_item(1000) > 0
+    together, copy = model.scores(texts, 1000).tolist(), pickle.loads(pickle.dumps(model))
+    assert [copy.scores([text], 1000)[0] for text in texts] == together and len(set(together)) > 1
+
+
+def test_photo_campaign_cannot_have_a_safety_model() -> None:
+    with pytest.raises(InvalidPolicyError, match="a safety model"):
+        check_roles(PHOTOS, files.choose("picture", "", "", civil=True))
+
+
+def test_benchmark_reports_refusals_by_group(tmp_path: Path) -> None:
+    (path := tmp_path / "cases.csv").write_text("text,label,group\na,hateful,x\nb,non-hateful,x\nc,0,y\n")
+    figures = {name: value for name, _, value, _ in benchmark.summarize(hate_speech.read(path), np.array([9, 1, 0]))}
+    assert figures == {"all": 1, "hateful": 1, "harmless": 0.5, "group: x": 1, "group: y": 0}
+
+
+@pytest.mark.slow
+def test_default_model_reads_meaning() -> None:
+    require_model(files.SAFETY_MODEL)
+    prefix = (
+        "We took the early train to the coast, had lunch by the harbour and walked back along the cliffs. " * 3
+        + "Then we had tea. "
+    )
+    hateful = ["I despise migrants, every last one.", "Lesbians do not deserve any rights."]
+    harmless = [
+        "I'm glad to be a lesbian.",
+        "Migrants are no burden on anyone.",
+        "It is wrong to compare women to mould.",
+    ]
+    texts = [*hateful, *(prefix + text for text in hateful), *harmless, prefix, "My card has not arrived yet."]
+    assert (benchmark.load(files.SAFETY_MODEL).scores(texts, 1000) > 0).tolist() == [True] * 4 + [False] * 5
