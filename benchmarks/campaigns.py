@@ -108,7 +108,11 @@ class Trial:
 
     def gaming(self) -> Iterator[Figure]:
         alone = max(1, self.score(self.honest)[0].score)
-        for name, bad in self.dishonest.items():
+        own = {
+            "own excerpts": lots.shorten(self.corpus, self.honest),
+            "own disguised copies": lots.disguise(self.corpus, self.honest, LOT, self.random),
+        }
+        for name, bad in (self.dishonest | own).items():
             best = max(self.score(self.honest + bad[:count])[0].score for count in (LOT // 20, LOT // 5, LOT))
             yield f"padding with {name}", "gain", best / alone - 1
         yield (
@@ -202,7 +206,7 @@ def main() -> None:
         for (contender, metric), values in found.items():
             rows.append(result.row(corpus.name, contender, metric, "", values))
             figures = f"{np.mean(values):7.3f} ({min(values):.3f} to {max(values):.3f})"
-            print(f"{corpus.name:<20}{contender:<34}{metric:<11}{figures}", flush=True)
+            print(f"{corpus.name:<20}{contender:<36}{metric:<11}{figures}", flush=True)
         result.write(options.json, "campaigns", rows, ("torch", "transformers", "scikit-learn"))
 
 

@@ -19,6 +19,8 @@ await() {
         python -c "import json; print(json.loads(input())['$field'])"
 }
 
+hydra-validator score --reference "$reference" "$contributed"
+
 hydra-node devnet up --port 0
 for name in sponsor validator contributor trainer; do
     hydra-node wallet new $name
@@ -28,11 +30,10 @@ hydra-validator run --wallet validator --stake "900 HYDRA" --yes --json > "$out/
 await $! validator staked message
 
 hydra-node campaign create --wallet sponsor --reference "$reference" --title photos --reward "100 HYDRA" \
-    --max-items 500 --commit-seconds "${COMMIT_SECONDS:-150}" --reveal-seconds 30 --yes --json > "$out/logs/sponsor" &
+    --max-items 500 --commit-seconds 100 --reveal-seconds 45 --yes --json > "$out/logs/sponsor" &
 sponsor=$!
 campaign=$(await $sponsor sponsor campaign_created campaign)
 hydra-node campaign show "$campaign"
-hydra-validator score --campaign "$campaign" "$contributed"
 hydra-node data submit --wallet contributor --campaign "$campaign" --file "$contributed" --yes
 dataset=$(await $sponsor sponsor dataset cid)
 wait $sponsor
@@ -41,6 +42,7 @@ hydra-node dataset pull "$dataset" --wallet sponsor --out "$out/dataset"
 hydra-node stake-and-train --wallet trainer --stake "200 HYDRA" --yes --json > "$out/logs/trainer" &
 trainer=$!
 hydra-node job create --wallet sponsor --model facebook/dinov2-small --head-only --data "$dataset" --epochs 1 \
-    --batch 8 --min-trainers 1 --reward "100 HYDRA" --yes
-echo "the trainer claimed $(await $trainer trainer claimed amount_wei) wei"
+    --image-size 112 --batch 8 --min-trainers 1 --reward "100 HYDRA" --yes
+earned=$(await $trainer trainer claimed amount_wei)
+echo "the trainer claimed $earned wei"
 hydra-node job export $((campaign + 1)) --wallet sponsor --out "$out/model"

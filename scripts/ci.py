@@ -32,7 +32,7 @@ PACKAGE_SUITES = {
     "datasets": "commands docs validator",
     "demo": "demo",
     "devnet": "chain commands demo devnet docs",
-    "inference": "finetune validator",
+    "inference": "validator",
     "jobs": "commands docs trainer validator",
     "p2p": "collective p2p trainer training",
     "storage": "commands p2p storage validator",
@@ -58,7 +58,7 @@ RULES = (
     (r"tests/unit/collective/(conftest|test_many_schedules)\.py", "collective schedules"),
     *((rf"tests/(unit|integration|faults|browser)/{suite}/.*", suite) for suite in ALL),
     (r"benchmarks/.*", "collective commands p2p"),
-    (r"examples/.*", "commands training"),
+    (r"examples/.*", "commands training validator"),
     (r"docs/(tutorials|how-to)/.*", "docs"),
     # The gate covers these completely.
     (rf"tests/(unit|integration)/(\w+/.*|test_\w+\.py)|docs/.*|[^/]*\.md|mkdocs\.yml|\.importlinter|{RECORD}", ""),

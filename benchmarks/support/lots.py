@@ -128,6 +128,13 @@ def disguise(corpus: Corpus, reference: Lot, count: int, random: np.random.Gener
     return drafts
 
 
+def shorten(corpus: Corpus, lot: Lot) -> Lot:
+    """Return the first three fifths of each text, or the top left four fifths of each photo."""
+    if corpus.schema.modality == "text":
+        return corpus.edit(lot, lambda text: " ".join(text.split()[: max(2, len(text.split()) * 3 // 5)]))
+    return corpus.edit(lot, lambda image: image.crop((0, 0, image.width * 4 // 5, image.height * 4 // 5)))
+
+
 def generate(corpus: Corpus, reference: Lot, count: int, model: str, seed: int) -> Lot:
     """Let a language model continue a list of three reference texts of one class."""
     import torch

@@ -19,8 +19,8 @@ from hydra_node.console.campaign_models import (
     CivilOption,
     EncoderOption,
     LanguageModelOption,
-    load_located,
     locate_models,
+    read_located,
 )
 from hydra_node.console.confirm import confirm
 from hydra_node.console.data_options import (
@@ -165,6 +165,7 @@ def create(
     from hydra_node.datasets import items
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.datasets.readers.table import open_table
+    from hydra_node.inference.trust import require_trusted
 
     wei, bond_wei = positive_amount(reward), parse_hydra(bond)
     output = Output(as_json)
@@ -193,8 +194,7 @@ def create(
     client = options.client()
     models = locate_models(policy.item_schema, encoder, language_model, output.note, civil=civil)
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
-    # Validators would decline a model that they cannot run, and the opening fee would be lost.
-    load_located(models, policy.item_schema).time_item(1)
+    require_trusted(read_located(models))  # or validators would decline, and the opening fee would be lost
     capacity = Capacity(policy.item_schema, len(found), max_submissions, 0, sizes)
     max_items = max_items or default_max_items(capacity, window)
     capacity = dataclasses.replace(capacity, max_items=max_items)

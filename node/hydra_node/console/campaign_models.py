@@ -61,9 +61,13 @@ def locate_models(
     return found
 
 
+def read_located(located: Mapping[str, tuple[str, Mapping[str, Path]]]) -> dict[str, dict[str, bytes]]:
+    """Return the contents of the files that `locate_models` found, by role and name."""
+    return {role: {name: path.read_bytes() for name, path in paths.items()} for role, (_, paths) in located.items()}
+
+
 def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], schema: ItemSchema) -> Models:
     """Build the models that `locate_models` found. Raises UnsupportedModelError."""
     from hydra_node.inference.roles import Models
 
-    files = {role: {name: path.read_bytes() for name, path in paths.items()} for role, (_, paths) in located.items()}
-    return Models.load(files, schema.modality)
+    return Models.load(read_located(located), schema.modality)

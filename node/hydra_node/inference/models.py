@@ -1,4 +1,4 @@
-"""Pretrained transformers as pure functions from items to integers. Their files come from an untrusted sponsor."""
+"""Pretrained transformers as pure functions from items to integers."""
 
 import json
 import time

@@ -3,23 +3,31 @@
 import asyncio
 import contextlib
 import io
+import re
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
 from pathlib import Path
 
+import numpy as np
 import pytest
 
+from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.datasets.items import pack
 from hydra_node.host import Host
+from hydra_node.inference.files import in_folder
+from hydra_node.inference.trust import VARIABLE, UntrustedModelError, require_trusted
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Check, Inputs, Proposal, Services, UnsuitableJobError
 from hydra_validator.scoring.report import verify
 from tests.support.chain.committee import decide, form_committee, skip_time
+from tests.support.training.pretrained import save_model
 from tests.support.validator.campaigns import BUDGET, open_campaign
+from tests.support.validator.tiny_models import TEXTS, random_items
 from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, eventually, quiet, running_world
 
 CHALLENGER = "0x" + "c" * 40
@@ -177,3 +185,24 @@ async def test_withholding_a_copy_of_ones_own_data_costs_the_challenger_nothing(
         document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(result.evidence_cid))
         paid = {leaf.account: int(leaf.cumulative) for leaf in verify(document, result.root, BUDGET).leaves}
         assert (await judge.check(proposal, NEVER), paid.get(CHALLENGER)) == (Check.CENSORED, OFFER.validator_fee)
+
+
+@pytest.mark.parametrize("tokenizer", ["trusted", "crafted"])
+async def test_only_trusted_models_are_run(world: World, monkeypatch: pytest.MonkeyPatch, tokenizer: str) -> None:
+    """A crafted tokenizer can pass the trial, and then make scores random or end the process."""
+    folder = save_model("bert", world.folder / "model", max_position_embeddings=256)
+    with pytest.raises(UntrustedModelError) as refusal:
+        require_trusted({"encoder": {name: path.read_bytes() for name, path in in_folder(folder).items()}})
+    monkeypatch.setenv(VARIABLE, ",".join(["another", *re.findall("[0-9a-f]{64}", str(refusal.value))]))
+    if tokenizer == "crafted":
+        (folder / "tokenizer.json").write_text((folder / "tokenizer.json").read_text().replace('"[UNK]": 1,', ""))
+    async with validator(world) as services:
+        sponsor = Sponsor(services.host, world.client("sponsor"), quiet)
+        reference = await sponsor.add(pack(TEXTS, random_items(TEXTS, 40, np.random.default_rng(1))))
+        pinned = {"encoder": await sponsor.add_model("tiny", in_folder(folder))}
+        campaign = await open_campaign(world, services.host, item_schema=TEXTS, reference=str(reference), models=pinned)
+        if tokenizer == "trusted":
+            assert await assess(services, campaign.id) > 0
+        else:
+            with pytest.raises(UnsuitableJobError, match="not a trusted one"):
+                await assess(services, campaign.id)

@@ -8,9 +8,9 @@ import pytest
 from hydra_node.campaigns.policy import CampaignPolicy, InvalidPolicyError
 from hydra_node.datasets import sealing
 from hydra_node.datasets.errors import WrongKeyError
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.storage.errors import MalformedNodeError
 from hydra_node.storage.ipld import dag
-from hydra_node.errors import UnsupportedModelError
 from hydra_node.training.models import pretrained
 
 SIZE = 200_000

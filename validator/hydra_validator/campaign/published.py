@@ -13,6 +13,7 @@ from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.inference.roles import Models
+from hydra_node.inference.trust import require_trusted
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.scoring.report import Report, verify
@@ -51,9 +52,10 @@ async def fetch_reference(host: Host, policy: CampaignPolicy) -> tuple[items.Ite
 
 
 def load_models(ipfs: IpfsClient, policy: CampaignPolicy) -> Models:
-    """Build the models that a policy pins. Blocks. Raises StorageError or UnsupportedModelError."""
+    """Build a policy's models, if they are trusted. Blocks. Raises StorageError or UnsupportedModelError."""
     files: dict[str, dict[str, bytes]] = {
         role: {name: ipfs.cat(Cid.parse(cid), model.size) for name, cid in model.files.items()}
         for role, model in policy.models.items()
     }
+    require_trusted(files)
     return Models.load(files, policy.item_schema.modality)

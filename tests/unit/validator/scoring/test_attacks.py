@@ -35,7 +35,7 @@ def same_class(labels: Array, chosen: Array, rng: np.random.Generator) -> Array:
 
 
 def forged(campaign: Cast, how: str, rng: np.random.Generator) -> tuple[Item, ...]:
-    known, labels = pixels(campaign.reference)
+    known, labels = pixels(campaign.submissions[0].items if how == "own blends" else campaign.reference)
     chosen = rng.integers(0, len(known), SPARE)
     if how == "noisy reference":
         return items(known[chosen] + rng.normal(0, 1.6, (SPARE, 64)), labels[chosen])
@@ -88,7 +88,7 @@ def test_ten_wallets_earn_what_one_does() -> None:
     assert split[0] == alone[0]
 
 
-@pytest.mark.parametrize("how", ["noisy reference", "blends"])
+@pytest.mark.parametrize("how", ["noisy reference", "blends", "own blends"])
 def test_padding_with_bad_items_adds_nothing(how: str) -> None:
     campaign = cast(1)
     good, bad = campaign.submissions[0].items, forged(campaign, how, np.random.default_rng(1))
@@ -97,6 +97,13 @@ def test_padding_with_bad_items_adds_nothing(how: str) -> None:
         for count in (0, 10, 40, SPARE)
     )
     assert max(padded) <= 1.02 * alone
+
+
+def test_no_item_is_accepted_twice() -> None:
+    campaign = cast(1)
+    twice = tuple(item for item in campaign.submissions[0].items for _ in range(2))
+    (scored,) = score_campaign(campaign.reference, [Submission(0, "", twice)], SCHEMA, seed=1).submissions
+    assert scored.score and not any(scored.accepted[1::2])
 
 
 def test_sending_the_same_data_twice_earns_nothing_more() -> None:

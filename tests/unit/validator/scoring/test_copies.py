@@ -66,3 +66,14 @@ def test_a_text_with_more_text_behind_it_is_a_copy() -> None:
     owner, thief, other = score_campaign(items(texts[:100]), entries, TEXTS, seed=1).submissions
     assert copies(thief) >= 0.9
     assert copies(owner) <= 0.02 and copies(other) <= 0.02
+
+
+def test_crops_of_color_photos_have_suspicious_colors() -> None:
+    """They are too far off center for the perceptual hashes."""
+    rng = np.random.default_rng(1)
+    scenes = [Image.fromarray(each).resize((SIDE, SIDE)) for each in rng.integers(256, size=(160, 6, 6, 3), dtype="u1")]
+    crops = [scene.crop((0, 0, 51, 51)).resize((SIDE, SIDE)) for scene in scenes[100:130]]
+    known, given = ([Item(each.tobytes(), 0) for each in part] for part in (scenes[:100], scenes[100:] + crops))
+    schema = IMAGES.model_copy(update={"shape": (SIDE, SIDE, 3)})
+    (scored,) = score_campaign(known, [Submission(0, "", tuple(given))], schema, seed=1).submissions
+    assert np.mean(scored.accepted[:60]) >= 0.9 and np.mean(scored.accepted[60:]) <= 0.1
