@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from dataclasses import replace
 from pathlib import Path
@@ -186,7 +185,7 @@ def score(
         dry_run = replace(dry_run, models=load_located(located, dry_run.schema))
     elif campaign and not (reference or encoder or language_model or civil or drop):
         with waiting_for("the campaign's reference and models"):
-            dry_run = session.run(DryRun.fetch(session.open_chain(rpc, deployment), bootstrap, campaign))
+            dry_run = session.run(DryRun.fetch(session.open_chain(rpc, deployment), bootstrap, campaign, output.note))
         lots = dry_run.read(submissions or (), options, output.note)
     else:
         raise typer.BadParameter("pass either --reference, or --campaign without options that its policy decides")
@@ -238,7 +237,7 @@ def explain(
             if file is not None:
                 reference = await published.fetch_reference(host, found.policy)
                 options = ReadOptions(label=label, text=text, image=image, split=split)
-                models = await asyncio.to_thread(published.load_models, host.ipfs, found.policy)
+                models = await published.fetch_models(host, found.policy, Output(as_json).note)
                 facts |= measures(found, reference, submission, item, file, options=options, models=models)
         Output(as_json).details("item", facts)
 

@@ -23,7 +23,7 @@ _MODEL_COPIES = 4
 _SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core
 _IMAGE_TOKENS = 65
 _PASSAGE_COST = 55  # in tokens: three prompts of 50, which pass through little more than a third of T5's weights
-_HASH_BYTES = 32_000  # of the perceptual hashes and the color histogram of one image
+_HASH_BYTES = 40_000  # of the perceptual hashes and the color histogram of one image
 _SMALLER = "lower --max-items, --max-submissions or the size of an item"
 
 

@@ -26,7 +26,7 @@ FLUENCY_TOKENS = 32
 """The part that a language model reads, from a position that contributors cannot predict."""
 PASSAGE_TOKENS, PASSAGE_STRIDE = 32, 24
 """A safety model reads a whole text, in overlapping passages."""
-MIN_REFERENCE = 22
+MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
 """Minimum valid items per submission. With fewer, items derived from other submissions cannot be detected."""
 

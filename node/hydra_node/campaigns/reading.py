@@ -88,7 +88,7 @@ def _match_columns(table: Table, columns: tuple[Column, ...]) -> dict[str, Colum
             raise InvalidDataError(
                 f"{table.name} has no column {name or column.name!r}",
                 expected=f"the campaign's columns {abbreviate([each.name for each in columns], 20)}",
-                remedy="rename yours, or pass --label, --text or --image",
+                remedy="rename or convert yours; --label, --text and --image name single columns",
             )
         if name != column.name:
             table.report(f"using column {name!r} as {column.name!r}")

@@ -187,6 +187,7 @@ def create(
             sealed=sealed,
         )
         found = to_items(table, policy.item_schema)
+    _check_size(len(found), output)
     packed = items.pack(policy.item_schema, found)
     options = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
@@ -225,6 +226,17 @@ def create(
             await (_finish if wait else _hand_over)(sponsor, output, campaign, wallet)
 
     session.run(main())
+
+
+def _check_size(reference_items: int, output: Output) -> None:
+    """Refuse a reference set that validators would decline, and warn of one that makes scores unreliable."""
+    from hydra_node.campaigns.policy import ADVISED_REFERENCE, MIN_REFERENCE, InvalidPolicyError
+
+    size = f"the reference set has only {reference_items} items"
+    if reference_items < MIN_REFERENCE:
+        raise InvalidPolicyError(size, expected=f"at least {MIN_REFERENCE}, and better {ADVISED_REFERENCE} or more")
+    if reference_items < ADVISED_REFERENCE:
+        output.note(f"WARNING: {size}; with fewer than {ADVISED_REFERENCE}, bad items are harder to recognize")
 
 
 def _parse_weights(options: list[str], classes: list[str]) -> dict[int, int]:
@@ -453,7 +465,11 @@ def show(
                 fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
                 fields.update(policy.item_schema.model_dump(mode="json"))
                 columns = policy.item_schema.typed_columns()
-                fields["columns"] = [f"{column.name!r}: {column.describe()}" for column in columns]
+                fields["columns"] = [
+                    f"{column.name!r}: {column.describe()}"
+                    + (f" of up to {column.shape[0]:,} bytes" if column.kind in ("text", "messages") else "")
+                    for column in columns
+                ]
                 fields["class_names"] = list(policy.item_schema.class_names)
                 fields["most_wanted"] = most_wanted(fields["class_names"], policy.class_counts, policy.weights)
         Output(as_json).details("campaign", fields)

@@ -25,7 +25,7 @@ LanguageModelOption = Annotated[
     typer.Option(
         "--language-model",
         metavar="MODEL",
-        help="GPT-2 model that recognizes word salad, or none. Default: distilgpt2, with the default text encoder.",
+        help="GPT-2 model that recognizes word salad, or none. Default: distilgpt2, which knows English best.",
     ),
 ]
 CivilOption = Annotated[
@@ -52,6 +52,8 @@ def locate_models(
 
     chosen = files.choose("picture" if schema.is_picture else schema.modality, encoder, language_model, civil=civil)
     check_roles(schema, chosen)
+    if encoder == files.MULTILINGUAL and not language_model:
+        note("WARNING: the default --language-model knows English; in other languages it lets most word salad pass")
     found = {}
     for role, source in chosen.items():
         from hydra_node.jobs.planning.base_model import locate

@@ -17,12 +17,12 @@ def choose(kind: str, encoder: str, language_model: str, *, civil: bool = False)
     Args:
         kind: "text", "picture", or anything else for items that no pretrained model reads.
         encoder: The sponsor's choice: a model, "multilingual", "none", or "" for the default.
-        language_model: Likewise. The default reads English, so it accompanies only the default text encoder.
+        language_model: Likewise. The default accompanies any text encoder.
         civil: Whether to refuse hate speech.
     """
     default = {"text": TEXT_ENCODER, "picture": IMAGE_ENCODER}.get(kind, NONE)
     encoder = MULTILINGUAL_ENCODER if encoder == MULTILINGUAL else encoder or default
-    language_model = language_model or (LANGUAGE_MODEL if encoder == TEXT_ENCODER else NONE)
+    language_model = language_model or (LANGUAGE_MODEL if kind == "text" and encoder != NONE else NONE)
     sources = {"encoder": encoder, "language": language_model, "safety": SAFETY_MODEL if civil else NONE}
     return {role: source for role, source in sources.items() if source != NONE}
 

@@ -299,6 +299,15 @@ def test_invalid_campaign_is_rejected_before_escrow(
     assert balances() == before
 
 
+@pytest.mark.slow
+def test_reference_that_validators_would_decline_costs_no_fee(
+    hydra: Command, balances: Balances, tmp_path: Path
+) -> None:
+    before, small = balances(), save(tmp_path / "small.npz", 0, 13)
+    done = hydra("campaign", "create", "--reference", small, "--reward", "50 HYDRA", "--yes")
+    assert "only 13 items" in done.stderr and balances() == before
+
+
 BAD_JOBS: dict[str, tuple[list[str], str]] = {
     "invalid dataset CID": (["--dataset", "bafyfoo"], "bafyfoo"),
     "window overflows uint32": (["--dataset", DATASET, "--post-seconds", "4294967296"], "post"),

@@ -91,3 +91,16 @@ def test_a_table_row_has_only_one_encoding(tmp_path: Path, row: tuple[float, ...
     found = DryRun.from_file(tmp_path / "a.csv", ReadOptions(), print)
     forged = replace(found.reference[0], features=np.array(row, "<f4").tobytes())
     assert find_faults([*found.reference, forged], found.schema) == ["", "", "", "not-canonical"]
+
+
+def test_a_row_with_another_category_is_a_copy(tmp_path: Path) -> None:
+    random = np.random.default_rng(1)
+    numbers, colors = random.normal(size=(300, 4)), random.integers(3, size=300)
+
+    def save_rows(name: str, indices: range, shift: int = 0) -> Path:
+        rows = [dict(zip("abcd", numbers[i], strict=True)) | {"color": "rgb"[colors[i] - shift]} for i in indices]
+        return write_lines(tmp_path / f"{name}.jsonl", [row | {"label": int(row["a"] > 0)} for row in rows])
+
+    lots = save_rows("honest", range(200, 300)), save_rows("recolored", range(100), 1)
+    honest, recolored = score("--reference", save_rows("reference", range(200)), *lots)
+    assert honest["accepted"] >= 90 and recolored["accepted"] == 0

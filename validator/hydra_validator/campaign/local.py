@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -11,7 +10,7 @@ from typing import Any, Self
 
 import numpy as np
 
-from hydra_node.campaigns.policy import MIN_ITEMS, ItemSchema
+from hydra_node.campaigns.policy import ADVISED_REFERENCE, ItemSchema
 from hydra_node.campaigns.reading import infer_schema, read_items, to_items
 from hydra_node.campaigns.submit import fetch_policy
 from hydra_node.chain.contracts.client import ChainClient
@@ -26,7 +25,6 @@ from hydra_validator.scoring.score import NO_MODELS, CampaignScore, Submission, 
 
 MIN_HONEST_ACCEPTED, MAX_WRONG_ACCEPTED = 0.9, 0.05
 _HELD_OUT = 5  # every fifth item
-_MIN_ASSESSED = 2 * MIN_ITEMS * _HELD_OUT
 
 
 @dataclass(frozen=True)
@@ -47,12 +45,12 @@ class DryRun:
             return cls(schema, to_items(table, schema))
 
     @classmethod
-    async def fetch(cls, client: ChainClient, bootstrap: list[str], campaign: int) -> Self:
+    async def fetch(cls, client: ChainClient, bootstrap: list[str], campaign: int, report: Report) -> Self:
         """Fetch a campaign's inputs from peers. Raises NoSuchCampaignError, StorageError or UnsupportedModelError."""
         async with ephemeral_host(bootstrap, client) as host:
             policy = await fetch_policy(client, host, client.history, campaign)
             reference = await published.fetch_reference(host, policy)
-            models = await asyncio.to_thread(published.load_models, host.ipfs, policy)
+            models = await published.fetch_models(host, policy, report)
         return cls(policy.item_schema, reference, models, policy.weights, policy.max_items_each)
 
     def read(self, paths: Sequence[Path], options: ReadOptions, report: Report) -> list[Submission]:
@@ -78,8 +76,8 @@ class DryRun:
     def assess(self) -> dict[str, Any]:
         """Hold out a fifth of the reference, and submit it as it is and, if it has labels, with wrong ones."""
         facts: dict[str, Any] = {"items": len(self.reference)}
-        if len(self.reference) < _MIN_ASSESSED:
-            return facts | {"advice": f"too small to assess; use at least {_MIN_ASSESSED} items"}
+        if len(self.reference) < ADVISED_REFERENCE:
+            return facts | {"advice": f"too small to assess; use at least {ADVISED_REFERENCE} items"}
         random, classes = np.random.default_rng(0), self.schema.classes
         shuffled = [self.reference[index] for index in random.permutation(len(self.reference))]
         lots = {"honest_accepted": shuffled[: len(shuffled) // _HELD_OUT]}

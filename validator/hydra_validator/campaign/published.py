@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from types import MappingProxyType
 
 from hydra_node.campaigns.claims import final_result
 from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.campaigns.submit import fetch_policy
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import items
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.host import Host
+from hydra_node.inference.files import in_folder
 from hydra_node.inference.roles import Models
-from hydra_node.inference.trust import require_trusted
+from hydra_node.inference.trust import DEFAULTS, require_trusted
 from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_validator.scoring.report import Report, verify
 
@@ -51,11 +55,32 @@ async def fetch_reference(host: Host, policy: CampaignPolicy) -> tuple[items.Ite
     return items.unpack(packed, schema=policy.item_schema).items
 
 
-def load_models(ipfs: IpfsClient, policy: CampaignPolicy) -> Models:
-    """Build a policy's models, if they are trusted. Blocks. Raises StorageError or UnsupportedModelError."""
+def load_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, bytes] = MappingProxyType({})) -> Models:
+    """Build a policy's models, if they are trusted. Blocks while it fetches the files that are not `known` by CID.
+
+    Raises StorageError or UnsupportedModelError.
+    """
     files: dict[str, dict[str, bytes]] = {
-        role: {name: ipfs.cat(Cid.parse(cid), model.size) for name, cid in model.files.items()}
+        role: {name: known.get(cid) or ipfs.cat(Cid.parse(cid), model.size) for name, cid in model.files.items()}
         for role, model in policy.models.items()
     }
     require_trusted(files)
     return Models.load(files, policy.item_schema.modality)
+
+
+async def fetch_models(host: Host, policy: CampaignPolicy, note: Callable[[str], None]) -> Models:
+    """Like `load_models` for a temporary peer, which takes default models from the hub, because that has a cache."""
+
+    def load() -> Models:
+        known: dict[str, bytes] = {}
+        for name in DEFAULTS.keys() & {model.name for model in policy.models.values()}:
+            from hydra_node.jobs.planning.base_model import locate
+
+            try:
+                contents = [path.read_bytes() for path in in_folder(locate(name, note)[0]).values()]
+                known |= {str(cid_of(each)): each for each in contents}
+            except UnsupportedModelError as error:
+                note(f"{error.what}; fetching it from peers")
+        return load_models(host.ipfs, policy, known)
+
+    return await asyncio.to_thread(load)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
+import math
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -20,7 +22,7 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import ROLE_MARKS, split
 from hydra_node.datasets.items import Item, numpy_dtype
 from hydra_node.inference.roles import Models
-from hydra_validator.scoring.rows import Features, Rows
+from hydra_validator.scoring.rows import Features, Mask, Rows
 
 if TYPE_CHECKING:
     from hydra_node.inference.models import LanguageModel
@@ -40,6 +42,7 @@ _VIEWS = (
     *((0, 36, right, down) for right in (-1, 0, 1) for down in (-1, 0, 1)),
 )
 """Rotation in degrees, side and offset of the hashed square; a wider one undoes a crop. Each is also reflected."""
+_SHIFTS = range(1, _THUMBNAIL_SIDE - _HASHED_SIDE, 2)
 _TURNS = (Image.Transpose.FLIP_LEFT_RIGHT, Image.Transpose.ROTATE_90, Image.Transpose.ROTATE_270)
 _BOUNDARY = re.compile(rb"[\0-\3]+")
 _SYSTEM, _ASSISTANT = (re.compile(ROLE_MARKS[role].encode() + rb"[^\0-\3]*") for role in ("system", "assistant"))
@@ -68,7 +71,7 @@ class Encoder:
         """Encode at least one item. Each row is independent of the others."""
         labels, tokens = np.array([item.label for item in items]), np.full(len(items), None)
         model: Any = self._models.encoder
-        colors = np.zeros((len(items), 0), np.int8)
+        invariants = np.zeros((len(items), 0), np.int8)
         if self._schema.modality == "text":
             texts = [decode_text(item.features) for item in items]
             spelling = hash_characters(texts)
@@ -77,17 +80,24 @@ class Encoder:
             if self._schema.has_replies:
                 columns, embed = self._schema.typed_columns(), model.embed if model else hash_characters
                 sides = zip(*(split_reply(columns, item.features) for item in items), strict=True)
-                return Rows(labels, np.hstack([embed(side) for side in sides]), spelling[:, None], colors, tokens)
-            return Rows(labels, model.embed(texts) if model else spelling, spelling[:, None], colors, tokens)
+                return Rows(labels, np.hstack([embed(side) for side in sides]), spelling[:, None], invariants, tokens)
+            return Rows(labels, model.embed(texts) if model else spelling, spelling[:, None], invariants, tokens)
         values = self._values(items)
         if not self._schema.is_picture:
             features = self._table.encode(values) if self._table else self._pixels(values)
-            return Rows(labels, features, features[:, None], colors, tokens)
+            if (numbers := self._numbers()).any() and not numbers.all():
+                invariants = features[:, numbers]
+            return Rows(labels, features, features[:, None], invariants, tokens)
         levels = np.clip(np.rint(values * np.float32(255 / self._schema.scale)), 0, 255).astype(np.uint8)
         images = [Image.fromarray(each.reshape(self._schema.shape)) for each in levels]
         hashes = np.stack([hash_views(image) for image in images])
-        colors = np.stack([count_colors(each) for each in levels]) if self._schema.shape[2:] else colors
-        return Rows(labels, model.embed(images) if model else self._pixels(values), hashes, colors, tokens)
+        invariants = np.stack([count_colors(each) for each in levels]) if self._schema.shape[2:] else invariants
+        return Rows(labels, model.embed(images) if model else self._pixels(values), hashes, invariants, tokens)
+
+    def _numbers(self) -> Mask:
+        """Return which features (d,) are not the one-hot encoding of a category."""
+        parts = split(self._schema.typed_columns(), np.empty(math.prod(self._schema.shape)))
+        return np.concatenate([np.full(len(part), column.kind != "category") for column, part in parts])
 
     def _values(self, items: Sequence[Item]) -> Values:
         return np.array([np.frombuffer(item.features, numpy_dtype(self._schema)) for item in items], np.float32)
@@ -106,7 +116,7 @@ class Encoder:
 
 
 def hash_views(image: Image.Image) -> Features:
-    """Return the bits (variants, 144) of the difference hashes of an image's rotations, reflections and crops."""
+    """Return the bits (variants, 144) of the difference hashes of an image, rotated, reflected, cropped and shifted."""
     thumbnail, hashes = image.convert("L").resize((_THUMBNAIL_SIDE, _THUMBNAIL_SIDE)), []
     for degrees, side, right, down in _VIEWS:
         left, top = ((_THUMBNAIL_SIDE - side) // 2 + offset for offset in (right, down))
@@ -114,6 +124,9 @@ def hash_views(image: Image.Image) -> Features:
         for each in (view, *map(view.transpose, _TURNS)):
             bits = imagehash.dhash(each, _HASH_SIDE).hash
             hashes += [bits, bits[::-1]]  # the rows of a hash are those of the image
+    for left, top in itertools.product(_SHIFTS, _SHIFTS):
+        view = thumbnail.crop((left, top, left + _HASHED_SIDE, top + _HASHED_SIDE))
+        hashes.append(imagehash.dhash(view, _HASH_SIDE).hash)
     return np.array(hashes, np.int8).reshape(len(hashes), -1)
 
 

@@ -33,14 +33,15 @@ class Rows:
         features: What an item means (n, d). If it has a reply, the second half is that of the reply.
         fingerprints: What it looks like (n, variants, f). The first variant is the item as submitted, and the others
             undo transformations that could disguise a copy.
-        colors: The color histograms (n, c) of photos, which a crop hardly changes. For other items, c is 0.
+        invariants: What a partial edit leaves (n, c): the color histogram of a photo, and the numbers of a table row
+            that also has categories. For other items, c is 0.
         tokens: An (n,) object array of a language model's token IDs and losses, (2, length) each; or of None.
     """
 
     labels: Integers
     features: Features
     fingerprints: Features
-    colors: Features
+    invariants: Features
     tokens: NDArray[np.object_]
 
     def __len__(self) -> int:

@@ -65,7 +65,7 @@ REPLY = (Signal("relevance", REPLY_MISMATCH, PERCENT), Signal("echo", REPLY_MISM
 FLUENCY = Signal("fluency", NOT_FLUENT, PERCENT // 2)
 # Honest items resemble each other more often as a class fills than they do in the reference.
 COPY = Signal("copy", NEAR_DUPLICATE, 0, false_discoveries=10 * PERCENT)
-PARAPHRASE, COLORS = (
-    Signal(name, NEAR_DUPLICATE, 0, false_discoveries=5 * PERCENT) for name in ("paraphrase", "colors")
+PARAPHRASE, INVARIANTS = (
+    Signal(name, NEAR_DUPLICATE, 0, false_discoveries=5 * PERCENT) for name in ("paraphrase", "invariants")
 )
 NOISE, SMOOTHNESS, BLEND, SPLICE = (Signal(name, DERIVED, 0) for name in ("noise", "smoothness", "blend", "splice"))

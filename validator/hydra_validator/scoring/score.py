@@ -144,7 +144,7 @@ def score_campaign(
 
 def check_reference(items: Sequence[Item], schema: ItemSchema) -> None:
     """Raise InvalidReferenceError unless items can be measured against these."""
-    remedy = "the sponsor must open the campaign with another reference set"
+    remedy = "use another reference set; for texts, put one in each row of a CSV or JSONL file"
     if not MIN_REFERENCE <= len(items) <= MAX_REFERENCE:
         expected = f"{MIN_REFERENCE} to {MAX_REFERENCE}"
         raise InvalidReferenceError(f"the reference set has {len(items)} items", expected=expected, remedy=remedy)

@@ -132,8 +132,8 @@ class Scorer:
             variants, labels = _views(rows)[signal][candidates], rows.labels[candidates]
             gaps, found[signal][candidates] = index.measure(variants, labels, signal.floor)
             identical[candidates] &= gaps == 0
-            # All images of some kinds have similar colors, so only the ratio counts for those.
-            near[candidates] |= (gaps <= index.radius) & (signal is not rule.COLORS)
+            # Distinct items may share their colors or a few numbers, so only the ratio counts for those.
+            near[candidates] |= (gaps <= index.radius) & (signal is not rule.INVARIANTS)
         reasons[near], reasons[identical] = rule.NEAR_DUPLICATE, rule.EXACT_DUPLICATE
         evidence.reject_items(found, reasons, candidates)
         return found
@@ -141,5 +141,9 @@ class Scorer:
 
 def _views(rows: Rows) -> dict[Signal, Features]:
     """Return the representations (n, variants, f) in which copies are sought."""
-    views = {rule.COPY: rows.fingerprints, rule.PARAPHRASE: rows.features[:, None], rule.COLORS: rows.colors[:, None]}
+    views = {
+        rule.COPY: rows.fingerprints,
+        rule.PARAPHRASE: rows.features[:, None],
+        rule.INVARIANTS: rows.invariants[:, None],
+    }
     return {signal: each for signal, each in views.items() if each.shape[-1]}

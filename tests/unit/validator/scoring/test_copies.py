@@ -5,6 +5,7 @@ from __future__ import annotations
 from string import ascii_lowercase
 
 import numpy as np
+import pytest
 from PIL import Image
 
 from hydra_node.campaigns.policy import ItemSchema
@@ -77,3 +78,10 @@ def test_crops_of_color_photos_have_suspicious_colors() -> None:
     schema = IMAGES.model_copy(update={"shape": (SIDE, SIDE, 3)})
     (scored,) = score_campaign(known, [Submission(0, "", tuple(given))], schema, seed=1).submissions
     assert np.mean(scored.accepted[:60]) >= 0.9 and np.mean(scored.accepted[60:]) <= 0.1
+
+
+@pytest.mark.parametrize("shift", [(2, 5), (-7, 4)])
+def test_a_shifted_image_is_a_copy(shift: tuple[int, int]) -> None:
+    scenes = [enlarged(each) for each in np.random.default_rng(1).integers(256, size=(100, 8, 8), dtype="u1")]
+    known, moved = ([Item(np.roll(each, by, (0, 1)).tobytes(), 0) for each in scenes] for by in ((0, 0), shift))
+    assert copies(score_campaign(known, [Submission(0, "", tuple(moved))], IMAGES, seed=1).submissions[0]) >= 0.95
