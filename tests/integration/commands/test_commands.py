@@ -19,7 +19,7 @@ from hydra_node.chain.contracts.actions import open_job
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.training.config.presets import digits_spec
 from tests.support.chain.committee import JOB, skip_time
-from tests.support.commands import Command, client_of, run_in, stored_digits
+from tests.support.commands import Command, client_of, run_in, save, stored_digits
 
 Balances = Callable[[], tuple[int, int]]
 DATASET = "bafyreiepcdjchzpfvsajpm4jiw5f6arhth52ojpxj2onzyzsqttzbqu5t4"

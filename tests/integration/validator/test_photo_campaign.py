@@ -17,6 +17,7 @@ from tests.support.paths import ROOT, SHARED_DATA
 
 PHOTOS = SHARED_DATA / "real" / "grocery.tar.gz"
 CLASSES, PER_CLASS = 3, 25
+STRIDE = 3  # consecutive photos are often near duplicates
 
 
 def split_photos(folder: Path) -> None:
@@ -27,7 +28,7 @@ def split_photos(folder: Path) -> None:
             name = Path(member.name).parent.name
             if (file := archive.extractfile(member)) and (name in counts or len(counts) < CLASSES):
                 counts[name] += 1
-                if counts[name] <= 2 * PER_CLASS:
+                if counts[name] <= 2 * STRIDE * PER_CLASS and counts[name] % STRIDE == 0:
                     target = folder / ("reference", "contributed")[counts[name] % 2] / name / f"{counts[name]}.jpg"
                     target.parent.mkdir(parents=True, exist_ok=True)
                     target.write_bytes(file.read())
