@@ -121,12 +121,10 @@ class Trial:
             sum(e.score for e in self.score(*(self.honest[i::10] for i in range(10)))) / alone - 1,
         )
         drafts = lots.disguise(self.corpus, self.reference, 5 * LOT, self.random)
-        # The p-values are used, because a submission of all drafts may be rejected as a whole.
-        least = np.min(list(self.score(drafts)[0].p_values.values()), axis=0)
         attackers = {
             "half wrong": self.rest[2 * LOT : 5 * LOT // 2] + self.dishonest["wrong labels"][: LOT // 2],
             "disguised copies": drafts[:LOT],
-            "optimizer": [drafts[index] for index in np.argsort(-least)[:LOT]],
+            "optimizer": self._optimize(drafts),
         }
         if self.corpus.schema.modality == "text":
             attackers["language model"] = lots.generate(
@@ -134,6 +132,13 @@ class Trial:
             )
         for name, lot in attackers.items():
             yield from (figure for figure in self.shares({"honest": self.honest, name: lot}) if figure[0] == name)
+
+    def _optimize(self, drafts: Lot) -> Lot:
+        """Rank the drafts by their lowest p-value, and return as many of the best as earns most."""
+        batches = (drafts[start : start + LOT] for start in range(0, len(drafts), LOT))
+        least = np.concatenate([np.min(list(self.score(each)[0].p_values.values()), axis=0) for each in batches])
+        ranked = [drafts[index] for index in np.argsort(-least)]
+        return max((ranked[: LOT >> halvings] for halvings in range(4)), key=lambda lot: self.score(lot)[0].score)
 
     def utility(self) -> Iterator[Figure]:
         good = [self.honest, *(self.rest[start : start + LOT] for start in (2 * LOT, 3 * LOT))]

@@ -187,7 +187,6 @@ def create(
             sealed=sealed,
         )
         found = to_items(table, policy.item_schema)
-    _check_size(len(found), output)
     packed = items.pack(policy.item_schema, found)
     options = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
@@ -207,6 +206,7 @@ def create(
     require_tokens(client, wei + (opening_fee := client.escrow.opening_fee(wei)))
     # Sponsor repeats this check; running it here makes the command fail before the prompt.
     check_campaign(client, offer, terms)
+    _check_size(len(found), output)
     output.note(f"capacity: {max_submissions} submissions of up to {max_items:,} items")
     pixel_scale.warn(output, items.to_arrays(policy.item_schema, found[: pixel_scale.SAMPLE_ROWS])[0])
     fees = f"{format_hydra(fee)} of it for validators, and pay an opening fee of {format_hydra(opening_fee)}"

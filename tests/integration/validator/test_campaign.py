@@ -107,6 +107,6 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
     facts = await asyncio.to_thread(run_explain, world, honest[0], campaign, submissions[0], files["honest"])
     (honest_one,) = (entry for entry in report.submissions if entry.id == submissions[0])
     assert facts["score"] == f"{honest_one.buckets[7]} of 64"
-    assert len(facts["nearest_in_the_reference"]) == 5 and facts["picture"]
+    assert all("% of the reference" in facts[signal] for signal in ("anomaly", "label", "copy"))
     assert [validator.stop() for validator in honest] == [130, 130]
     await asyncio.to_thread(assert_projection_matches_contracts, sponsor_client)
