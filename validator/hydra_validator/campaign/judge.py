@@ -121,7 +121,7 @@ class CampaignJudge(Judge):
         except ContentNotFoundError as error:
             remedy = "keep the sponsor's node online until the committee has formed"
             raise UnsuitableJobError(
-                "the policy, the reference set or a model is unavailable", remedy=remedy
+                "the policy, a model or the reference set is unavailable", remedy=remedy
             ) from error
         except (*_UNUSABLE, InvalidTermsError, ceilings.JobTooLargeError) as error:
             raise UnsuitableJobError(str(error)) from error
