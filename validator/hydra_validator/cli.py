@@ -88,7 +88,7 @@ def run(
     keystore: KeystoreOption = None,
     password_file: PasswordFileOption = None,
     data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],  # noqa: B006  as above
+    bootstrap: BootstrapOption = [],  # noqa: B006  typer never mutates it
     listen: ListenOption = "",
     announce: AnnounceOption = "",
     no_announce: Annotated[bool, typer.Option("--no-announce", help="Do not publish an address on chain.")] = False,
@@ -159,11 +159,11 @@ def score(
     prompt: PromptColumn = "",
     completion: CompletionColumn = "",
     messages: MessagesColumn = "",
-    drop: DropColumns = [],  # noqa: B006  as above
+    drop: DropColumns = [],  # noqa: B006  typer never mutates it
     split: SplitOption = "",
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
-    bootstrap: BootstrapOption = [],  # noqa: B006  as above
+    bootstrap: BootstrapOption = [],  # noqa: B006  typer never mutates it
     as_json: JsonOption = False,
 ) -> None:
     """Score local files as a campaign would, without paying a bond. Without submissions, assess the reference itself.
@@ -214,7 +214,7 @@ def explain(
     split: SplitOption = "",
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
-    bootstrap: BootstrapOption = [],  # noqa: B006  as above
+    bootstrap: BootstrapOption = [],  # noqa: B006  typer never mutates it
     as_json: JsonOption = False,
 ) -> None:
     """Explain an item's score, once the campaign's scores are final.
@@ -251,7 +251,7 @@ def report(
     html: Annotated[Path | None, typer.Option("--html", help="Write an HTML report with plots to this file.")] = None,
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
-    bootstrap: BootstrapOption = [],  # noqa: B006  as above
+    bootstrap: BootstrapOption = [],  # noqa: B006  typer never mutates it
 ) -> None:
     """Print accepted items and rejection reasons per submission and per class, as JSON.
 
@@ -287,7 +287,7 @@ def verify(
     deployment: DeploymentOption = None,
     keystore: KeystoreOption = None,
     password_file: PasswordFileOption = None,
-    bootstrap: BootstrapOption = [],  # noqa: B006  as above
+    bootstrap: BootstrapOption = [],  # noqa: B006  typer never mutates it
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:

@@ -21,6 +21,7 @@ MAX_DEFAULT_WINDOW = 2 * 86_400
 _TIME_MARGIN = 2
 _MODEL_COPIES = 4
 _SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core
+_BLOCK_DISTANCES, _SECONDS_PER_CLASS = 4e6, 1e-4
 _IMAGE_TOKENS = 65
 _PASSAGE_COST = 55  # in tokens: three prompts of 50, which pass through little more than a third of T5's weights
 _HASH_BYTES = 40_000  # of the perceptual hashes and the color histogram of one image
@@ -72,6 +73,9 @@ class Capacity:
         """Scoring time on one core. The search for copies compares all pairs of items."""
         fitting, picture = 6e-10 * min(self.reference_items, 2000) ** 3, self.schema.is_picture
         per_item = 5e-4 + 3e-6 * math.prod(self.schema.shape) * (not picture) + 1e-2 * picture + self.model_seconds
+        # The label check visits every class for each block of distances, and the reference three times.
+        blocks = self.max_submissions + (self.rows + 2 * self.reference_items) * self.reference_items / _BLOCK_DISTANCES
+        fitting += _SECONDS_PER_CLASS * min(self.schema.classes, self.reference_items) * blocks
         return fitting + self.rows * (per_item + (3e-8 + 1e-10 * (self._width + _HASH_BYTES * picture)) * self.rows)
 
     @property

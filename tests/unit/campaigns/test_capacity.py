@@ -1,9 +1,16 @@
 """The defaults of `campaign create` pass the validators' check of the worst case."""
 
+import time
+
+import numpy as np
 import pytest
 
 from hydra_node.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, default_max_items
 from hydra_node.campaigns.policy import ItemSchema
+from hydra_node.datasets.items import Item
+from hydra_node.inference.roles import Models
+from hydra_validator.scoring.encoders import Encoder
+from hydra_validator.scoring.labels import LabelChecker
 
 
 @pytest.mark.parametrize("window", [None, 600])
@@ -22,3 +29,16 @@ def test_default_capacity_with_a_safety_model_is_within_the_protocols_limits() -
     capacity.check(2 * 86_400)
     capacity.check_ceilings(chain_id=1)
     assert capacity.max_items >= 40
+
+
+def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
+    """Validators try only a few items before they accept, and a campaign without a result refunds its sponsor."""
+    schema = ItemSchema(dtype="u1", shape=(4,), scale=1, classes=600)
+    rows = np.random.default_rng(1).integers(256, size=(schema.classes, 4), dtype="u1")
+    reference = [Item(row.tobytes(), label) for label, row in enumerate(rows)]
+    checker = LabelChecker(encoded := Encoder(schema, Models(), reference, 0).encode(reference))
+    started = time.process_time()
+    checker.measure(encoded.take(slice(12)))
+    needed = time.process_time() - started
+    many, two = (Capacity(schema.model_copy(update={"classes": n}), 600, 4096, 12) for n in (600, 2))
+    assert many.window - two.window > 4096 * needed / 2

@@ -68,8 +68,8 @@ def retained_percent(evidence: Evidence, reasons: Reasons) -> int:
     """Return the share of its pay that a submission keeps after the charges that make padding unprofitable.
 
     For every few bad items that are rejected, one passes by chance. Exact duplicates are free, since they never pass.
-    Edited copies are seldom certain one by one, but they raise the number of low p-values. The charges are convex, so
-    splitting a submission cannot lower them.
+    Edited copies are seldom certain one by one, but they raise the number of low p-values. That charge is convex, so
+    splitting a submission cannot lower it.
     """
     accepted, rejected = int((reasons == "").sum()), int(((reasons != "") & (reasons != rule.EXACT_DUPLICATE)).sum())
     similar = np.isin(reasons, ("", *rule.REDUNDANT))
