@@ -23,6 +23,7 @@ from hydra_node.collective.membership.failure_detector import FailureDetector
 from hydra_node.collective.membership.heartbeats import watched_peers
 from hydra_node.collective.membership.leader_watchdog import LeaderWatchdog
 from hydra_node.collective.membership.quorum_recovery import STAND_IN_VIEW, QuorumRecovery
+from hydra_node.collective.membership.takeover import STRANDED
 from hydra_node.collective.options import Options
 from hydra_node.collective.protocol import certificate as certificates
 from hydra_node.collective.protocol import events as ev
@@ -631,7 +632,8 @@ class Member:
             self.learner.on_heartbeat(self.log, self.discovered, self._own_status(), now)
             if self.anti_entropy.is_idle and self.context.synced and not self._has_chain:
                 self._send(sorted(self.discovered | set(self._peers())), self._own_status())
-        if not self._leaving and self.recovery.is_due(self.log, self.discovered, now):
+        gone = self.context.get_ruling().gone and self.role in STRANDED
+        if not self._leaving and self.recovery.is_due(self.log, self.discovered, now, excuse_absent=gone):
             self.recovery.propose(self.log, now)
         self.transfer.on_heartbeat(now)
         self.snapshots.on_heartbeat(now)

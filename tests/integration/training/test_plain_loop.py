@@ -13,7 +13,7 @@ from torch.utils.data import TensorDataset
 
 import hydra_node
 from hydra_node.p2p.errors import DirectoryBusyError
-from hydra_node.training.api.swarm import CallOrderError
+from hydra_node.training.api.errors import CallOrderError
 from hydra_node.training.data.sampler import Sampler
 
 GENERATOR = torch.Generator().manual_seed(5)

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from hydra_node.collective.protocol import record as records
-from hydra_node.collective.protocol.certificate import Certificate, founding_ballot
+from hydra_node.collective.protocol.certificate import Certificate, founding_ballot, sign_takeover
 from hydra_node.collective.protocol.context import Context
 from hydra_node.collective.protocol.log import Entry, Log
 from hydra_node.collective.protocol.messages import Genesis, GenesisVote, Status
@@ -42,6 +42,7 @@ class QuorumRecovery:
         self._proposed: tuple[ViewRecord, float] | None = None
         self._votes: dict[str, bytes] = {}
         self._last_vote = (0, b"")
+        self._excused: tuple[str, ...] = ()
 
     def observe(self, peer: str, status: Status, now: float) -> None:
         self._statuses[peer] = _PeerStatus(status.incarnation, (status.view, status.height), now)
@@ -51,22 +52,25 @@ class QuorumRecovery:
         present = {self._context.me, *self._present(now)}
         return tuple(peer for peer in log.view.members if peer not in present)
 
-    def is_due(self, log: Log, discovered: Iterable[str], now: float) -> bool:
+    def is_due(self, log: Log, discovered: Iterable[str], now: float, *, excuse_absent: bool = False) -> bool:
         """Return whether the view has provably lost its quorum and this member should found the next epoch.
 
         A freshly restarted member may be unaware of a later view, so it first waits for all `discovered` peers.
+        With `excuse_absent`, the members that are absent count as gone for good.
         """
         self._started = now if self._started is None else self._started
         context, view = self._context, log.view
-        if context.get_ruling().has_chain or not context.synced or self.absent(log, now):
+        absent = self.absent(log, now)
+        self._excused = absent if excuse_absent else ()
+        if context.get_ruling().has_chain or not context.synced or absent != self._excused:
             return False
         statuses = self._present(now)
         incarnations = {peer: status.incarnation for peer, status in statuses.items()}
         incarnations[context.me] = context.incarnation
-        voters = [peer for peer in view.members if incarnations[peer] == view.incarnation(peer)]
-        if len(voters) >= view.majority or (voters and len(view.members) == STAND_IN_VIEW):
+        voters = [peer for peer in view.members if incarnations.get(peer) == view.incarnation(peer)]
+        if len(voters) >= view.majority or (voters and not absent and len(view.members) == STAND_IN_VIEW):
             return False
-        factor = 1 if set(discovered) <= set(self._statuses) else DISCOVERY_TIMEOUT_FACTOR
+        factor = 1 if absent or set(discovered) <= set(self._statuses) else DISCOVERY_TIMEOUT_FACTOR
         if context.me not in voters and now < self._started + context.options.failure_timeout * factor:
             return False
         mine = (view.number, log.height)
@@ -107,9 +111,11 @@ class QuorumRecovery:
             return None
         if self._context.keys.verify(sender, founding_ballot(record), message.signature):
             self._votes[sender] = message.signature
-        if set(self._votes) != set(members):
+        if not set(members) <= {*self._votes, *self._excused}:
             return None
         self._proposed = None
+        if self._context.get_ruling().trusted:
+            return Entry(record, sign_takeover(record, self._context.me, self._context.keys))
         return Entry(record, Certificate(message.digest, record.height, record.view, record.attempt, self._votes))
 
     def _present(self, now: float) -> dict[str, _PeerStatus]:

@@ -56,12 +56,18 @@ def decode(raw: bytes) -> Certificate:
 
 
 def check(
-    certificate: Certificate, record: Record, view: View, keys: Keys, *, has_chain: bool = True, anchored: bool = False
+    certificate: Certificate,
+    record: Record,
+    view: View,
+    keys: Keys,
+    *,
+    founder_signs: bool = True,
+    anchored: bool = False,
 ) -> None:
     """Raise InvalidCertificateError unless a quorum of `view` signed `record`.
 
-    The genesis entry needs all members unless it is `anchored`, as does a takeover without a chain (`quorum_recovery`).
-    With a chain only the founder signs a takeover, and `log.Log` checks it against the on-chain ruling.
+    The genesis entry needs all members unless it is `anchored`, as does a takeover (`quorum_recovery`) unless only its
+    `founder_signs`: members then trust each other, or `log.Log` checks it against the on-chain ruling.
     """
     wanted = record_digest(record)
     if (certificate.digest, certificate.height, certificate.view) != (wanted, record.height, record.view):
@@ -71,7 +77,7 @@ def check(
         if record.view == GENESIS_VIEW:
             needed = needed if anchored else len(voters)
         elif record.takes_over:
-            voters, needed = (record.next.members, 1) if has_chain else (voters, len(voters))
+            voters, needed = (record.next.members, 1) if founder_signs else (voters, len(voters))
     if record.view not in {GENESIS_VIEW, view.number}:
         raise InvalidCertificateError(f"certificate is for view {record.view}", expected=f"view {view.number}")
     message = ballot(record.swarm, record.view, record.height, certificate.attempt, wanted)

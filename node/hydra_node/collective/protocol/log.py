@@ -104,8 +104,8 @@ class Log:
                 raise InvalidRecordError(f"result of step {record.step} does not match the digest in its record")
 
     def _check_proof(self, entry: Entry) -> None:
-        has_chain = self._get_ruling().has_chain
-        certificates.check(entry.certificate, entry.record, self.view, self._keys, has_chain=has_chain)
+        founder_signs = self._get_ruling().has_chain or self._get_ruling().trusted
+        certificates.check(entry.certificate, entry.record, self.view, self._keys, founder_signs=founder_signs)
 
     def check_follows(self, record: StepRecord | ViewRecord) -> None:
         """Raise InvalidRecordError unless the record extends the log."""

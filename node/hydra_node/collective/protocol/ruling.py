@@ -13,6 +13,9 @@ class Ruling:
     have missed a takeover. Without a chain (`has_chain`) there are no founders and the lease never expires.
 
     The log begins at `first_step` with a view of exactly the peers in `anchor`, or of any peers if that is None.
+
+    Members without a chain may be `trusted`: a takeover then needs no signatures as proof, and an operator can declare
+    that the members that are absent are `gone` for good.
     """
 
     founders: tuple[str, ...] = ()
@@ -20,6 +23,8 @@ class Ruling:
     has_chain: bool = True
     anchor: frozenset[str] | None = None
     first_step: int = 0
+    trusted: bool = False
+    gone: bool = False
 
     @property
     def epoch(self) -> int:

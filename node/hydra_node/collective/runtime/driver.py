@@ -6,7 +6,6 @@ await collective.run(until_step=1000, eject=is_banned)
 
 import asyncio
 import contextlib
-import hashlib
 import io
 import logging
 import time
@@ -28,6 +27,7 @@ from hydra_node.collective.protocol.record import View
 from hydra_node.collective.protocol.ruling import RulingProvider, no_chain
 from hydra_node.collective.protocol.workload import CommittedStep, Workload
 from hydra_node.collective.runtime import validation
+from hydra_node.collective.runtime.rendezvous import Rendezvous
 from hydra_node.collective.runtime.result_buffer import ResultBuffer, reduce_shard
 from hydra_node.collective.runtime.send_queue import SendQueue
 from hydra_node.collective.runtime.status_log import StatusLog
@@ -35,10 +35,8 @@ from hydra_node.collective.tensor.codec import CODECS
 from hydra_node.collective.tensor.packing import count_packed, make_unpacker, quantize, rounding_key
 from hydra_node.collective.tensor.piece import measure
 from hydra_node.logs import bind_context
-from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.bulk.stream import Payload
 from hydra_node.p2p.bulk.transport import BulkTransport
-from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.frames import Buffer, Message
@@ -46,7 +44,6 @@ from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 
 log = logging.getLogger(__name__)
 
-ANNOUNCE_TTL = 120.0
 MIN_DISCOVERY_SECONDS = 0.25
 MAX_DISCOVERY_SECONDS = 5.0
 """Discovery backoff cap. On reaching it, the member logs what it is waiting for."""
@@ -64,7 +61,7 @@ class Collective:
     Args:
         node: Running peer node.
         identity: The node's signing key.
-        swarm_id: Job identifier, identical on all members.
+        swarm_id: Job identifier, identical on all members. Only peers that know it can reach the swarm.
         workload: Training callbacks, at the state before step 0.
         options: Limits and timeouts; defaults to `Options()`.
         on_commit: Called after each step is applied. Must not block.
@@ -95,9 +92,8 @@ class Collective:
         self._get_ruling = get_ruling
         self._uploads = uploads
         self._member_class = member_class
-        name = hashlib.sha256(swarm_id).hexdigest()
-        self._protocol = f"collective/1/{name}"
-        self._key = f"swarm/{name}"
+        self._rendezvous = Rendezvous(node, swarm_id)
+        self._protocol = self._rendezvous.protocol
         self._eject: Callable[[str], bool] = lambda peer: False
         self._member: Member | None = None
         self._send_queue: SendQueue | None = None
@@ -234,7 +230,7 @@ class Collective:
                 each()
             if self._timer is not None:
                 self._timer.cancel()
-            self._node.dht.withdraw(self._key)
+            self._rendezvous.withdraw()
 
     # state machine and timers
 
@@ -365,29 +361,12 @@ class Collective:
 
     async def _discover(self) -> None:
         """Announce this peer in the DHT and poll for other members, unless the swarm needs no lookups from it."""
-        address = str(self._node.address).encode()
-        published = False
         backoff = MIN_DISCOVERY_SECONDS
         while True:
-            if published and self._member is not None and self._member.is_settled:
+            if self._rendezvous.is_announced and self._member is not None and self._member.is_settled:
                 await asyncio.sleep(self._options.heartbeat_interval)
                 continue
-            try:
-                if not published:
-                    await self._node.dht.publish(self._key, address, ANNOUNCE_TTL)
-                    published = True
-                records = await self._node.dht.find(self._key)
-            except PeerError as error:
-                log.warning("member discovery failed: %s", error)
-                records = []
-            found = []
-            for record in records:
-                with contextlib.suppress(PeerError, UnicodeDecodeError):
-                    where = PeerAddress.parse(record.value.decode())
-                    if where.peer_id == record.publisher and where.peer_id != self._node.peer_id:
-                        self._node.add_addresses([where])
-                        found.append(where.peer_id)
-            allowed = tuple(peer for peer in found if not self._eject(peer))
+            allowed = tuple(peer for peer in await self._rendezvous.find() if not self._eject(peer))
             self._feed(ev.Discovered(allowed))
             await asyncio.sleep(backoff)
             backoff = min(MAX_DISCOVERY_SECONDS, 1.5 * backoff)

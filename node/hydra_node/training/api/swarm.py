@@ -1,131 +1,69 @@
 """Fault-tolerant data-parallel training from an ordinary PyTorch loop."""
 
-import asyncio
 import contextlib
-import hashlib
-import json
-import logging
-import shutil
-import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Protocol, Self
+from typing import Any, Self, SupportsFloat, TypeVar
 
 import numpy as np
 import torch
-from torch.utils.data import default_collate
+from torch.optim import Optimizer
+from torch.optim.lr_scheduler import LRScheduler
 
 from hydra_node import allocator
-from hydra_node.collective.options import Options
-from hydra_node.collective.runtime.driver import Collective
-from hydra_node.errors import HydraError
-from hydra_node.host import bootstrap_hosts, default_listen_address, lock_directory, parse_listen
-from hydra_node.p2p import event_loop
-from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.p2p.transport.frames import Buffer
+from hydra_node.training.api.accumulator import Accumulator
+from hydra_node.training.api.data import DRY_RUN_SAMPLES, BatchSource, Collate, count_samples
+from hydra_node.training.api.errors import CallOrderError, UnsupportedLoopError
+from hydra_node.training.api.job import SwarmJob
 from hydra_node.training.api.loop import LocalBatch, LoopWorkload
-from hydra_node.training.api.replica import Replica
-from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.api.model import MONITOR, LoopModel, Update
+from hydra_node.training.api.network import NetworkThread
+from hydra_node.training.api.observers import LossObserver, Modules, record_modules
+from hydra_node.training.api.ranks import Command, Ranks
+from hydra_node.training.api.setup import Setup
+from hydra_node.training.data.sampler import Indices
 from hydra_node.training.data.sampler_state import SamplerState
-from hydra_node.training.engine.local_checkpoint import LocalCheckpoint
 
-log = logging.getLogger(__name__)
-
-DRY_RUN_SAMPLES = 8
-LEAVE_TIMEOUT_SECONDS = 5.0
-START_TIMEOUT_SECONDS = 60.0
-MIN_CHECKPOINT_INTERVAL_SECONDS = 1.0
-MAX_CHECKPOINT_BYTES_PER_SECOND = 20 * 1024**2  # limits disk traffic: larger states are saved less often
-
-
-class CallOrderError(HydraError):
-    """`Swarm.step` was not called exactly once after each batch."""
-
-
-class Dataset(Protocol):
-    """A map-style dataset. Every member must return the same sample for the same index."""
-
-    def __len__(self) -> int: ...
-
-    def __getitem__(self, index: int, /) -> Any: ...
-
-
-@dataclass(frozen=True, slots=True)
-class SwarmJob:
-    """Configuration of a `Swarm`. Processes join the same swarm only if all fields except `bootstrap` match.
-
-    Attributes:
-        name: Name of the training run.
-        steps: Total number of optimizer steps.
-        global_batch: Samples per step, summed over all members.
-        seed: Seed for shuffling the dataset. It does not seed torch.
-        min_trainers: Members required to start; more can join later. With less than two thirds of the members, a
-            network partition at launch can form two separate swarms.
-        shares: Policy that sizes the local batches: "equal", "throughput" (proportional to samples per second),
-            "waterfill" (all members finish at the same time) or "rl" (learned).
-        bootstrap: `Swarm.address` of peers that are usually online; empty for the first member. A member with bootstrap
-            peers never starts training alone.
-    """
-
-    name: str
-    steps: int
-    global_batch: int
-    seed: int = 0
-    min_trainers: int = 1
-    shares: str = "waterfill"
-    bootstrap: tuple[str, ...] = ()
-
-    def swarm_id(self) -> bytes:
-        """Return the 32-byte identifier of this job's swarm."""
-        terms = [self.name, self.steps, self.global_batch, self.seed, self.min_trainers, self.shares]
-        return hashlib.sha256(b"hydra-loop:" + json.dumps(terms).encode()).digest()
+_T = TypeVar("_T")
 
 
 class Swarm:
     """One member of a data-parallel training run. Create it with `Swarm.join` and use it as a context manager.
 
-    Every member runs the same program and starts from one member's parameters. With SGD and AdamW, the trainable
-    parameters are bitwise identical after each step, even across CPU types. Buffers such as BatchNorm statistics are
-    not synchronized. Members may join late, leave or crash; they download the current state when they (re)join.
+    Every member runs the same program and starts from one member's parameters. The result is that of one process that
+    trains on the global batches. Members may join late, leave or crash; they download the current state when they
+    (re)join. Under torchrun, all processes together are one member.
 
     Not thread-safe. Entering the context makes the process retain freed memory for reuse (`hydra_node.allocator`).
 
     Attributes:
         job: The job's configuration.
-        address: This member's multiaddr, for other members' `SwarmJob.bootstrap`. Set on entering the context.
 
     Example:
         ```python
         job = SwarmJob("my-model", steps=1000, global_batch=256, bootstrap=("/ip4/192.0.2.7/tcp/4001/p2p/12D3...",))
         with Swarm.join(job) as swarm:
-            for inputs, targets in swarm.batches(dataset):  # replaces the DataLoader
+            for inputs, targets in swarm.batches(dataset):  # replaces the loops over epochs and batches
                 loss_fn(model(inputs), targets).backward()
                 swarm.step(optimizer)  # replaces optimizer.step() and optimizer.zero_grad()
         ```
     """
 
-    def __init__(self, job: SwarmJob, identity: Identity, listen: str, folder: Path | None) -> None:
+    def __init__(self, job: SwarmJob, listen: str, folder: Path | None) -> None:
         self.job = job
-        self.address = ""
-        self._identity = identity
-        self._bootstrap = [PeerAddress.parse(text) for text in job.bootstrap]
-        self._folder = folder
-        self._job_dir = None if folder is None else folder / f"job-{job.swarm_id()[:8].hex()}"
-        known_hosts = bootstrap_hosts(self._bootstrap, self._job_dir)
-        self._has_known_peers = bool(known_hosts)
-        self._listen = parse_listen(listen or default_listen_address(known_hosts))
+        self._ranks = Ranks()
+        self._network = NetworkThread(job, listen, folder) if self._ranks.is_root else None
+        self._model: LoopModel | None = None
         self._workload: LoopWorkload | None = None
         self._local_batch: LocalBatch | None = None
-        self._pending_samples = 0
-        self._started: Future[None] = Future()
-        self._workload_ready: Future[LoopWorkload] = Future()
-        self._ended: Future[None] = Future()
-        self._leaving: Future[None] = Future()
-        self._thread = threading.Thread(target=self._run_thread, name="swarm", daemon=True)
+        self._accumulator: Accumulator | None = None
+        self._positions: Indices | None = None
+        # The micro-batch that awaits `step`: how many samples were requested and loaded, and what its loss was.
+        self._pending: tuple[int, int, LossObserver] | None = None
+        self._observing = contextlib.ExitStack()
+        self._observes_losses = True
+        self._modules: Modules = {}
+        self._data: dict[str, str] = {}
 
     @classmethod
     def join(cls, job: SwarmJob, *, listen: str = "", folder: Path | str | None = None) -> Self:
@@ -142,181 +80,223 @@ class Swarm:
         Returns:
             A context manager that connects on entry (raising `DirectoryBusyError` if `folder` is in use).
         """
-        home = None if folder is None else Path(folder)
-        identity = Identity.generate() if home is None else Identity.load_or_create(home / "peer.key")
-        return cls(job, identity, listen, home)
+        return cls(job, listen, None if folder is None else Path(folder))
 
     def __enter__(self) -> Self:
         allocator.retain_freed_memory()
-        self._thread.start()
-        self._started.result(START_TIMEOUT_SECONDS)
+        if self._network is not None:
+            self._network.start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._observing.close()
+        if self._accumulator is not None:
+            self._accumulator.abandon()
+        if self._model is not None:
+            self._model.guard.close()
+        if self._network is None:
+            while kind is None and self._model is not None and self._wait(lambda: False) is not None:
+                pass
+            return
         if self.steps < self.job.steps:
-            self._leaving.set_result(None)
+            self._network.leave()
+        if kind is not None:
+            self._ranks.detach()
         while self._workload is not None and self._workload.next_local_batch() is not None:
             pass  # Keep running deferred calls: other members may still request this member's state.
-        self._thread.join()
+        self._ranks.send(Command.STOP)
+        self._network.join()
         if kind is None:
-            self._ended.result()
+            self._network.raise_if_failed()
+
+    @property
+    def address(self) -> str:
+        """This member's multiaddr, for other members' `SwarmJob.bootstrap`. Empty on torchrun's other ranks."""
+        return self._network.address if self._network else ""
 
     @property
     def steps(self) -> int:
         """Number of optimizer steps completed."""
-        return 0 if self._workload is None else max(0, self._workload.step - 1)
+        return 0 if self._model is None else self._model.steps
+
+    @property
+    def metrics(self) -> dict[str, float]:
+        """The metrics of the latest all-reduce, averaged over the swarm. With clipping, `grad_norm` is among them."""
+        found = {} if self._model is None else self._model.metrics
+        return {name: value for name, value in found.items() if not np.isnan(value)}
 
     @property
     def digest(self) -> bytes:
-        """BLAKE3 digest of the training state, identical on all members; empty until training starts."""
-        return b"" if self._workload is None else self._workload.digest
+        """BLAKE3 digest of the parameters and buffers. After an all-reduce, it is equal on equal hardware."""
+        return b"" if self._model is None else self._model.digest()
 
     @property
     def sampler_state(self) -> SamplerState:
         """Which sample positions have been trained on, await a retry or were skipped."""
         return SamplerState() if self._workload is None else self._workload.sampler_state
 
-    def batches(
-        self, dataset: Dataset, *, micro_batch_size: int = 1024, collate: Callable[[list[Any]], Any] = default_collate
-    ) -> Iterator[Any]:
-        """Iterate over this member's local batches until the job's last step. Call `step` once after each batch.
+    def take_over(self) -> None:
+        """Continue without the members that are absent, although they are a majority. Thread-safe.
 
-        Batch sizes vary with the machine's speed. The first batch is a dry run of up to 8 samples that lets `step`
-        discover the optimizer's parameters; its gradient is discarded.
+        Call it on every remaining member, only if the others are gone for good. If they are merely cut off, both sides
+        keep training, and one loses its progress when they meet again. The request lapses with the next step.
+        """
+        if self._network is not None:
+            self._network.take_over()
+
+    def batches(
+        self, data: Any, *, micro_batch_size: int | None = None, collate: Collate | None = None
+    ) -> Iterator[Any]:
+        """Iterate over this member's batches until the job's last step, across epochs. Call `step` after each.
+
+        Batch sizes vary with the machine's speed. The first batch is a dry run of up to 8 samples, which shows the
+        swarm the model and the optimizer. It changes neither.
 
         Args:
-            dataset: Map-style dataset, identical on all members. It is reshuffled every epoch.
-            micro_batch_size: Maximum samples per yielded batch. Larger local batches use gradient accumulation.
-            collate: Merges a list of samples into a batch, like a `DataLoader`'s `collate_fn`.
+            data: A map-style dataset, which is reshuffled every epoch; an `IterableDataset`; or a `DataLoader` of
+                either, whose `shuffle`, `collate_fn` and workers are used.
+            micro_batch_size: Maximum samples per yielded batch; larger shares use gradient accumulation. Defaults to
+                the DataLoader's `batch_size`, or 1024.
+            collate: Merges a list of samples into a batch. It may drop samples, and return None if none is left.
 
         Yields:
             Collated micro-batches.
 
         Raises:
             CallOrderError: A batch was not followed by `step`.
-            HydraError: The collective failed.
+            SetupMismatchError: This member's job, model, optimizer or data differs from the swarm's.
+            UnsupportedLoopError: The DataLoader has its own sampler.
         """
-        sampler = Sampler(self.job.seed, len(dataset))
-        if self._workload is None:
-            self._pending_samples = min(DRY_RUN_SAMPLES, len(dataset))
-            yield collate([dataset[index] for index in range(self._pending_samples)])
-        while (local_batch := self._next_local_batch()) is not None:
-            local_batch.start_timer()
-            indices = np.concatenate([sampler.indices(start, stop) for start, stop in local_batch.ranges])
-            for start in range(0, len(indices), micro_batch_size):
-                micro_batch = indices[start : start + micro_batch_size]
-                self._pending_samples = len(micro_batch)
-                yield collate([dataset[int(index)] for index in micro_batch])
-        if self._ended.done():
-            self._ended.result()
+        source = BatchSource(data, self.job, micro_batch_size, collate)
+        if self._model is None:
+            self._data = {} if self.job.private_data else source.describe()
+            count = min(DRY_RUN_SAMPLES, source.micro_batch_size, self.job.global_batch)
+            tries = (next(source.load([np.arange(count) + count * index])) for index in range(DRY_RUN_SAMPLES))
+            if (batch := next((each for each in tries if each is not None), None)) is None:
+                raise UnsupportedLoopError("the collate function dropped all of the first samples")
+            self._observing.enter_context(record_modules(self._modules))
+            yield from self._offer(batch, count)
+        assert self._model is not None
+        while (positions := self._take_positions()) is not None:
+            own = self._ranks.share(positions)
+            self._accumulator = Accumulator(self._model, own, len(positions), source.micro_batch_size)
+            if not len(own):
+                self._submit()
+            for micro_batch, batch in zip(
+                self._accumulator.micro_batches, source.load(self._accumulator.micro_batches), strict=True
+            ):
+                if batch is None:
+                    self._add(len(micro_batch), 0, {})
+                else:
+                    yield from self._offer(batch, len(micro_batch))
 
     def step(
-        self, optimizer: torch.optim.Optimizer, scheduler: torch.optim.lr_scheduler.LRScheduler | None = None
+        self,
+        optimizer: Optimizer | Sequence[Optimizer],
+        scheduler: LRScheduler | Sequence[LRScheduler] | None = None,
+        *,
+        max_grad_norm: float | None = None,
+        scaler: torch.amp.GradScaler | None = None,
+        weight: SupportsFloat | None = None,
+        metrics: Mapping[str, SupportsFloat | None] | None = None,
+        monitor: SupportsFloat | None = None,
     ) -> None:
-        """Average the gradients across the swarm, step the optimizer and reset the gradients to None.
+        """Average the gradients across the swarm, step the optimizer and the scheduler, and clear the gradients.
 
-        The loss must be a mean over the batch. Blocks until the step is committed or must be retried. For all but the
-        last micro-batch of a local batch, it only accumulates the gradients.
+        Blocks until the step is committed or must be retried. For all but the last micro-batch of a member's share, it
+        only accumulates. The first call fixes the first four arguments and the names of the metrics.
 
         Args:
-            optimizer: Optimizer of the model. It and its set of trainable parameters are fixed by the first call.
-            scheduler: Learning rate scheduler, stepped without arguments after the optimizer. Fixed by the first call.
+            optimizer: One or several optimizers. Their step hooks see the global gradient.
+            scheduler: Learning rate schedulers, stepped after each optimizer step.
+            max_grad_norm: Clips the global gradient like `torch.nn.utils.clip_grad_norm_`.
+            scaler: The GradScaler that scaled the loss. This call replaces its `unscale_`, `step` and `update`.
+            weight: What the loss is a mean over, such as the number of tokens. Defaults to the denominator of its
+                cross-entropy if it has one, and otherwise to the number of samples.
+            metrics: Numbers to average over the swarm by `weight`, into `Swarm.metrics`. None stands for no value.
+            monitor: A metric for ReduceLROnPlateau, which is stepped with its mean whenever a member passes one.
 
         Raises:
-            CallOrderError: No batch was drawn since the previous call.
-            InvalidModelError: There are no trainable parameters, or they are not contiguous float32.
+            CallOrderError: No batch was drawn since the previous call, or a fixed argument changed.
+            SetupMismatchError: The members disagree on the learning rate or on which parameters are frozen.
+            UnsupportedLoopError: The loop modified gradients, parameters or the optimizer itself, or the model or the
+                optimizer cannot be replicated.
         """
-        if not self._pending_samples:
+        self._observing.close()
+        if self._pending is None:
             raise CallOrderError("step called without a new batch", remedy="call swarm.step once after each batch")
-        count, self._pending_samples = self._pending_samples, 0
-        if self._workload is None:
-            self._replica = Replica(optimizer, scheduler)
-            self._replica.take_gradient()
-            self._workload = LoopWorkload(self._replica, self.job.shares, self.job.global_batch)
-            self._workload_ready.set_result(self._workload)
+        (requested, loaded, observer), self._pending = self._pending, None
+        scaler = scaler if scaler is not None and scaler.is_enabled() else None
+        update = Update(_as_tuple(optimizer), _as_tuple(scheduler), scaler, max_grad_norm)
+        given = {**(metrics or {}), MONITOR: monitor}
+        if self._model is None:
+            self._observes_losses = weight is None and bool(observer.losses)
+            self._start(LoopModel(self.job, update, self._modules, given))
             return
-        workload, local_batch = self._workload, self._local_batch
-        assert local_batch is not None
-        if local_batch.add(self._replica.take_gradient(), count):
-            # A local batch that arrives before the step is committed means that the step is being retried.
-            self._local_batch = workload.next_local_batch(until=lambda: workload.step > local_batch.step)
+        if update != self._model.update or not given.keys() <= set(self._model.metric_names):
+            raise CallOrderError(
+                "step got another optimizer, scheduler, scaler, max_grad_norm or metric than in its first call",
+                remedy="pass all of them in every call; a metric may be None",
+            )
+        self._model.check_unmodified()
+        values = {name: _to_float(value) for name, value in given.items() if value is not None}
+        self._add(requested, observer.weight(loaded) if weight is None else _to_float(weight), values)
 
-    def _next_local_batch(self) -> LocalBatch | None:
-        if self._pending_samples or self._workload is None:
+    def _offer(self, batch: Any, requested: int) -> Iterator[Any]:
+        """Yield a micro-batch, and observe the loop's body until it calls `step`."""
+        self._pending = requested, count_samples(batch, requested), (observer := LossObserver())
+        with self._observing:
+            if self._observes_losses:
+                self._observing.enter_context(observer)
+            yield batch
+        if self._pending is not None:
             raise CallOrderError("a batch was not followed by a step", remedy="call swarm.step once after each batch")
+
+    def _start(self, model: LoopModel) -> None:
+        self._model, self._modules = model, {}
+        if self._network is not None:
+            shared, initial = model.describe()
+            self._workload = LoopWorkload(model, self._network.peer_id, self._ranks)
+            self._network.train(self._workload, Setup.of(self.job.describe() | self._data | shared, initial))
+
+    def _add(self, samples: int, weight: float, metrics: Mapping[str, float]) -> None:
+        assert self._accumulator is not None
+        self._accumulator.add(samples, weight, metrics)
+        if self._accumulator.is_done:
+            self._submit()
+
+    def _submit(self) -> None:
+        assert self._accumulator is not None
+        self._ranks.reduce(self._accumulator.vector)
+        if self._local_batch is not None:
+            self._local_batch.submit(self._accumulator.vector)
+        before = self.steps
+        # Positions that arrive before the step is committed mean that it is being retried.
+        self._positions = self._wait(lambda: self.steps > before)
+
+    def _take_positions(self) -> Indices | None:
+        positions, self._positions = self._positions, None
+        positions = self._wait(lambda: self.steps >= self.job.steps) if positions is None else positions
+        if self._local_batch is not None:
+            self._local_batch.start_timer()
+        return positions
+
+    def _wait(self, until: Callable[[], bool]) -> Indices | None:
+        """Apply the swarm's steps until it assigns positions; return None once `until()` holds or it has ended."""
+        assert self._model is not None
+        if self._network is None or self._workload is None:
+            return self._ranks.follow(self._model, until)
+        self._local_batch = self._workload.next_local_batch(until)
         if self._local_batch is None:
-            self._local_batch = self._workload.next_local_batch(until=lambda: self.steps >= self.job.steps)
-        return self._local_batch
-
-    # Background thread.
-
-    def _run_thread(self) -> None:
-        try:
-            with self._lock_folder():
-                event_loop.run(self._run_node())
-            self._ended.set_result(None)
-        except BaseException as error:  # noqa: BLE001  # re-raised in the training thread
-            self._ended.set_exception(error)
-            if not self._started.done():
-                self._started.set_exception(error)
-        if self._workload_ready.done():
-            self._workload_ready.result().end()
-
-    @contextlib.contextmanager
-    def _lock_folder(self) -> Iterator[None]:
-        """Lock the folder, and delete the job's state after the last step so that a rerun starts from scratch."""
-        if self._folder is None or self._job_dir is None:
-            yield
-            return
-        with lock_directory(self._folder, label="folder"):
-            if self._job_dir.exists():
-                log.warning("resuming a previous run; to start from scratch, delete %s", self._job_dir)
-            yield
-            if self.steps >= self.job.steps:
-                shutil.rmtree(self._job_dir, ignore_errors=True)
-
-    async def _run_node(self) -> None:
-        host, port = self._listen
-        leaving = asyncio.wrap_future(self._leaving)
-        async with PeerNode.start(self._identity, host, port, self._bootstrap, self._job_dir) as node:
-            self.address = str(node.address)
-            self._started.set_result(None)
-            ready = asyncio.wrap_future(self._workload_ready)
-            await asyncio.wait((ready, leaving), return_when=asyncio.FIRST_COMPLETED)
-            if not ready.done():
-                return
-            # A member that knows of peers must wait for one, or it would start alone before discovering them.
-            options = Options(min_members=max(self.job.min_trainers, 2 if self._has_known_peers else 1))
-            collective = Collective(node, self._identity, self.job.swarm_id(), ready.result(), options)
-            if self._job_dir is None:
-                await self._train(collective, None)
-                return
-            checkpoint = LocalCheckpoint(self._job_dir / f"state-{self._replica.layout}")
-            checkpointing = asyncio.create_task(_checkpoint_periodically(checkpoint, collective), name="checkpointing")
-            try:
-                await self._train(collective, await asyncio.to_thread(checkpoint.read))
-            finally:
-                checkpointing.cancel()
-                await asyncio.wait([checkpointing])
-            if self.steps < self.job.steps:
-                await checkpoint.save(collective)
-
-    async def _train(self, collective: Collective, state: Buffer | None) -> None:
-        """Run the collective until the last step or until the training thread leaves."""
-        leaving = asyncio.wrap_future(self._leaving)
-        running = asyncio.create_task(collective.run(1 + self.job.steps, checkpoint=state))
-        ends: list[asyncio.Future[None]] = [running, leaving]
-        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-        if not running.done():
-            collective.leave()
-            await asyncio.wait([running], timeout=LEAVE_TIMEOUT_SECONDS)
-            running.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await running
+            self._network.raise_if_failed()
+            return None
+        self._ranks.send(Command.BATCH, self._local_batch.positions)
+        return self._local_batch.positions
 
 
-async def _checkpoint_periodically(checkpoint: LocalCheckpoint, collective: Collective) -> None:
-    size = 0
-    while True:
-        await asyncio.sleep(max(MIN_CHECKPOINT_INTERVAL_SECONDS, size / MAX_CHECKPOINT_BYTES_PER_SECOND))
-        size = await checkpoint.save(collective)
+def _as_tuple(value: _T | Sequence[_T] | None) -> tuple[_T, ...]:
+    return () if value is None else tuple(value) if isinstance(value, Sequence) else (value,)
+
+
+def _to_float(value: SupportsFloat) -> float:
+    return float(value.detach() if isinstance(value, torch.Tensor) else value)

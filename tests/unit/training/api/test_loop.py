@@ -7,18 +7,22 @@ from typing import Any
 import pytest
 import torch
 
-from hydra_node.training.api.loop import LoopWorkload, TrainingInterruptedError
-from hydra_node.training.api.replica import Replica
+from hydra_node import SwarmJob
+from hydra_node.training.api.errors import TrainingInterruptedError
+from hydra_node.training.api.loop import LoopWorkload
+from hydra_node.training.api.model import LoopModel, Update
+from hydra_node.training.api.ranks import Ranks
 
 
 async def test_interrupted_step_cannot_be_checkpointed(monkeypatch: pytest.MonkeyPatch) -> None:
-    replica = Replica(torch.optim.SGD(torch.nn.Linear(2, 1).parameters(), lr=0.1))
-    workload = LoopWorkload(replica, "equal", 4)
+    optimizer = torch.optim.SGD(torch.nn.Linear(2, 1).parameters(), lr=0.1)
+    model = LoopModel(SwarmJob("interrupted", 1, 4), Update((optimizer,), (), None, None), {}, ())
+    workload = LoopWorkload(model, "me", Ranks())
 
     def stopped(vector: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(replica, "load", stopped)
+    monkeypatch.setattr(model, "adopt", stopped)
     start: Any = SimpleNamespace(record=SimpleNamespace(step=0, samples=(1,)), vector=None)
     applying = asyncio.ensure_future(workload.apply(start))
     await asyncio.sleep(0)

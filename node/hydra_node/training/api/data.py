@@ -1,0 +1,157 @@
+"""Batches at given positions of a user's dataset, stream or DataLoader."""
+
+import contextlib
+import itertools
+import logging
+import random
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+import torch
+from blake3 import blake3
+from torch.utils.data import DataLoader, Dataset, IterableDataset, RandomSampler, SequentialSampler, default_collate
+
+from hydra_node.training.api.errors import UnsupportedLoopError
+from hydra_node.training.api.job import SwarmJob
+from hydra_node.training.data.sampler import Indices, Sampler
+
+log = logging.getLogger(__name__)
+
+DEFAULT_MICRO_BATCH_SIZE = 1024
+DRY_RUN_SAMPLES = 8
+COMPARED_SAMPLES = 256
+_WORKER_OPTIONS = ("num_workers", "worker_init_fn", "multiprocessing_context", "prefetch_factor", "timeout")
+
+Collate = Callable[[list[Any]], Any]
+
+
+class Stream(Dataset[Any]):
+    """An iterable as an endless dataset that is read by position. It starts over for a position beyond its `window`."""
+
+    def __init__(self, iterable: Iterable[Any], window: int) -> None:
+        self.iterable = iterable
+        self._recent: deque[Any] = deque(maxlen=window)
+        self._items, self._position = self._repeat(), 0
+
+    def __getitem__(self, index: int) -> Any:
+        if index < self._position - len(self._recent):
+            self._items, self._position = self._repeat(), 0
+        self._recent.extend(itertools.islice(self._items, max(0, index + 1 - self._position)))
+        self._position = max(self._position, index + 1)
+        return self._recent[index - self._position]
+
+    def _repeat(self) -> Iterator[Any]:
+        while True:
+            items = iter(self.iterable)
+            if not (first := list(itertools.islice(items, 1))):
+                raise UnsupportedLoopError("the data stream is empty, or cannot be iterated again for a new epoch")
+            yield from itertools.chain(first, items)
+
+
+class BatchSource:
+    """Loads micro-batches. The arguments are those of `Swarm.batches`. Raises UnsupportedLoopError."""
+
+    def __init__(self, data: Any, job: SwarmJob, micro_batch_size: int | None, collate: Collate | None) -> None:
+        loader = data if isinstance(data, DataLoader) else DataLoader(data, DEFAULT_MICRO_BATCH_SIZE)
+        self._dataset: Any = loader.dataset
+        self._sampler: Sampler | None = None
+        self.micro_batch_size = micro_batch_size or loader.batch_size or 0
+        is_stream, sampler = isinstance(self._dataset, IterableDataset), loader.sampler
+        is_plain = type(sampler) is SequentialSampler or (type(sampler) is RandomSampler and not sampler.replacement)
+        if not loader.batch_size or not (is_stream or is_plain):
+            raise UnsupportedLoopError(
+                "the DataLoader has its own sampler or no batch_size, but the swarm decides who trains on what",
+                remedy="pass batch_size and shuffle only; to weight samples, repeat them in a Subset",
+            )
+        workers = {name: getattr(loader, name) for name in _WORKER_OPTIONS}
+        if is_stream:
+            samples = DataLoader(self._dataset, None, collate_fn=_unchanged, generator=torch.Generator(), **workers)
+            self._dataset, workers = Stream(samples, max(DRY_RUN_SAMPLES, 2 * job.samples_per_round)), {}
+        elif loader is not data or isinstance(sampler, RandomSampler):
+            self._sampler = Sampler(job.seed, len(self._dataset))
+        self._indices: list[list[int]] = []
+        self._loader = DataLoader(
+            self._dataset,
+            batch_sampler=self._indices,
+            collate_fn=collate or loader.collate_fn or default_collate,
+            pin_memory=loader.pin_memory,
+            persistent_workers=bool(workers.get("num_workers")),
+            # Seeds the workers without drawing from the user's generator, which all members may have seeded alike.
+            generator=torch.Generator().manual_seed(random.SystemRandom().getrandbits(63)),
+            **workers,
+        )
+
+    def load(self, micro_batches: Sequence[Indices]) -> Iterator[Any]:
+        """Yield the collated samples at each array of positions."""
+        self._indices[:] = [self._indices_at(positions).tolist() for positions in micro_batches]
+        return iter(self._loader)
+
+    def describe(self) -> dict[str, str]:
+        """Return what members that share the data must agree on. Samples are compared at evenly spaced indices."""
+        facts = {"shuffling of the dataset": str(self._sampler is not None)}
+        if not isinstance(self._dataset, Stream):
+            facts["length of the dataset"] = str(len(self._dataset))
+        if (digest := self._digest()) == self._digest():
+            return facts | {"samples of the dataset (see SwarmJob.private_data)": digest}
+        log.warning("the dataset is random in spite of fixed seeds, so members cannot check that they have the same")
+        return facts
+
+    def _indices_at(self, positions: Indices) -> Indices:
+        if self._sampler is None:
+            return positions if isinstance(self._dataset, Stream) else positions % len(self._dataset)
+        runs = np.split(positions, np.flatnonzero(np.diff(positions) != 1) + 1)
+        return np.concatenate([self._sampler.indices(int(run[0]), int(run[-1]) + 1) for run in runs])
+
+    def _digest(self) -> str:
+        with _fixed_seeds():
+            if isinstance(self._dataset, Stream):
+                samples: Iterable[Any] = itertools.islice(self._dataset.iterable, COMPARED_SAMPLES)
+            else:
+                size = len(self._dataset)
+                samples = (self._dataset[index] for index in range(0, size, -(-size // COMPARED_SAMPLES)))
+            return blake3(repr([[*map(_summarize, _leaves(each))] for each in samples]).encode()).hexdigest()
+
+
+def count_samples(batch: Any, requested: int) -> int:
+    """Return the size of a collated batch, which is below `requested` if the collate function dropped samples."""
+    lengths = {len(each) for each in _leaves(batch) if isinstance(each, torch.Tensor | np.ndarray) and each.ndim}
+    return min(requested, lengths.pop()) if len(lengths) == 1 else requested
+
+
+def _leaves(value: Any) -> Iterator[Any]:
+    if isinstance(value, Mapping | list | tuple):
+        for each in value.values() if isinstance(value, Mapping) else value:
+            yield from _leaves(each)
+    else:
+        yield value
+
+
+def _summarize(value: Any) -> object:
+    """Floats are rounded, since preprocessing differs in the last bits between machines."""
+    if isinstance(value, torch.Tensor):
+        value = (value.float() if value.is_floating_point() else value).detach().to_dense().cpu()
+    if (array := np.asarray(value)).dtype.kind == "f":
+        return array.shape, [f"{part.clip(0).sum(dtype=np.float64):.3g}" for part in (array, -array)]
+    return type(value).__name__ if array.dtype.kind == "O" else blake3(array.tobytes()).hexdigest(8)
+
+
+@contextlib.contextmanager
+def _fixed_seeds() -> Iterator[None]:
+    """Make random augmentations repeatable, and afterwards restore the global generators."""
+    legacy: Any = np.random  # augmentations use NumPy's global generator
+    saved = random.getstate(), legacy.get_state(), torch.get_rng_state()
+    random.seed(0)
+    legacy.seed(0)
+    torch.default_generator.manual_seed(0)
+    try:
+        yield
+    finally:
+        random.setstate(saved[0])
+        legacy.set_state(saved[1])
+        torch.set_rng_state(saved[2])
+
+
+def _unchanged(sample: Any) -> Any:
+    return sample

@@ -1,0 +1,80 @@
+"""The settings of a swarm that trains from a user's loop."""
+
+import hashlib
+from dataclasses import asdict, dataclass, field
+
+from hydra_node.collective.options import CodecName
+from hydra_node.collective.tensor.codec import CODECS
+from hydra_node.training.api.errors import InvalidJobError
+
+MIN_INVITATION_LENGTH = 16
+
+
+@dataclass(frozen=True, slots=True)
+class SwarmJob:
+    """Configuration of a `Swarm`. Members with the same `name` and `invitation` must agree on all but `bootstrap`.
+
+    Attributes:
+        name: Name of the training run.
+        steps: Total number of optimizer steps.
+        global_batch: Samples per optimizer step, summed over all members.
+        seed: Seed for shuffling the dataset. It does not seed torch.
+        min_trainers: Members required to start; more can join later. With less than two thirds of the members, a
+            network partition at launch can form two separate swarms.
+        shares: Policy that sizes the local batches: "equal", "throughput" (proportional to samples per second),
+            "waterfill" (all members finish at the same time) or "rl" (learned).
+        bootstrap: `Swarm.address` of peers that are usually online; empty for the first member. A member with bootstrap
+            peers never starts training alone.
+        invitation: A secret, such as `secrets.token_urlsafe()`, without which no peer can join or fetch the model.
+        private_data: Whether each member trains on a dataset of its own. Its gradients still reach the others.
+        local_steps: Optimizer steps per all-reduce. With more than 1, members train apart and an outer optimizer
+            applies the mean of their updates (DiLoCo, Douillard et al. 2023). It must divide `steps`.
+        outer_lr: Learning rate of that outer optimizer, which is SGD with Nesterov momentum.
+        outer_momentum: Its momentum.
+        codec: "fp32", or the lossy "int8" or "int4", which send 1/4 and 1/8 of the bytes.
+
+    Raises:
+        InvalidJobError: A field is out of range.
+    """
+
+    name: str
+    steps: int
+    global_batch: int
+    seed: int = 0
+    min_trainers: int = 1
+    shares: str = "waterfill"
+    bootstrap: tuple[str, ...] = ()
+    invitation: str = field(default="", repr=False)
+    private_data: bool = False
+    local_steps: int = 1
+    outer_lr: float = 0.7
+    outer_momentum: float = 0.9
+    codec: CodecName = "fp32"
+
+    def __post_init__(self) -> None:
+        counts = self.steps, self.global_batch, self.min_trainers, self.local_steps
+        requirements = {
+            "positive steps, global_batch, min_trainers and local_steps": min(counts) > 0,
+            "steps that are a multiple of local_steps": self.steps % max(1, self.local_steps) == 0,
+            f"a codec among {', '.join(CODECS)}": self.codec in CODECS,
+            f"an invitation of at least {MIN_INVITATION_LENGTH} characters": not (
+                0 < len(self.invitation) < MIN_INVITATION_LENGTH
+            ),
+        }
+        for expected, holds in requirements.items():
+            if not holds:
+                raise InvalidJobError(f"the job {self.name!r} is invalid", expected=expected)
+
+    @property
+    def secret(self) -> bytes:
+        """The 32 bytes by which the members of this run recognize each other."""
+        return hashlib.sha256(repr(("hydra-loop", self.name, self.invitation)).encode()).digest()
+
+    @property
+    def samples_per_round(self) -> int:
+        """The samples of one all-reduce."""
+        return self.global_batch * self.local_steps
+
+    def describe(self) -> dict[str, str]:
+        """Return the fields on which members must agree."""
+        return {name: str(value) for name, value in asdict(self).items() if name not in ("bootstrap", "invitation")}

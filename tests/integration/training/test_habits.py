@@ -1,0 +1,236 @@
+"""Each habit of a PyTorch loop gives the result of one plain process, or an error that names it."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from typing import Any
+
+import pytest
+import torch
+from torch import Tensor, nn
+from torch.utils.checkpoint import checkpoint
+from torch.utils.data import DataLoader, IterableDataset, TensorDataset, WeightedRandomSampler, default_collate
+
+from hydra_node import Swarm
+from hydra_node.training.api.errors import CallOrderError, SetupMismatchError, UnsupportedLoopError
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.engine.planner import Planner
+from tests.support.training import loops
+from tests.support.training.loops import BATCH, IMAGES, JOB, LABELS, STEPS, Loop, distance, make_model, train_together
+
+MASKED = TensorDataset(IMAGES, torch.where(IMAGES[:, 0, 0, 0] > 0, -100, LABELS))
+ALONE = replace(JOB, min_trainers=1)
+
+
+class Samples(IterableDataset[Any]):
+    def __iter__(self) -> Iterator[Any]:
+        return zip(IMAGES[:50], LABELS, strict=False)
+
+
+@pytest.fixture
+def unequal_shares(monkeypatch: pytest.MonkeyPatch) -> None:
+    def plan(planner: Planner, state: Any, members: tuple[str, ...], _: object) -> Any:
+        return state.plan(dict.fromkeys(members[1:], 5) | {members[0]: planner._global_batch - 5 * len(members[1:])})
+
+    monkeypatch.setattr(Planner, "plan", plan)
+
+
+def global_batches(data: Any) -> list[list[Any]]:
+    is_shuffled = not isinstance(data, DataLoader | IterableDataset)
+    samples = list(data.dataset if isinstance(data, DataLoader) else data)
+    order = Sampler(JOB.seed, len(samples)).indices(0, STEPS * BATCH) if is_shuffled else range(STEPS * BATCH)
+    return [[samples[i % len(samples)] for i in order[step * BATCH :][:BATCH]] for step in range(STEPS)]
+
+
+def with_unused_parameter() -> Loop:
+    (model := make_model()).spare = nn.Parameter(torch.ones(50))
+    return Loop(model)
+
+
+def unfreeze(model: Any, batch: Any, step: int) -> Tensor:
+    model[0].requires_grad_(step >= 4)
+    return loops.cross_entropy(model, batch, step)
+
+
+def drop_some(samples: list[Any]) -> Any:
+    kept = [sample for sample in samples if sample[1] != 0]
+    return default_collate(kept) if kept else None
+
+
+def squared_error(model: Any, batch: Any, _step: int) -> Tensor:
+    return (model(batch[0])[:, 0] - batch[1]).square().mean() / 10  # type: ignore[no-any-return]
+
+
+def with_sparse_embedding() -> Loop:
+    model = nn.Embedding.from_pretrained(IMAGES[:40, 0, 0, :3].clone(), freeze=False, sparse=True)
+    data = TensorDataset(torch.arange(len(LABELS)) % 40, LABELS)
+    return Loop(model, lambda model: torch.optim.SparseAdam(model.parameters(), 0.1), data=data)
+
+
+def with_overflow() -> Loop:
+    """The first steps overflow, so the scaler skips them."""
+    scaler = torch.amp.GradScaler("cpu", init_scale=2.0**126, backoff_factor=2.0**-30, growth_interval=3)
+    return Loop(loss=lambda *given: 1000 * loops.cross_entropy(*given), options={"scaler": scaler, "max_grad_norm": 1})
+
+
+def with_lora() -> Loop:
+    import peft
+
+    with torch.random.fork_rng():
+        torch.manual_seed(0)
+        model = peft.inject_adapter_in_model(peft.LoraConfig(r=2, target_modules=["3"]), make_model())
+    return Loop(model, lambda model: torch.optim.AdamW([p for p in model.parameters() if p.requires_grad], 0.01))
+
+
+HABITS: dict[str, Callable[[], Loop]] = {
+    "unused parameter": with_unused_parameter,
+    "masked labels": lambda: Loop(data=MASKED),
+    "clipping": lambda: Loop(options={"max_grad_norm": 0.05}),
+    "unfreezing": lambda: Loop(loss=unfreeze),
+    "stream": lambda: Loop(data=Samples()),
+    "class weights": lambda: Loop(loss=lambda m, b, _: nn.CrossEntropyLoss(torch.tensor([1.0, 5, 0.2]))(m(b[0]), b[1])),
+    "collate that drops": lambda: Loop(collate=drop_some, loss=squared_error),
+    "loader with workers": lambda: Loop(data=DataLoader(TensorDataset(IMAGES, LABELS), 8, num_workers=2)),
+    "checkpointing": lambda: Loop(
+        loss=lambda m, b, step: loops.cross_entropy(lambda x: checkpoint(m, x, use_reentrant=False), b, step)  # type: ignore[arg-type]
+    ),
+    "sparse gradients": with_sparse_embedding,
+    "scaler": with_overflow,
+    "lora": with_lora,
+}
+QUICK = 5
+
+
+@pytest.mark.usefixtures("unequal_shares")
+@pytest.mark.parametrize(
+    "habit", [pytest.param(name, marks=[pytest.mark.slow] * (index >= QUICK)) for index, name in enumerate(HABITS)]
+)
+def test_habit_matches_one_plain_process(habit: str) -> None:
+    plain, *members = (HABITS[habit]() for _ in range(3))
+    start, found = plain.values(), train_together(members, micro_batch_size=4)
+    assert distance(found, plain.train_alone(global_batches(plain.data)), start) < 1e-5
+
+
+def test_batch_norm_matches_data_parallel_training_and_reaches_a_late_member() -> None:
+    """Under DistributedDataParallel, each member normalizes its own half. The swarm averages their statistics."""
+    plain, *members = (Loop(make_model(nn.BatchNorm2d(4))) for _ in range(3))
+
+    def in_halves(model: Any, batch: Any, step: int) -> Tensor:
+        norm, losses, statistics = model[1], [], []
+        before = {name: each.clone() for name, each in norm.named_buffers()}
+        for half in zip(*(each.chunk(2) for each in batch), strict=True):
+            norm._buffers.update({name: each.clone() for name, each in before.items()})
+            losses.append(loops.cross_entropy(model, half, step))
+            statistics.append(dict(norm.named_buffers()))
+        norm._buffers.update({name: (statistics[0][name] + statistics[1][name]) / 2 for name in before})
+        return (losses[0] + losses[1]) / 2
+
+    plain.loss, start = in_halves, plain.values()
+    assert distance(train_together(members), plain.train_alone(global_batches(plain.data)), start) < 1e-5
+
+
+def test_bfloat16_parameters_keep_updates_below_their_precision() -> None:
+    def make(dtype: torch.dtype) -> Loop:
+        data, model = TensorDataset(IMAGES.bfloat16().to(dtype), LABELS), make_model().bfloat16().to(dtype)
+        return Loop(model, lambda model: torch.optim.Adam(model.parameters(), 4e-4), data=data)
+
+    exact, rounded, *members = make(torch.float32), *(make(torch.bfloat16) for _ in range(3))
+    start, expected = exact.values(), exact.train_alone(global_batches(exact.data)).bfloat16().float()
+    error = distance(train_together(members), expected, start)
+    assert members[0].model[0].weight.dtype == torch.bfloat16
+    assert error < 0.5 * distance(rounded.train_alone(global_batches(rounded.data)), expected, start)
+
+
+@pytest.mark.usefixtures("unequal_shares")
+def test_metrics_are_means_over_the_swarm() -> None:
+    def work(swarm: Swarm) -> dict[str, float]:
+        loop = Loop()
+        for batch in swarm.batches(loop.data):
+            loop.backward(batch, 0)
+            swarm.step(loop.optimizers, metrics={"label": batch[1].float().mean(), "absent": None})
+        return swarm.metrics
+
+    with Swarm.join(JOB) as swarm:
+        other, own = loops.start_member(JOB, swarm, work), work(swarm)
+    expected = default_collate(global_batches(Loop().data)[-1])[1].float().mean()
+    assert own == other.result(loops.HUNG_SECONDS) == {"label": pytest.approx(float(expected))}
+
+
+def test_private_data_is_used_once_per_epoch_by_its_owner() -> None:
+    seen: list[list[int]] = [[], []]
+
+    def make(owner: int) -> Loop:
+        def loss(model: Any, batch: Any, step: int) -> Tensor:
+            seen[owner] += batch[2].tolist()
+            return loops.cross_entropy(model, batch, step)
+
+        part = slice(0, 30) if owner else slice(30, None)
+        return Loop(loss=loss, data=TensorDataset(IMAGES[part], LABELS[part], torch.arange(len(LABELS))[part]))
+
+    train_together([make(0), make(1)], replace(JOB, private_data=True))
+    assert sorted(seen[1][8:38]) == [*range(30)] and sorted(seen[0][8:50]) == [*range(30, 72)]
+
+
+def test_local_steps_match_diloco() -> None:
+    job, batches = replace(JOB, local_steps=5), global_batches(Loop().data)
+    values, velocity = (start := Loop().values()), torch.tensor(0.0)
+    for first in (0, 5):
+        samples, ends = [sample for batch in batches[first : first + 5] for sample in batch], []
+        for share in (samples[:60], samples[60:]):
+            nn.utils.vector_to_parameters(values.clone(), (loop := Loop()).model.parameters())
+            ends.append(loop.train_alone(share[index : index + 12] for index in range(0, 60, 12)))
+        change = values - (ends[0] + ends[1]) / 2
+        velocity = job.outer_momentum * velocity + change
+        values = values - job.outer_lr * (change + job.outer_momentum * velocity)
+    assert distance(train_together([Loop(), Loop()], job), values, start) < 1e-5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("codec", "local_steps", "error"), [("int8", 1, 0.05), ("int4", 5, 0.4)])
+def test_compression_stays_near_the_exact_result(codec: Any, local_steps: int, error: float) -> None:
+    job, start = replace(JOB, local_steps=local_steps), Loop(make_model(nn.BatchNorm2d(4))).values()
+    exact, lossy = (
+        train_together([Loop(make_model(nn.BatchNorm2d(4))) for _ in range(2)], each)
+        for each in (job, replace(job, codec=codec))
+    )
+    assert 0 < distance(lossy, exact, start) < error
+
+
+MISTAKES: dict[str, tuple[Callable[[Any], object], str]] = {
+    "local clipping": (lambda loop: nn.utils.clip_grad_norm_(loop.model.parameters(), 1e9), "max_grad_norm"),
+    "clamping .data": (lambda loop: loop.model[0].weight.grad.data.clamp_(-1e-3, 1e-3), "max_grad_norm"),
+    "optimizer.step": (lambda loop: loop.optimizers[0].step(), "modifies parameters"),
+    "manual schedule": (
+        lambda loop: loop.optimizers[0].param_groups[0].update(lr=loop.model[0].bias.sum().item()),
+        "LambdaLR",
+    ),
+    "two masked losses": (
+        lambda loop: [loop.backward((IMAGES[:n], MASKED.tensors[1][:n]), 0) for n in (9, 20)],
+        "weight=",
+    ),
+}
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+def test_what_would_differ_silently_is_an_error(mistake: str) -> None:
+    loop, (make_mistake, cause) = Loop(), MISTAKES[mistake]
+    with pytest.raises(UnsupportedLoopError, match=cause), Swarm.join(ALONE) as swarm:
+        for batch in swarm.batches(loop.data):
+            loop.backward(batch, 0)
+            make_mistake(loop)
+            swarm.step(loop.optimizers)
+    assert swarm.steps <= 1
+
+
+def test_another_optimizer_and_a_custom_sampler_are_errors() -> None:
+    weighted = DataLoader(MASKED, 4, sampler=WeightedRandomSampler([1.0] * len(MASKED), 9))
+    with Swarm.join(ALONE) as swarm:
+        with pytest.raises(UnsupportedLoopError, match="sampler"):
+            next(swarm.batches(weighted))
+        with pytest.raises(CallOrderError, match="another optimizer"):
+            for _ in swarm.batches(MASKED):
+                swarm.step(Loop().optimizers)
+
+
+def test_members_that_freeze_different_layers_stop() -> None:
+    with pytest.raises(SetupMismatchError, match="frozen in step 0"):
+        train_together([Loop(), Loop(loss=unfreeze)])

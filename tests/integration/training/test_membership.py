@@ -1,0 +1,125 @@
+"""Who may join a swarm of own loops, and how it goes on when members are lost."""
+
+import asyncio
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch
+from torch import nn
+from torch.utils.data import TensorDataset
+
+from hydra_node import Swarm
+from hydra_node.collective.runtime.rendezvous import Rendezvous
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.training.api.errors import SetupMismatchError
+from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.sampler_state import without
+from tests.support.paths import ROOT
+from tests.support.training.loops import HUNG_SECONDS, IMAGES, JOB, LABELS, Loop, distance, make_model, start_member
+
+ENDLESS = replace(JOB, steps=10**6, min_trainers=1)
+PROGRAM = """
+import sys
+from dataclasses import replace
+from hydra_node import Swarm
+from tests.integration.training.test_membership import ENDLESS, slow_loop
+with Swarm.join(replace(ENDLESS, bootstrap=(sys.argv[1],)), folder=sys.argv[2]) as swarm:
+    slow_loop().train(swarm)
+"""
+
+
+def slow_loop() -> Loop:
+    """It learns so slowly that rounding errors do not grow, however many steps pass while processes start."""
+    model = make_model(nn.BatchNorm2d(4).eval())
+    schedule = torch.optim.lr_scheduler.ExponentialLR
+    return Loop(model, lambda model: torch.optim.Adam(model.parameters(), 1e-3), lambda each: schedule(each, 0.999))
+
+
+def head_only(seed: int) -> Loop:
+    return Loop(make_model(seed=seed), lambda model: torch.optim.SGD(model[-1].parameters()))
+
+
+DIFFERENCES: dict[str, tuple[Callable[[], Loop], Callable[[], Loop], dict[str, Any]]] = {
+    "samples of the dataset": (Loop, lambda: Loop(data=TensorDataset(IMAGES, (LABELS + 1) % 3)), {}),
+    "optimizer": (Loop, lambda: Loop(make_optimizer=lambda model: torch.optim.SGD(model.parameters(), 0.2)), {}),
+    r"global_batch \(12 here, 24 there": (Loop, Loop, {"global_batch": 12}),
+    "parameters that no optimizer updates": (lambda: head_only(0), lambda: head_only(1), {}),
+}
+
+
+@pytest.mark.parametrize("cause", DIFFERENCES)
+def test_a_member_with_another_setup_is_refused_by_name(cause: str) -> None:
+    first, second, changes = DIFFERENCES[cause]
+    loop, started = first(), []
+
+    def after_step(swarm: Swarm) -> bool:
+        if swarm.steps and not started:
+            started.append(start_member(replace(ENDLESS, **changes), swarm, second().train))
+        return bool(started) and started[0].done()
+
+    with Swarm.join(ENDLESS) as swarm:
+        loop.train(swarm, after_step)
+    with pytest.raises(SetupMismatchError, match=cause):
+        started[0].result()
+    assert len(swarm.sampler_state.credited) == 1
+
+
+async def test_only_holders_of_the_secret_are_found() -> None:
+    """An outsider sees the key in the DHT. If members contacted it, it would learn the name of their protocol."""
+    async with (
+        PeerNode.start(Identity.generate()) as first,
+        PeerNode.start(Identity.generate(), bootstrap=[first.address]) as second,
+        PeerNode.start(Identity.generate(), bootstrap=[first.address]) as outsider,
+    ):
+        mine, theirs, guess = (
+            Rendezvous(first, b"secret"),
+            Rendezvous(second, b"secret"),
+            Rendezvous(outsider, b"other"),
+        )
+        guess.key = mine.key
+        await asyncio.gather(theirs.find(), guess.find())
+        assert await mine.find() == [second.peer_id] and len(await first.dht.find(mine.key)) == 3
+    assert guess.protocol != mine.protocol and replace(JOB, invitation="x" * 16).secret != JOB.secret
+    assert "x" * 16 not in repr(private := replace(JOB, invitation="x" * 16)) + str(private.describe())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("comes_back", [True, False])
+def test_training_matches_one_process_when_a_member_is_killed(tmp_path: Path, comes_back: bool) -> None:
+    """One of two members is no majority, so the other must either come back or be given up."""
+    loop, counted, processes, shares = slow_loop(), [], [], [0]
+
+    def launch(swarm: Swarm) -> None:
+        processes.append(subprocess.Popen([sys.executable, "-c", PROGRAM, swarm.address, str(tmp_path)], cwd=ROOT))
+
+    def after_step(swarm: Swarm) -> bool:
+        counted.append((swarm.steps, swarm.sampler_state.counted()))
+        theirs = sum(sorted(swarm.sampler_state.credited.values())[:-1])
+        if theirs >= 50 and len(shares) == 1:
+            shares.extend([theirs, swarm.steps])
+            processes[0].kill()
+            processes[0].wait()
+            threading.Thread(target=launch, args=(swarm,)).start() if comes_back else swarm.take_over()
+        elif len(shares) > 1 and not comes_back:
+            swarm.take_over()  # the step that was under way may have used up the first request
+        return len(shares) > 1 and (theirs > shares[1] + 50 if comes_back else swarm.steps > shares[2] + 5)
+
+    try:
+        with Swarm.join(ENDLESS) as swarm:
+            launch(swarm)
+            found = loop.train(swarm, after_step)
+    finally:
+        for each in processes:
+            each.kill()
+            each.wait(HUNG_SECONDS)
+    plain, sampler, states = slow_loop(), Sampler(JOB.seed, len(LABELS)), dict(counted)
+    steps = (without(states[step + 1], states[step]) for step in range(max(states)))
+    batches = ([plain.data[i] for part in ranges for i in sampler.indices(*part)] for ranges in steps)
+    assert distance(found, plain.train_alone(batches), slow_loop().values()) < 1e-5
