@@ -8,11 +8,12 @@ Start further processes with the address that the first one prints:
 
 import argparse
 from pathlib import Path
+from typing import cast
 
 import torch
 import transformers
 from PIL import Image
-from torch.utils.data import DataLoader
+from torch.utils.data import DataLoader, Dataset
 
 import hydra_node
 
@@ -39,7 +40,7 @@ def load(samples: list[tuple[str, int]]) -> dict[str, torch.Tensor]:
 
 
 samples = [(file.relative_to(options.photos).as_posix(), classes.index(file.parent.name)) for file in files]
-loader = DataLoader(samples, batch_size=16, shuffle=True, collate_fn=load)
+loader = DataLoader(cast("Dataset[tuple[str, int]]", samples), batch_size=16, shuffle=True, collate_fn=load)
 optimizer = torch.optim.AdamW(
     [{"params": model.classifier.parameters()}, {"params": model.resnet.parameters(), "lr": 1e-4}], 1e-2
 )

@@ -16,6 +16,7 @@ from torch.utils.data import TensorDataset
 
 from hydra_node import Swarm
 from hydra_node.collective.runtime.rendezvous import Rendezvous
+from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.training.api.errors import SetupMismatchError
@@ -75,8 +76,8 @@ async def test_only_holders_of_the_secret_are_found() -> None:
     """An outsider sees the key in the DHT. If members contacted it, it would learn the name of their protocol."""
     async with (
         PeerNode.start(Identity.generate()) as first,
-        PeerNode.start(Identity.generate(), bootstrap=[first.address]) as second,
-        PeerNode.start(Identity.generate(), bootstrap=[first.address]) as outsider,
+        PeerNode.start(Identity.generate(), bootstrap=[PeerAddress.parse(str(first.address))]) as second,
+        PeerNode.start(Identity.generate(), bootstrap=[PeerAddress.parse(str(first.address))]) as outsider,
     ):
         mine, theirs, guess = (
             Rendezvous(first, b"secret"),

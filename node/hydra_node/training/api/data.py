@@ -70,7 +70,7 @@ class BatchSource:
             samples = DataLoader(self._dataset, None, collate_fn=_unchanged, generator=torch.Generator(), **workers)
             self._dataset, workers = Stream(samples, max(DRY_RUN_SAMPLES, 2 * job.samples_per_round)), {}
         elif loader is not data or isinstance(sampler, RandomSampler):
-            self._sampler = Sampler(job.seed, len(self._dataset))
+            self._sampler = Sampler(job.seed, len(data.dataset if loader is data else data))
         self._indices: list[list[int]] = []
         self._loader = DataLoader(
             self._dataset,

@@ -373,7 +373,9 @@ def _settings(group: Mapping[str, Any]) -> dict[str, Any]:
 
 def _views(section: Vector, tensors: Sequence[Tensor]) -> list[Tensor]:
     """Return consecutive parts of `section` in the shapes of `tensors`."""
-    parts = torch.from_numpy(np.require(section, requirements="W")).split([each.numel() for each in tensors] or 1)
+    parts = torch.split(
+        torch.from_numpy(np.require(section, requirements="W")), [each.numel() for each in tensors] or 1
+    )
     return [part.view(each.shape) for part, each in zip(parts, tensors, strict=False)]
 
 

@@ -143,7 +143,8 @@ class NetworkThread:
 
     async def _train(self, collective: Collective, check: SetupCheck, checkpoint: LocalCheckpoint | None) -> None:
         """Run the collective until the last step, an error, or until the training thread leaves."""
-        if (state := checkpoint and await asyncio.to_thread(checkpoint.read)) is None:
+        state = await asyncio.to_thread(checkpoint.read) if checkpoint else None
+        if state is None:
             await check.compare()
         running = asyncio.create_task(collective.run(self._until, checkpoint=state))
         del state

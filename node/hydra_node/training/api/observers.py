@@ -90,7 +90,7 @@ class GradientGuard:
                 )
         for parameter in self._parameters:
             if parameter.requires_grad and parameter not in self._hooks:
-                self._hooks[parameter] = parameter.register_post_accumulate_grad_hook(self._record)
+                self._hooks[parameter] = parameter.register_post_accumulate_grad_hook(self._record)  # type: ignore[no-untyped-call]
 
     def close(self) -> None:
         for hook in self._hooks.values():

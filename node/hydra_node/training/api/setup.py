@@ -31,7 +31,7 @@ class Setup(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, shared: Mapping[str, str], initial: Mapping[str, str]) -> "Setup":
         """Replace long descriptions by their digests."""
-        return cls(*({name: _shorten(text) for name, text in each.items()} for each in (shared, initial)))
+        return cls(_shorten(shared), _shorten(initial))
 
     def swarm_id(self, secret: bytes) -> bytes:
         """Return an identifier that keeps members with other setups out, even if they have not noticed yet."""
@@ -84,5 +84,7 @@ class SetupCheck:
             return None  # announcements outlive their peers
 
 
-def _shorten(text: str) -> str:
-    return text if len(text) <= _SHOWN else hashlib.sha256(text.encode()).hexdigest()
+def _shorten(texts: Mapping[str, str]) -> dict[str, str]:
+    return {
+        name: text if len(text) <= _SHOWN else hashlib.sha256(text.encode()).hexdigest() for name, text in texts.items()
+    }
