@@ -1,95 +1,156 @@
-"""Overhead and speedup of swarm training: `python -m benchmarks.training [--rounds 7] [--steps 5] [--json PATH]`.
+"""One training script under DDP, torchft, hivemind and Hydra: the time per step, and the time lost to a kill.
 
-The same model, batch and optimizer run in a plain torch loop, and with one and two `hydra_node.Swarm` members. Two
-independent plain loops with half the batch each give this machine's ideal two-core speedup. Each process has one torch
-thread. Contenders are interleaved and restarted every round, because speed can differ by 20% between processes. A round
-lasts from the first member's start to the last one's finish. `cpu` is the total CPU time of all members, which is
-robust to background load. On one machine, the results show parallel efficiency, not network performance.
+    python -m benchmarks.training [--others PYTHON] [--rounds 3] [--steps 6] [--json PATH]
+
+Each process has one torch thread, and all retain freed memory as Hydra's do. Contenders are interleaved and restarted
+every round, because speed can differ by 20% between processes. Step times are for two members; hivemind's steps
+overshoot the global batch, so its time is scaled to that batch. In the second case, one of three members is killed in
+the middle of a step. The loss is how much longer the next steps take than as many later ones. DDP saves a checkpoint in
+every step there, and torchrun restarts it. All members share this machine, so the network costs nothing.
 """
 
 import argparse
+import contextlib
+import json
+import os
+import signal
 import subprocess
 import sys
-from collections.abc import Sequence
-from contextlib import closing
+import tempfile
+import threading
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from benchmarks.support import result
-from benchmarks.support.processes import receive
+from benchmarks.support.processes import WORKERS
+from benchmarks.workers.training import BATCH
 
-CONTENDERS = {
-    "torch": ("plain", 1),
-    "torch, 2 halves apart": ("plain", 2),
-    "hydra, 1 trainer": ("swarm", 1),
-    "hydra, 2 trainers": ("swarm", 2),
-}
-"""The kind of training loop and number of processes, by contender."""
+WARM_UP_STEPS = 3
+RECOVERY_STEPS = 3
+THIRD_PARTY = ("torchft", "hivemind")
+_ENVIRONMENT = {"MALLOC_MMAP_THRESHOLD_": str(2**27), "MALLOC_TRIM_THRESHOLD_": str(2**31 - 1), "RUST_LOG": "error"}
 
 
 class Group:
-    """The processes of one contender."""
+    """The members of one contender, which all write to one pipe.
 
-    def __init__(self, kind: str, members: int) -> None:
-        self._command = [sys.executable, "-m", "benchmarks.workers.training", kind, str(members)]
-        self._processes = [self._start([])]
-        for _ in range(members - 1):
-            self._processes.append(self._start([self._address]))
+    Attributes:
+        pids: The process of each rank.
+        samples: Samples so far, if the library has no fixed global batch.
+    """
 
-    def _start(self, bootstrap: Sequence[str]) -> "subprocess.Popen[str]":
-        command = [*self._command, *bootstrap]
-        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        self._address = receive(process, "a trainer")["address"]
-        return process
+    def __init__(self, stack: contextlib.ExitStack, library: str, members: int, python: str, *, saves: bool) -> None:
+        self._stack, self._library, self.samples = stack, library, 0
+        self.pids: dict[int, int] = {}
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self._log = folder / "log"
+        reading, writing = os.pipe()
+        self._lines = stack.enter_context(os.fdopen(reading))
+        script = [str(WORKERS / "training.py"), library, str(members)]
+        if library == "ddp":
+            options = ["--standalone", f"--nproc-per-node={members}", "--max-restarts=1"]
+            files = [str(folder / "store"), str(folder / "checkpoint") if saves else ""]
+            self._start([python, "-m", "torch.distributed.run", *options, *script, "0", *files], writing)
+        else:
+            self._start([python, *script, "0", ""], writing)
+            address = self._read("address")["address"] if members > 1 else ""
+            for rank in range(1, members):
+                self._start([python, *script, str(rank), address], writing)
+        os.close(writing)
+        while len(self.pids) < members or self._read("time")["members"] < members:
+            self._read("time")
+        self.steps(WARM_UP_STEPS)
 
-    def round(self, steps: int) -> tuple[float, float]:
-        """Run `steps` steps on all members and return wall and CPU seconds per step."""
-        for process in self._processes:
-            assert process.stdin is not None
-            process.stdin.write(f"{steps}\n")
-            process.stdin.flush()
-        reported = [receive(process, "a trainer") for process in self._processes]
-        time = max(each["ended"] for each in reported) - min(each["started"] for each in reported)
-        return time / steps, sum(each["cpu"] for each in reported) / steps
+    def steps(self, count: int) -> list[float]:
+        """Return the times at which the first member completes its next steps."""
+        times: list[float] = []
+        while len(times) < count:
+            if (message := self._read("time"))["rank"] == 0:
+                times.append(message["time"])
+        return times
 
-    def close(self) -> None:
-        for process in self._processes:
-            process.kill()
-            process.wait()
+    def _read(self, field: str) -> Any:
+        for line in self._lines:
+            message = json.loads(line)
+            self.samples += message.get("samples", 0)
+            if "pid" in message:
+                self.pids[message["rank"]] = message["pid"]
+            if field in message:
+                return message
+        raise SystemExit(f"{self._library} exited unexpectedly:\n{self._log.read_text()[-3000:]}")
+
+    def _start(self, command: list[str], output: int) -> None:
+        with self._log.open("a") as log:
+            environment = os.environ | _ENVIRONMENT
+            process = subprocess.Popen(command, stdout=output, stderr=log, env=environment, start_new_session=True)
+        self._stack.callback(process.wait)
+        self._stack.callback(_kill, process.pid, signal.SIGTERM if self._library == "ddp" else signal.SIGKILL)
 
 
-def measure(rounds: int, steps: int) -> list[dict[str, Any]]:
-    """Measure seconds per step, after one warmup round in each process."""
-    found: dict[str, list[tuple[float, float]]] = {name: [] for name in CONTENDERS}
+def _kill(pid: int, number: signal.Signals = signal.SIGKILL) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(pid, number)
+
+
+@contextlib.contextmanager
+def running(library: str, members: int, others: str, *, saves: bool = False) -> Iterator[Group]:
+    with contextlib.ExitStack() as stack:
+        yield Group(stack, library, members, others if library in THIRD_PARTY else sys.executable, saves=saves)
+
+
+def step_time(library: str, members: int, others: str, steps: int) -> float:
+    """Return the seconds per global batch."""
+    with running(library, members, others) as group:
+        (started,), group.samples = group.steps(1), 0
+        return (group.steps(steps)[-1] - started) / (group.samples / BATCH or steps)
+
+
+def time_lost(library: str, others: str) -> float:
+    """Return the seconds that training loses when a member is killed."""
+    with running(library, 3, others, saves=True) as group:
+        before, last = group.steps(2)
+        (timer := threading.Timer((last - before) / 2, _kill, [group.pids[2]])).start()
+        times = group.steps(2 * RECOVERY_STEPS)
+        timer.join()
+    recovered = times[RECOVERY_STEPS - 1]
+    return (recovered - last) - (times[-1] - recovered)
+
+
+def measure(others: str, rounds: int, steps: int) -> list[result.Row]:
+    libraries = ["ddp", *(THIRD_PARTY if others else ()), "hydra"]
+    cases = [("plain", 1), ("hydra", 1), *((library, 2) for library in libraries)]
+    found: dict[tuple[str, str, str], list[float]] = {}
+
+    def record(case: str, library: str, metric: str, value: float) -> None:
+        found.setdefault((case, library, metric), []).append(value)
+        print(f"{case}, {library}: {metric} {value:.3f} s", file=sys.stderr)
+
     for _ in range(rounds):
-        for name, (kind, members) in CONTENDERS.items():
-            with closing(Group(kind, members)) as group:
-                group.round(steps)
-                found[name].append(group.round(steps))
-    return [
-        result.row("cnn, batch 256", name, metric, "s", values)
-        for name, figures in found.items()
-        for metric, values in zip(("time", "cpu"), zip(*figures, strict=True), strict=True)
-    ]
+        for library, members in cases:
+            case = "one member" if members == 1 else "two members"
+            record(case, library, "step time", step_time(library, members, others, steps))
+        for library in libraries:
+            record("one of three killed", library, "time lost", time_lost(library, others))
+    return [result.row(*key, "s", values) for key, values in found.items()]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--json", type=Path)
-    parser.add_argument("--rounds", type=int, default=7)
-    parser.add_argument("--steps", type=int, default=5)
+    parser.add_argument("--others", default=os.environ.get("HYDRA_OTHERS", ""), help=result.OTHERS)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--steps", type=int, default=6)
     arguments = parser.parse_args()
-    rows = measure(arguments.rounds, arguments.steps)
-    print(f"{'seconds per step':28}{'min':>9}{'median':>9}{'max':>9}{'median / torch':>16}")
+    rows = measure(arguments.others, arguments.rounds, arguments.steps)
+    print(f"{'seconds':44}{'min':>9}{'median':>9}{'max':>9}")
     for row in rows:
-        usual = next(
-            each["median"] for each in rows if each["contender"] == "torch" and each["metric"] == row["metric"]
-        )
-        name = f"{row['contender']}, {row['metric']}"
-        print(f"{name:28}{row['min']:9.3f}{row['median']:9.3f}{row['max']:9.3f}{row['median'] / usual:16.2f}")
-    plain, apart, one, two = (next(row["median"] for row in rows if row["contender"] == name) for name in CONTENDERS)
-    print(f"overhead of one trainer over the plain loop: {one / plain - 1:+.1%} (target: 5%)")
-    print(f"speedup of two trainers: {one / two:.2f} (target: 1.6); of two independent loops: {plain / apart:.2f}")
+        name = f"{row['case']}, {row['contender']}, {row['metric']}"
+        print(f"{name:44}{row['min']:9.3f}{row['median']:9.3f}{row['max']:9.3f}")
+    median = {(row["case"], row["contender"]): row["median"] for row in rows}
+    for case, baseline, target in (("one member", "plain", 5), ("two members", "ddp", 10)):
+        print(f"{case}: {median[case, 'hydra'] / median[case, baseline] - 1:+.1%} over {baseline} (target: {target}%)")
+    print(f"speedup of two members: {median['one member', 'hydra'] / median['two members', 'hydra']:.2f} (target: 1.6)")
     result.write(arguments.json, "training", rows, ("torch",))
 
 

@@ -1,7 +1,10 @@
 """Each habit of a PyTorch loop gives the result of one plain process, or an error that names it."""
 
-from collections.abc import Callable, Iterator
+import copy
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,8 +14,13 @@ from torch.utils.checkpoint import checkpoint
 from torch.utils.data import DataLoader, IterableDataset, TensorDataset, WeightedRandomSampler, default_collate
 
 from hydra_node import Swarm
+from hydra_node.collective.protocol.record import Ranges
+from hydra_node.collective.runtime.driver import Collective
+from hydra_node.training.api import network
 from hydra_node.training.api.errors import CallOrderError, SetupMismatchError, UnsupportedLoopError
 from hydra_node.training.data.sampler import Sampler
+from hydra_node.training.data.sampler_state import without
+from hydra_node.training.engine.local_checkpoint import LocalCheckpoint
 from hydra_node.training.engine.planner import Planner
 from tests.support.training import loops
 from tests.support.training.loops import BATCH, IMAGES, JOB, LABELS, STEPS, Loop, distance, make_model, train_together
@@ -34,11 +42,13 @@ def unequal_shares(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Planner, "plan", plan)
 
 
-def global_batches(data: Any) -> list[list[Any]]:
+def global_batches(data: Any, steps: Sequence[Ranges] = ()) -> list[list[Any]]:
+    """Return the samples of each step, given its positions. By default, no step was retried."""
     is_shuffled = not isinstance(data, DataLoader | IterableDataset)
     samples = list(data.dataset if isinstance(data, DataLoader) else data)
-    order = Sampler(JOB.seed, len(samples)).indices(0, STEPS * BATCH) if is_shuffled else range(STEPS * BATCH)
-    return [[samples[i % len(samples)] for i in order[step * BATCH :][:BATCH]] for step in range(STEPS)]
+    indices = Sampler(JOB.seed, len(samples)).indices if is_shuffled else range
+    steps = steps or [((step * BATCH, (step + 1) * BATCH),) for step in range(STEPS)]
+    return [[samples[i % len(samples)] for part in ranges for i in indices(*part)] for ranges in steps]
 
 
 def with_unused_parameter() -> Loop:
@@ -98,6 +108,12 @@ HABITS: dict[str, Callable[[], Loop]] = {
     "lora": with_lora,
 }
 QUICK = 5
+LIKE_DDP: dict[str, Callable[[], Loop]] = {
+    "batch norm": lambda: Loop(make_model(nn.BatchNorm2d(4))),
+    "autocast": lambda: Loop(loss=torch.autocast("cpu", torch.bfloat16)(loops.cross_entropy)),
+    "bfloat16": lambda: Loop(make_model().bfloat16(), data=TensorDataset(IMAGES.bfloat16(), LABELS)),
+}
+"""Habits whose result depends on how the batch is split."""
 
 
 @pytest.mark.usefixtures("unequal_shares")
@@ -110,21 +126,40 @@ def test_habit_matches_one_plain_process(habit: str) -> None:
     assert distance(found, plain.train_alone(global_batches(plain.data)), start) < 1e-5
 
 
-def test_batch_norm_matches_data_parallel_training_and_reaches_a_late_member() -> None:
-    """Under DistributedDataParallel, each member normalizes its own half. The swarm averages their statistics."""
-    plain, *members = (Loop(make_model(nn.BatchNorm2d(4))) for _ in range(3))
+@pytest.mark.slow
+@pytest.mark.usefixtures("unequal_shares")
+@pytest.mark.parametrize("habit", [*HABITS, *LIKE_DDP])
+def test_habit_survives_a_crash(habit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After four steps, a member stops without notice and without a checkpoint. It returns with a new model."""
+    monkeypatch.setattr(Collective, "leave", lambda _: None)
+    monkeypatch.setattr(network, "LEAVE_TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(LocalCheckpoint, "read", lambda _: None)
+    plain, first, crashing, returning = ((HABITS | LIKE_DDP)[habit]() for _ in range(4))
+    start, counted, returned = plain.values(), {}, []
+    with Swarm.join(JOB) as swarm:
 
-    def in_halves(model: Any, batch: Any, step: int) -> Tensor:
-        norm, losses, statistics = model[1], [], []
-        before = {name: each.clone() for name, each in norm.named_buffers()}
-        for half in zip(*(each.chunk(2) for each in batch), strict=True):
-            norm._buffers.update({name: each.clone() for name, each in before.items()})
-            losses.append(loops.cross_entropy(model, half, step))
-            statistics.append(dict(norm.named_buffers()))
-        norm._buffers.update({name: (statistics[0][name] + statistics[1][name]) / 2 for name in before})
-        return (losses[0] + losses[1]) / 2
+        def start_other(work: Callable[[Swarm], Tensor]) -> Future[Tensor]:
+            return loops.start_member(JOB, swarm, work, folder=tmp_path)
 
-    plain.loss, start = in_halves, plain.values()
+        crashed = start_other(lambda other: crashing.train(other, lambda _: other.steps == 4))
+        crashed.add_done_callback(lambda _: returned.append(start_other(returning.train)))
+        found = first.train(swarm, lambda _: counted.update({swarm.steps: swarm.sampler_state.counted()}))
+    assert torch.equal(returned[0].result(loops.HUNG_SECONDS), found)
+    if habit in HABITS:
+        steps = [without(counted[step + 1], counted[step]) for step in range(STEPS)]
+        assert distance(found, plain.train_alone(global_batches(plain.data, steps)), start) < 1e-5
+
+
+def test_a_swarm_resumes_from_the_users_own_checkpoint() -> None:
+    def make() -> Loop:
+        schedule = torch.optim.lr_scheduler.CosineAnnealingLR
+        return Loop(make_model(), lambda m: torch.optim.Adam(m.parameters(), 0.01), lambda o: schedule(o, 2 * STEPS))
+
+    plain, *members = (make() for _ in range(3))
+    start = plain.train_alone(global_batches(plain.data))
+    for member in members:
+        for own, saved in zip(*((x.model, *x.optimizers, x.scheduler) for x in (member, plain)), strict=True):
+            own.load_state_dict(copy.deepcopy(saved.state_dict()))
     assert distance(train_together(members), plain.train_alone(global_batches(plain.data)), start) < 1e-5
 
 
