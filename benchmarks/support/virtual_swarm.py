@@ -48,7 +48,7 @@ HISTORY_STEPS = 30
 INCARNATION = 1_700_000_000_000_000_000
 FP32 = CODECS["fp32"]
 SWARM = hashlib.sha256(b"virtual swarm").digest()
-PROTOCOL = f"collective/2/{SWARM.hex()[:32]}"
+PROTOCOL = f"collective/2#{SWARM.hex()[:32]}"
 OVERHEAD = len(PROTOCOL) + 32
 """Bytes that the transport adds to a message."""
 

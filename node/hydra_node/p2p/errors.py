@@ -68,6 +68,11 @@ class PeerDisconnectedError(PeerError):
     """The connection closed while a response was pending."""
 
 
+def public_name(protocol: str) -> str:
+    """Return a protocol's name for errors and logs. What follows a `#` grants access, and is omitted."""
+    return protocol.partition("#")[0]
+
+
 class RequestTimeoutError(PeerError):
     """The peer did not respond before the timeout."""
 
@@ -76,7 +81,7 @@ class RemoteError(PeerError):
     """The peer responded with an error. `name` is the remote exception's class name."""
 
     def __init__(self, peer: str, protocol: str, name: str, text: str) -> None:
-        super().__init__(f"peer {peer} refused a {protocol} request with {name}: {text}")
+        super().__init__(f"peer {peer} refused a {public_name(protocol)} request with {name}: {text}")
         self.peer = peer
         self.protocol = protocol
         self.name = name

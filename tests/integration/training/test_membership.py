@@ -4,10 +4,11 @@ import asyncio
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 import torch
@@ -15,15 +16,28 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 from hydra_node import Swarm
+from hydra_node.collective.protocol.events import Event, Received
+from hydra_node.collective.runtime.driver import Collective
 from hydra_node.collective.runtime.rendezvous import Rendezvous
 from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
-from hydra_node.training.api.errors import SetupMismatchError
+from hydra_node.training.api import network
+from hydra_node.training.api.errors import InvalidJobError, SetupMismatchError
 from hydra_node.training.data.sampler import Sampler
-from hydra_node.training.data.sampler_state import without
 from tests.support.paths import ROOT
-from tests.support.training.loops import HUNG_SECONDS, IMAGES, JOB, LABELS, Loop, distance, make_model, start_member
+from tests.support.training.loops import (
+    BATCH,
+    HUNG_SECONDS,
+    IMAGES,
+    JOB,
+    LABELS,
+    Loop,
+    distance,
+    make_model,
+    start_member,
+)
 
 ENDLESS = replace(JOB, steps=10**6, min_trainers=1)
 PROGRAM = """
@@ -51,6 +65,7 @@ DIFFERENCES: dict[str, tuple[Callable[[], Loop], Callable[[], Loop], dict[str, A
     "samples of the dataset": (Loop, lambda: Loop(data=TensorDataset(IMAGES, (LABELS + 1) % 3)), {}),
     "optimizer": (Loop, lambda: Loop(make_optimizer=lambda model: torch.optim.SGD(model.parameters(), 0.2)), {}),
     r"global_batch \(12 here, 24 there": (Loop, Loop, {"global_batch": 12}),
+    "layers": (lambda: Loop(make_model(nn.ReLU())), lambda: Loop(make_model(nn.GELU())), {}),
     "parameters that no optimizer updates": (lambda: head_only(0), lambda: head_only(1), {}),
 }
 
@@ -95,13 +110,12 @@ async def test_only_holders_of_the_secret_are_found() -> None:
 @pytest.mark.parametrize("comes_back", [True, False])
 def test_training_matches_one_process_when_a_member_is_killed(tmp_path: Path, comes_back: bool) -> None:
     """One of two members is no majority, so the other must either come back or be given up."""
-    loop, counted, processes, shares = slow_loop(), [], [], [0]
+    loop, processes, shares = slow_loop(), [], [0]
 
     def launch(swarm: Swarm) -> None:
         processes.append(subprocess.Popen([sys.executable, "-c", PROGRAM, swarm.address, str(tmp_path)], cwd=ROOT))
 
     def after_step(swarm: Swarm) -> bool:
-        counted.append((swarm.steps, swarm.sampler_state.counted()))
         theirs = sum(sorted(swarm.sampler_state.credited.values())[:-1])
         if theirs >= 50 and len(shares) == 1:
             shares.extend([theirs, swarm.steps])
@@ -115,12 +129,48 @@ def test_training_matches_one_process_when_a_member_is_killed(tmp_path: Path, co
     try:
         with Swarm.join(ENDLESS) as swarm:
             launch(swarm)
-            found = loop.train(swarm, after_step)
+            found, steps = loop.train(swarm, after_step), swarm.steps
     finally:
         for each in processes:
             each.kill()
             each.wait(HUNG_SECONDS)
-    plain, sampler, states = slow_loop(), Sampler(JOB.seed, len(LABELS)), dict(counted)
-    steps = (without(states[step + 1], states[step]) for step in range(max(states)))
-    batches = ([plain.data[i] for part in ranges for i in sampler.indices(*part)] for ranges in steps)
+    plain, sampler = slow_loop(), Sampler(JOB.seed, len(LABELS))
+    batches = ([plain.data[i] for i in sampler.indices(step * BATCH, (step + 1) * BATCH)] for step in range(steps))
     assert distance(found, plain.train_alone(batches), slow_loop().values()) < 1e-5
+
+
+@pytest.mark.slow
+def test_one_side_yields_if_both_sides_of_a_partition_take_over(monkeypatch: pytest.MonkeyPatch) -> None:
+    cut, founders, seen, feed = set[str](), set[str](), dict[str, int](), Collective._feed
+    job = replace(ENDLESS, min_trainers=2)
+
+    def deliver(collective: Collective, event: Event) -> None:
+        me, view = collective._node.peer_id, collective.view
+        if view is not None:
+            seen[me] = len(view.members)
+            founders.update([me] if view.epoch and len(view.members) == 1 else [])
+        if not isinstance(event, Received) or len(founders) == 2 or (event.sender in cut) == (me in cut):
+            feed(collective, event)
+
+    def after_step(swarm: Swarm) -> bool:
+        if swarm.steps == 5:
+            cut.add(first.address.rpartition("/")[2])
+        if len(founders) < 2:
+            swarm.take_over()
+        return len(founders) == 2 and (2 in seen.values() or other.done() or time.monotonic() > deadline)
+
+    monkeypatch.setattr(Collective, "_feed", deliver)
+    monkeypatch.setattr(network.NetworkThread, "_on_commit", lambda *_: None)
+    deadline = time.monotonic() + HUNG_SECONDS
+    with Swarm.join(job) as first:
+        other = start_member(job, first, lambda swarm: slow_loop().train(swarm, after_step))
+        slow_loop().train(first, after_step)
+    other.result(HUNG_SECONDS)
+    assert time.monotonic() < deadline
+
+
+def test_an_invitation_is_neither_empty_nor_shown_in_errors() -> None:
+    with pytest.raises(InvalidJobError, match="invitation"):
+        replace(JOB, invitation="")
+    protocol = Rendezvous(cast("PeerNode", None), JOB.secret).protocol
+    assert protocol[-16:] not in str(RemoteError("peer", protocol, "name", "text"))

@@ -84,6 +84,9 @@ class QuorumRecovery:
         if record is None or record.previous_digest != log.head or not fresh:
             # All peers may have forgotten an earlier proposal; clock-derived epoch numbers avoid reuse.
             epoch = max(log.view.epoch + 1, self._last_vote[0] + 1, self._context.incarnation // MINUTE)
+            if self._excused and self._context.me in members:
+                # Both sides of a partition may do this, and only a higher epoch makes one of them yield.
+                epoch += (members.index(self._context.me) - epoch) % len(members)
             record = log.takeover(epoch, self._context.me, self._context.incarnation)
             self._proposed, self._votes = (record, now), {}
         self._context.send(members, Genesis(record=record))

@@ -89,7 +89,8 @@ class Context:
 
     def finished(self, log: Log) -> bool:
         """Return whether the final step is committed."""
-        return self.until is not None and log.step >= self.until
+        extra = 0 if self.constraints is None else self.constraints.extra_steps
+        return self.until is not None and log.step >= self.until + extra
 
     def should_remove(self, peer: str) -> bool:
         """Return whether `peer` should be excluded from the next view."""

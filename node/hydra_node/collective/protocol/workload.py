@@ -1,7 +1,7 @@
 """Interface between the collective and the training code."""
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from hydra_node.batching.telemetry import Telemetry
@@ -75,9 +75,11 @@ class StepConstraints:
 
     Attributes:
         size: Required number of elements in the result; 0 accepts any size.
+        extra_steps: Steps by which the run is longer than requested, because they repeated missed work.
     """
 
     size: int = 0
+    extra_steps: int = field(default=0, kw_only=True)
 
     def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str]) -> "StepConstraints":
         """Validate a step and return the constraints for its successor.

@@ -24,7 +24,7 @@ class Rendezvous:
 
     def __init__(self, node: PeerNode, secret: bytes) -> None:
         self._node, self._secret = node, secret
-        self.protocol = f"collective/2/{self._tag('protocol').hex()}"
+        self.protocol = f"collective/2#{self._tag('protocol').hex()}"
         self.key = f"swarm/{self._tag('key').hex()}"
         self.is_announced = False
 

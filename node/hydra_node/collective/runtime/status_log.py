@@ -18,7 +18,8 @@ class StatusLog:
     def role_changed(self, member: Member) -> None:
         if member.role is Role.WAITING and not self._stalled and not member.done:
             self._stalled = True
-            log.warning("quorum lost: training is paused; missing: %s", ", ".join(member.missing))
+            hint = "; if they are gone for good, see Swarm.take_over" * member.context.get_ruling().trusted
+            log.warning("quorum lost: training is paused; missing: %s%s", ", ".join(member.missing), hint)
         elif member.role is Role.MEMBER and self._stalled:
             self._stalled = False
             log.warning("quorum restored: training resumes")
@@ -32,7 +33,8 @@ class StatusLog:
         elif member.role is Role.FORMING:
             required = member.context.options.min_members
             text = "no swarm yet: found %d other peers with the same settings; %d members are required to start"
-            log.warning(text, found, required)
+            hint = ". Check the name, invitation and bootstrap of the job" * member.context.get_ruling().trusted
+            log.warning(text + hint, found, required)
         elif member.role is Role.RESTARTED and member.missing:
             missing = ", ".join(member.missing)
             log.warning("no active swarm: waiting for previous members to restart; missing: %s", missing)

@@ -22,6 +22,7 @@ from hydra_node.p2p.errors import (
     TooManyStreamsError,
     UnexpectedFrameError,
     UnknownProtocolError,
+    public_name,
 )
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Head, Limits, Message, MessageReceived, MessageType, encode_head
@@ -104,7 +105,8 @@ class Connection:
                 return await response
         except TimeoutError as error:
             raise RequestTimeoutError(
-                f"{protocol} request to peer {self.peer_id} timed out", expected=f"a response within {timeout:.2g} s"
+                f"{public_name(protocol)} request to peer {self.peer_id} timed out",
+                expected=f"a response within {timeout:.2g} s",
             ) from error
         finally:
             del self._pending[stream]
@@ -132,7 +134,8 @@ class Connection:
                 await sent
         except TimeoutError as error:
             raise RequestTimeoutError(
-                f"{protocol} message to peer {self.peer_id} was not sent in time", expected=f"within {timeout:.2g} s"
+                f"{public_name(protocol)} message to peer {self.peer_id} was not sent in time",
+                expected=f"within {timeout:.2g} s",
             ) from error
         finally:
             self._sending.discard(sent)
@@ -237,17 +240,17 @@ class Connection:
         try:
             handler = self._handlers.get(protocol)
             if handler is None:
-                raise UnknownProtocolError(f"no handler for {protocol!r}")
+                raise UnknownProtocolError(f"no handler for {public_name(protocol)!r}")
             response = await handler(self.peer_id, Message(event.head.body, event.payload))
             if event.head.type == MessageType.REQUEST:
                 self._respond(event, MessageType.RESPONSE, response or Message())
         except PeerDisconnectedError:
-            log.debug("peer %s disconnected during its %s request", self.peer_id, protocol)
+            log.debug("peer %s disconnected during its %s request", self.peer_id, public_name(protocol))
         except HydraError as error:
             self._respond_error(event, error)
         except Exception as error:
             # A bug in a handler must not stop the node.
-            log.exception("the handler of %s failed", protocol)
+            log.exception("the handler of %s failed", public_name(protocol))
             self._respond_error(event, error)
 
     def _respond(self, event: MessageReceived, kind: MessageType, message: Message) -> None:

@@ -17,16 +17,16 @@ class Accumulator:
     The inner optimizer starts each round from the replicated state, as it does in paid jobs.
 
     Attributes:
-        micro_batches: The positions, in the order and the groups in which they must be added.
+        micro_batches: The positions that remain, in the order and the groups in which they must be added.
         vector: The contribution, complete once `is_done`.
     """
 
     def __init__(self, model: LoopModel, positions: Indices, total: int, micro_batch_size: int) -> None:
         self._model, self._total, self._share = model, total, len(positions) / total
         steps = [each for each in np.array_split(positions, model.job.local_steps) if len(each)]
-        self.micro_batches = [
+        self.micro_batches = deque(
             step[start : start + micro_batch_size] for step in steps for start in range(0, len(step), micro_batch_size)
-        ]
+        )
         self._remaining = deque(map(len, steps))
         self.vector = self._step = model.layout.zeros()
         self._start: tuple[memoryview, Vector] | None = None
@@ -37,7 +37,7 @@ class Accumulator:
     def is_done(self) -> bool:
         return not self._remaining
 
-    def add(self, samples: int, weight: float, metrics: Mapping[str, float]) -> None:
+    def add(self, weight: float, metrics: Mapping[str, float]) -> None:
         """Add the gradients of the next micro-batch, whose loss is a mean over `weight`, and clear them."""
         model, factor = self._model, weight / self._total
         step, result = model.layout.split(self._step), model.layout.split(self.vector)
@@ -49,7 +49,7 @@ class Accumulator:
                     result.metrics[index] += value * factor
                     result.metric_weights[index] += factor
         model.clear_gradients()
-        self._remaining[0] -= samples
+        self._remaining[0] -= len(self.micro_batches.popleft())
         if self._remaining[0] == 0:
             self._remaining.popleft()
             self._finish_step()

@@ -16,7 +16,7 @@ class SwarmJob:
 
     Attributes:
         name: Name of the training run.
-        steps: Total number of optimizer steps.
+        steps: Total number of optimizer steps, including those before `start_step`.
         global_batch: Samples per optimizer step, summed over all members.
         seed: Seed for shuffling the dataset. It does not seed torch.
         min_trainers: Members required to start; more can join later. With less than two thirds of the members, a
@@ -32,6 +32,7 @@ class SwarmJob:
         outer_lr: Learning rate of that outer optimizer, which is SGD with Nesterov momentum.
         outer_momentum: Its momentum.
         codec: "fp32", or the lossy "int8" or "int4", which send 1/4 and 1/8 of the bytes.
+        start_step: Steps that were taken before the checkpoint that the program has loaded. The data continues there.
 
     Raises:
         InvalidJobError: A field is out of range.
@@ -44,21 +45,23 @@ class SwarmJob:
     min_trainers: int = 1
     shares: str = "waterfill"
     bootstrap: tuple[str, ...] = ()
-    invitation: str = field(default="", repr=False)
+    invitation: str | None = field(default=None, repr=False)
     private_data: bool = False
     local_steps: int = 1
     outer_lr: float = 0.7
     outer_momentum: float = 0.9
     codec: CodecName = "fp32"
+    start_step: int = 0
 
     def __post_init__(self) -> None:
         counts = self.steps, self.global_batch, self.min_trainers, self.local_steps
         requirements = {
             "positive steps, global_batch, min_trainers and local_steps": min(counts) > 0,
-            "steps that are a multiple of local_steps": self.steps % max(1, self.local_steps) == 0,
+            "a start_step from 0 to steps": 0 <= self.start_step <= self.steps,
+            "steps that are a multiple of local_steps": (self.steps - self.start_step) % max(1, self.local_steps) == 0,
             f"a codec among {', '.join(CODECS)}": self.codec in CODECS,
-            f"an invitation of at least {MIN_INVITATION_LENGTH} characters": not (
-                0 < len(self.invitation) < MIN_INVITATION_LENGTH
+            f"an invitation of at least {MIN_INVITATION_LENGTH} characters": (
+                self.invitation is None or len(self.invitation) >= MIN_INVITATION_LENGTH
             ),
         }
         for expected, holds in requirements.items():
@@ -67,8 +70,17 @@ class SwarmJob:
 
     @property
     def secret(self) -> bytes:
-        """The 32 bytes by which the members of this run recognize each other."""
-        return hashlib.sha256(repr(("hydra-loop", self.name, self.invitation)).encode()).digest()
+        """The 32 bytes by which the members of this run recognize each other.
+
+        A value derived from them is public, so scrypt makes guessing the invitation expensive.
+        """
+        salt = f"hydra-loop/{self.name}".encode()
+        return hashlib.scrypt((self.invitation or "").encode(), salt=salt, n=2**14, r=8, p=1, dklen=32)
+
+    @property
+    def rounds(self) -> int:
+        """The all-reduces from `start_step` to the end, if no member fails."""
+        return (self.steps - self.start_step) // self.local_steps
 
     @property
     def samples_per_round(self) -> int:

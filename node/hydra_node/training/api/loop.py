@@ -5,8 +5,9 @@ the calls while it waits for its next batch, so no locks are needed.
 """
 
 import asyncio
+import logging
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from queue import SimpleQueue
@@ -14,20 +15,23 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 import numpy as np
+import torch
 from blake3 import blake3
 
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.protocol.record import Ranges
-from hydra_node.collective.protocol.workload import UNCONSTRAINED, CommittedStep, Contribution, StepConstraints
+from hydra_node.collective.protocol.workload import CommittedStep, Contribution, StepConstraints
 from hydra_node.training.api import state_dict
 from hydra_node.training.api.errors import TrainingInterruptedError
 from hydra_node.training.api.model import LoopModel
 from hydra_node.training.api.ranks import Command, Ranks
 from hydra_node.training.data.sampler import Indices
-from hydra_node.training.data.sampler_state import InvalidPlanError, SamplerState, length
-from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
+from hydra_node.training.data.sampler_state import InvalidPlanError, Retry, SamplerState, length
+from hydra_node.training.engine.planner import Planner
 from hydra_node.training.engine.state import InvalidStateError
 from hydra_node.training.optim.optimizers import Vector
+
+log = logging.getLogger(__name__)
 
 _T = TypeVar("_T")
 
@@ -62,41 +66,32 @@ class LocalBatch:
     def start_timer(self) -> None:
         self._started_at = time.monotonic()
 
-    def submit(self, vector: Vector) -> None:
-        """Pass the contribution to the collective, unless that has stopped waiting for it."""
-        telemetry = Telemetry(len(self.positions), time.monotonic() - self._started_at)
-        if self.future.set_running_or_notify_cancel():
-            self.future.set_result(Contribution(vector, len(self.positions), telemetry))
-
-
-@dataclass(frozen=True, slots=True)
-class InitialPlanValidator(StepConstraints):
-    """Plan check for step 0, which broadcasts parameters instead of assigning samples; `then` checks later steps."""
-
-    then: StepConstraints = UNCONSTRAINED
-
-    def after(self, ranges: Mapping[str, Ranges], contributors: Collection[str]) -> StepConstraints:
-        if not set(ranges.values()) <= {BROADCAST_RANGES, ()}:
-            raise InvalidPlanError(
-                "step 0 must not assign samples", expected=f"{BROADCAST_RANGES} for the first member"
+    def submit(self, vector: Vector, *, declined: bool = False) -> None:
+        """Pass the contribution to the collective, unless that has one or has stopped waiting for it."""
+        samples = 0 if declined else len(self.positions)
+        if not self.future.done() and self.future.set_running_or_notify_cancel():
+            self.future.set_result(
+                Contribution(vector, samples, Telemetry(samples, time.monotonic() - self._started_at))
             )
-        return self.then
 
 
 class LoopWorkload:
     """`Workload` for the `model` of the peer `me`, whose training thread calls `next_local_batch`.
 
-    Step 0 of the log broadcasts the first member's parameters, unless the codec is lossy. Torch's optimizers may round
-    differently on each machine, so `digest` is a hash chain over the initial state and the results that were applied.
+    Step 0 of the log broadcasts the parameters of the earliest of the `senders` that is a member, unless the codec is
+    lossy. If a later step lacks a member's share, its result is held back and the next step supplies the rest, so that
+    every optimizer step has its whole global batch. Torch's optimizers may round differently on each machine, so
+    `digest` is a hash chain over the initial state and the results.
     """
 
-    def __init__(self, model: LoopModel, me: str, ranks: Ranks) -> None:
+    def __init__(self, model: LoopModel, me: str, ranks: Ranks, senders: Sequence[str] = ()) -> None:
         self.step = 0
         self.sampler_state = SamplerState()
         self.digest = b""
-        self._model, self._me, self._ranks = model, me, ranks
+        self._model, self._me, self._ranks, self._senders = model, me, ranks, senders
         self._global_batch = model.job.samples_per_round
         self._planner = Planner(model.job.shares, self._global_batch)
+        self._partial: tuple[int, Vector] | None = None  # the samples of an incomplete batch, and their sum
         self._requests: SimpleQueue[DeferredCall[Any] | LocalBatch | None] = SimpleQueue()
         self._ended = False
         self._consistent = True
@@ -122,15 +117,24 @@ class LoopWorkload:
         self._requests.put(None)
 
     @property
+    def is_complete(self) -> bool:
+        return self.step > 0 and self._model.steps >= self._model.job.steps
+
+    @property
     def constraints(self) -> StepConstraints:
-        validator = SamplerPlanValidator(self._model.layout.size, self.sampler_state, self._global_batch)
-        return InitialPlanValidator(validator.size, validator) if self.step == 0 else validator
+        return StepConstraints(self._model.layout.size, extra_steps=max(0, self.step - 1 - self._rounds))
 
     def plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
         if step == 0:
-            sender = members[0] if self._model.job.codec == "fp32" else None
-            return {member: BROADCAST_RANGES if member == sender else () for member in members}
-        return self._planner.plan(self.sampler_state, members, telemetry)
+            sender = next(each for each in (*self._senders, *members) if each in members)
+            return {each: BROADCAST_RANGES * (each == sender and self._model.job.codec == "fp32") for each in members}
+        if self._partial is None:
+            return self._planner.plan(self.sampler_state, members, telemetry)
+        retries = self.sampler_state.retries
+        able = [each for each in members if all(retry.peer != each for retry in retries)] or list(members)
+        sizes = {each: (self._missing + index) // len(able) for index, each in enumerate(able)}
+        anonymous = tuple(Retry(retry.start, retry.stop, "") for retry in retries)
+        return msgspec.structs.replace(self.sampler_state, retries=anonymous).plan(dict.fromkeys(members, 0) | sizes)
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
         if not ranges:
@@ -142,7 +146,8 @@ class LoopWorkload:
         if self._model.job.private_data:
             start = self.sampler_state.credited.get(self._me, 0)
             ranges = ((start, start + length(ranges)),)
-        local_batch = LocalBatch(np.concatenate([np.arange(start, stop) for start, stop in ranges]))
+        first = self._model.job.start_step * self._model.job.global_batch
+        local_batch = LocalBatch(first + np.concatenate([np.arange(start, stop) for start, stop in ranges]))
         self._requests.put(local_batch)
         return await asyncio.wrap_future(local_batch.future)
 
@@ -156,9 +161,7 @@ class LoopWorkload:
                     self._ranks.send(Command.ADOPT, committed.vector)
                     model.adopt(committed.vector)
                 return self._advance_to(1, blake3(model.digest() + repr(model.describe()[1]).encode()).digest())
-            self.sampler_state = self.sampler_state.after(record.ranges, record.contributors, self._global_batch)
-            self._ranks.send(Command.APPLY, committed.vector)
-            model.apply(committed.vector)
+            self._accumulate(committed)
             return self._advance_to(committed.step + 1, blake3(self.digest + record.result_digest).digest())
 
         return await self._defer(update)
@@ -168,13 +171,14 @@ class LoopWorkload:
             if not self._consistent:
                 raise TrainingInterruptedError(f"cannot copy the training state: step {self.step} was interrupted")
             progress = self.step, self.digest.hex(), msgspec.to_builtins(self.sampler_state)
-            return self.step, state_dict.dumps([*progress, self._model.state()])
+            partial = self._partial and (self._partial[0], torch.from_numpy(self._partial[1]))
+            return self.step, state_dict.dumps([*progress, partial, self._model.state()])
 
         return await self._defer(copy)
 
     async def restore(self, step: int, state: memoryview) -> bytes:
         def update() -> bytes:
-            saved_step, digest, sampler_state, saved = state_dict.loads(state)
+            saved_step, digest, sampler_state, partial, saved = state_dict.loads(state)
             if saved_step != step:
                 raise InvalidStateError(f"received a state for step {saved_step}", expected=f"step {step}")
             self._consistent = False
@@ -182,9 +186,39 @@ class LoopWorkload:
             if self._ranks.count > 1:
                 self._ranks.send(Command.LOAD, self._model.dump())
             self.sampler_state = msgspec.convert(sampler_state, SamplerState)
+            self._partial = partial and (partial[0], partial[1].numpy())
             return self._advance_to(step, bytes.fromhex(digest))
 
         return await self._defer(update)
+
+    @property
+    def _rounds(self) -> int:
+        """The global batches that were applied."""
+        job = self._model.job
+        return (self._model.steps - job.start_step) // job.local_steps
+
+    @property
+    def _missing(self) -> int:
+        """The samples of the current global batch that have neither arrived nor been given up."""
+        unassigned = (self._rounds + 1) * self._global_batch - self.sampler_state.cursor
+        return unassigned + sum(retry.stop - retry.start for retry in self.sampler_state.retries)
+
+    def _accumulate(self, committed: CommittedStep) -> None:
+        """Add a step's result to the global batch, and apply that if it is complete."""
+        record, vector, before = committed.record, committed.vector, self.sampler_state
+        delivered = [peer for peer, samples in zip(record.contributors, record.samples, strict=True) if samples]
+        self.sampler_state = before.after(record.ranges, delivered, self._global_batch)
+        if self.sampler_state.skipped != before.skipped:
+            log.warning("step %d lacks samples: twice, their gradient was late or not finite", self._model.steps)
+        if self._missing or self._partial:
+            samples, total = self._partial or (0, self._model.layout.zeros())
+            samples += sum(record.samples)
+            total += vector * np.float32(sum(record.samples))
+            self._partial = (samples, total) if self._missing else None
+            vector = total / np.float32(max(1, samples))
+        if self._partial is None:
+            self._ranks.send(Command.APPLY, vector)
+            self._model.apply(vector)
 
     def _advance_to(self, step: int, digest: bytes) -> bytes:
         self.step, self.digest, self._consistent = step, digest, True

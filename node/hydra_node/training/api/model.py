@@ -8,7 +8,7 @@ import logging
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Protocol
 
 import numpy as np
 import torch
@@ -33,6 +33,13 @@ _LOCAL_OPTIONS = frozenset({"params", "param_names", "foreach", "fused", "captur
 _DTYPES = (torch.float32, torch.bfloat16, torch.float16)
 
 
+class Stateful(Protocol):
+    """An object with PyTorch's interface for checkpoints."""
+
+    def state_dict(self) -> Mapping[str, Any]: ...
+    def load_state_dict(self, state: Any, /) -> object: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Update:
     """The arguments of `Swarm.step` that never change."""
@@ -41,6 +48,11 @@ class Update:
     schedulers: tuple[LRScheduler, ...]
     scaler: torch.amp.GradScaler | None
     max_grad_norm: float | None
+    extra_state: tuple[Stateful, ...] = ()
+
+    @property
+    def parameters(self) -> list[Tensor]:
+        return [each for optimizer in self.optimizers for group in optimizer.param_groups for each in group["params"]]
 
 
 class LoopModel:
@@ -61,14 +73,17 @@ class LoopModel:
     """
 
     def __init__(self, job: SwarmJob, update: Update, modules: Modules, metrics: Iterable[str]) -> None:
-        self.job, self.update, self.steps = job, update, 0
+        self.job, self.update, self.steps = job, update, job.start_step
         self.metrics = dict.fromkeys(sorted({*metrics, MONITOR}), math.nan)
         self.metric_names = tuple(self.metrics)
-        self.parameters: list[Tensor] = [each for group in self._groups for each in group["params"]]
+        self.parameters = update.parameters
         _check_supported(job, update, self.parameters, modules)
         optimized = set(self.parameters)
         own = (each for module in modules for each in module.parameters(recurse=False))
         self._others = [each for each in dict.fromkeys(own) if each not in optimized]
+        extra = {p for each in update.extra_state if isinstance(each, torch.nn.Module) for p in each.parameters()}
+        self._constants = [each for each in self._others if each not in extra]
+        self._layers = [type(each).__name__ for each in modules if not any(True for _ in each.children())]
         self._masters = [each if each.dtype == torch.float32 else each.detach().float() for each in self.parameters]
         self._sparse = {each for each in self.parameters if each.grad is not None and each.grad.is_sparse}
         self._places = [
@@ -117,6 +132,12 @@ class LoopModel:
         for parameter in self.parameters:
             parameter.grad = None
 
+    @torch.no_grad()
+    def reset_buffers(self) -> None:
+        """Give the modules the replicated values of their buffers."""
+        for (module, name), value in zip(self._places, self._buffers, strict=True):
+            module.get_buffer(name).copy_(value)
+
     def add_status(self, parts: Parts, share: float) -> None:
         """Complete the `parts` of a `share` of the member's samples, and undo the changes to the buffers."""
         parts.share[:], parts.learning_rate[:] = share, share * self._learning_rate
@@ -130,8 +151,8 @@ class LoopModel:
                     f"the buffer {name} of a {type(module).__name__} changed its shape",
                     remedy="register it with persistent=False",
                 )
-            part.copy_(torch.where(now == before, 0, now.float() - before.float()) * share)
-        self._write_buffers()
+            part.copy_(torch.where(now == before, 0, now.float() - _finite(before).float()) * share)
+        self.reset_buffers()
         if self.update.scaler is not None and not np.isfinite(parts.gradient).all():
             parts.gradient[:], parts.overflow[:] = 0, 1
 
@@ -164,14 +185,24 @@ class LoopModel:
         parts = self.layout.split(vector)
         self._check_agreement(parts)
         is_outer = self.job.local_steps > 1 and not inner
-        means = np.divide(parts.metrics, np.where(parts.metric_weights > 0, parts.metric_weights, np.nan))
-        self.metrics = dict(zip(self.metric_names, means.tolist(), strict=True))
+        if not inner:
+            means = np.divide(parts.metrics, np.where(parts.metric_weights > 0, parts.metric_weights, np.nan))
+            self.metrics = dict(zip(self.metric_names, means.tolist(), strict=True))
+        constants = _sample(self._constants)
         with self._modifying():
-            (self._step_outer if is_outer else self._step_optimizers)(parts)
             for buffer, part in zip(self._buffers, _views(parts.buffers, self._buffers), strict=True):
                 change = (part if buffer.is_floating_point() else part.round().long()).to(buffer.device)
-                buffer.copy_(buffer + change)
-            self._step_schedulers(self.job.local_steps if is_outer else 1)
+                buffer.copy_(torch.where(change == 0, buffer, _finite(buffer) + change))
+            self.reset_buffers()
+            (self._step_outer if is_outer else self._step_optimizers)(parts)
+            for buffer, (module, name) in zip(self._buffers, self._places, strict=True):
+                buffer.copy_(module.get_buffer(name).detach())  # step hooks may have changed it
+            self._step_schedulers(self.job.local_steps if is_outer else 1, inner=inner)
+        if constants != _sample(self._constants):
+            raise UnsupportedLoopError(
+                "a step hook modifies parameters that no optimizer holds, so a member that joins would not get them",
+                remedy="pass their module to swarm.step as extra_state",
+            )
 
     def state(self) -> dict[str, Any]:
         """Return all replicated state, without copying it."""
@@ -182,6 +213,7 @@ class LoopModel:
             "optimizers": [each.state_dict() for each in update.optimizers],
             "schedulers": [each.state_dict() for each in update.schedulers],
             "scaler": update.scaler.state_dict() if update.scaler else {},
+            "extra": [each.state_dict() for each in update.extra_state],
         }
 
     def dump(self) -> memoryview:
@@ -202,8 +234,10 @@ class LoopModel:
                 tensor.copy_(value)
             for optimizer, saved in zip(update.optimizers, state["optimizers"], strict=True):
                 _load_optimizer(optimizer, saved)
-            for scheduler, saved in zip(update.schedulers, state["schedulers"], strict=True):
-                scheduler.load_state_dict(saved)
+            for each, saved in zip(
+                (*update.schedulers, *update.extra_state), state["schedulers"] + state["extra"], strict=True
+            ):
+                each.load_state_dict(saved)
             if update.scaler:
                 update.scaler.load_state_dict(state["scaler"])
         self.steps = state["steps"]
@@ -218,7 +252,9 @@ class LoopModel:
         shapes = [(tuple(each.shape), each.dtype) for each in (*self.parameters, *self._buffers)]
         shared = {
             "shapes and types of the parameters and buffers": repr(shapes),
-            "values of the parameters that no optimizer updates": _digest(self._others).hex(),
+            "values of the parameters that no optimizer updates": _digest(self._constants).hex(),
+            "layers": repr(self._layers),
+            "extra_state": repr([type(each).__name__ for each in update.extra_state]),
             "optimizer": repr([(type(each).__name__, _settings(each.defaults)) for each in update.optimizers]),
             "parameter groups": repr([len(group["params"]) for group in self._groups]),
             "scheduler": repr([type(each).__name__ for each in update.schedulers]),
@@ -229,6 +265,7 @@ class LoopModel:
         resumed = state_dict.dumps([[each["state"] for each in state["optimizers"]], state["scaler"]])
         initial = {
             "optimizer state": blake3(resumed).hexdigest(),
+            "values of the extra_state": blake3(state_dict.dumps(state["extra"])).hexdigest(),
             "settings of the parameter groups": self._expected[0],
         }
         if self._is_lossy:
@@ -252,10 +289,7 @@ class LoopModel:
             [_settings(group) for group in self._groups],
             [each.last_epoch for each in self.update.schedulers if hasattr(each, "last_epoch")],
         )
-        return repr(settings), [
-            *(int(checksum(each)) for each in self.parameters),
-            *(each._version for each in self._others),
-        ]
+        return repr(settings), [*(int(checksum(each)) for each in self.parameters), *_sample(self._others)]
 
     @contextlib.contextmanager
     def _modifying(self) -> Iterator[None]:
@@ -271,13 +305,8 @@ class LoopModel:
             self.clear_gradients()
             for parameter, rounded, master in swapped:
                 parameter.data = rounded.copy_(master)
-        self._write_buffers()
+        self.reset_buffers()
         self._expected = self._fingerprint()
-
-    @torch.no_grad()
-    def _write_buffers(self) -> None:
-        for (module, name), value in zip(self._places, self._buffers, strict=True):
-            module.get_buffer(name).copy_(value)
 
     def _check_agreement(self, parts: Parts) -> None:
         if ((parts.trainable > 0) & (parts.frozen > 0)).any():
@@ -326,15 +355,14 @@ class LoopModel:
             if trainable > 0:
                 master.add_(part.to(master.device))
 
-    def _step_schedulers(self, count: int) -> None:
+    def _step_schedulers(self, count: int, *, inner: bool) -> None:
         self.steps += count
-        for optimizer in self.update.optimizers:
-            vars(optimizer)["_opt_called"] = True  # or schedulers warn of a skipped or outer step
         for scheduler in self.update.schedulers:
+            vars(getattr(scheduler, "optimizer", scheduler))["_opt_called"] = True  # or it warns of a skipped step
             if not isinstance(scheduler, ReduceLROnPlateau):
                 for _ in range(count):
                     scheduler.step()
-            elif not math.isnan(self.metrics[MONITOR]):
+            elif not inner and not math.isnan(self.metrics[MONITOR]):
                 scheduler.step(self.metrics[MONITOR])
 
 
@@ -349,6 +377,14 @@ def _check_supported(job: SwarmJob, update: Update, parameters: Sequence[Tensor]
         )
     if update.scaler is not None and job.local_steps > 1:
         raise UnsupportedLoopError("a GradScaler cannot adapt during local steps", remedy="use bfloat16 without one")
+    if update.extra_state and job.local_steps > 1:
+        raise UnsupportedLoopError("extra_state cannot be combined with local steps", remedy="use local_steps=1")
+    for each in update.schedulers:
+        if not isinstance(each, ReduceLROnPlateau) and getattr(each, "last_epoch", 0) > job.start_step:
+            raise UnsupportedLoopError(
+                f"the scheduler is at step {each.last_epoch}, but the job starts at step {job.start_step}",
+                remedy="to resume from a checkpoint, set SwarmJob.start_step",
+            )
     frozen = sum(each.numel() for each in parameters if not each.requires_grad)
     if 2 * frozen > sum(each.numel() for each in parameters):
         log.warning(
@@ -365,6 +401,16 @@ def _load_optimizer(optimizer: Optimizer, saved: dict[str, Any]) -> None:
         for name, value in slots.items():
             if isinstance(value, Tensor) and value.dim() > 1 and value.shape == parameter.shape:
                 slots[name] = torch.empty_like(parameter, dtype=value.dtype).copy_(value)
+
+
+def _finite(buffer: Tensor) -> Tensor:
+    """Return the base of a buffer's change, since a running minimum or maximum starts at infinity."""
+    return buffer.nan_to_num(0, 0, 0)
+
+
+def _sample(parameters: Iterable[Tensor]) -> list[int]:
+    """Return numbers that reveal changes to `parameters`, at a cost that does not grow with a frozen base model."""
+    return [each._version + int(checksum(each.detach()[:8] if each.dim() else each)) for each in parameters]
 
 
 def _settings(group: Mapping[str, Any]) -> dict[str, Any]:

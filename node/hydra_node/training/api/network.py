@@ -34,13 +34,18 @@ _TRUSTED = Ruling(has_chain=False, trusted=True)
 
 
 class NetworkThread:
-    """Call its methods from other threads. The arguments are those of `Swarm.join`; `address` is set by `start`."""
+    """Call its methods from other threads. The arguments are those of `Swarm.join`; `address` is set by `start`.
+
+    Attributes:
+        senders: The peers whose initial parameters this member prefers: its bootstrap peers, or else itself.
+    """
 
     def __init__(self, job: SwarmJob, listen: str, folder: Path | None) -> None:
         self._identity = Identity.generate() if folder is None else Identity.load_or_create(folder / "peer.key")
         self.peer_id, self.address = self._identity.peer_id, ""
         self._job, self._folder, self._ruling = job, folder, _TRUSTED
         self._bootstrap = [PeerAddress.parse(text) for text in job.bootstrap]
+        self.senders = [str(each.peer_id) for each in self._bootstrap] or [str(self.peer_id)]
         name = hashlib.sha256(job.secret + repr(job.describe()).encode()).hexdigest()[:16]
         self._job_dir = None if folder is None else folder / f"job-{name}"
         known_hosts = bootstrap_hosts(self._bootstrap, self._job_dir)
@@ -49,7 +54,7 @@ class NetworkThread:
         members = max(job.min_trainers, 2 if known_hosts else 1)
         # Clipping contributions protects against liars, but would change the gradient of members that trust each other.
         self._options = Options(min_members=members, codec=job.codec, clip_slack=0)
-        self._until = 1 + job.steps // job.local_steps
+        self._until = 1 + job.rounds
         self._started: Future[None] = Future()
         self._ready: Future[tuple[LoopWorkload, Setup]] = Future()
         self._ended: Future[None] = Future()
@@ -92,7 +97,7 @@ class NetworkThread:
 
     @property
     def _is_complete(self) -> bool:
-        return self._ready.done() and self._ready.result()[0].step >= self._until
+        return self._ready.done() and self._ready.result()[0].is_complete
 
     @contextlib.contextmanager
     def _lock_folder(self) -> Iterator[None]:
@@ -137,8 +142,8 @@ class NetworkThread:
         file = self._job_dir / f"state-{hashlib.sha256(swarm_id).hexdigest()[:16]}"
         if file.exists():
             log.warning("resuming a previous run; to start from scratch, delete %s", self._job_dir)
-        elif any(self._job_dir.glob("state-*")):
-            log.warning("not resuming the run in %s, which had another model, optimizer or dataset", self._job_dir)
+        elif other := next(self._job_dir.parent.glob("job-*/state-*"), None):
+            log.warning("not resuming the run in %s, which had another job, model, optimizer or dataset", other.parent)
         return LocalCheckpoint(file)
 
     async def _train(self, collective: Collective, check: SetupCheck, checkpoint: LocalCheckpoint | None) -> None:

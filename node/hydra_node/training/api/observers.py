@@ -1,9 +1,7 @@
-"""Observation of the loop's body: which modules it runs, how it normalizes its loss, and what it modifies."""
+"""Observation of the loop's body: how it normalizes its loss, and what it modifies."""
 
-import contextlib
 import inspect
-import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import torch
@@ -16,21 +14,6 @@ _LOSSES = {each: inspect.signature(each) for each in (nn.functional.cross_entrop
 
 Modules = dict[nn.Module, dict[str, Tensor]]
 """Modules in the order of their first call, with copies of their own buffers from before it."""
-
-
-@contextlib.contextmanager
-def record_modules(found: Modules) -> Iterator[None]:
-    """Add to `found` the modules that this thread calls, and their submodules."""
-    thread = threading.get_ident()
-
-    def record(module: nn.Module, _: object) -> None:
-        if threading.get_ident() == thread and module not in found:
-            for each in module.modules():
-                buffers = each.named_buffers(recurse=False)
-                found.setdefault(each, {name: b.clone() for name, b in buffers if not nn.parameter.is_lazy(b)})
-
-    with nn.modules.module.register_module_forward_pre_hook(record):
-        yield
 
 
 class _Loss(NamedTuple):

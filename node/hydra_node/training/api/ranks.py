@@ -5,11 +5,13 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Any
 
+import msgspec
 import numpy as np
 import torch
 from torch import distributed
 
 from hydra_node.training.api.model import LoopModel
+from hydra_node.training.api.setup import Setup
 from hydra_node.training.data.sampler import Indices
 from hydra_node.training.engine.data_parallel import ROOT_RANK, TIMEOUT
 from hydra_node.training.optim.optimizers import Vector
@@ -50,6 +52,13 @@ class Ranks:
             data = np.frombuffer(payload, np.uint8).copy()
             self._broadcast(np.array([command, len(data)]))
             self._broadcast(data)
+
+    def compare(self, setup: Setup) -> None:
+        """Raise SetupMismatchError unless rank 0 has the same setup. All processes must call it."""
+        if self.count > 1:
+            data = np.frombuffer(msgspec.json.encode(setup), np.uint8).copy()
+            (size,) = self._broadcast(np.array([len(data)]))
+            setup.check(msgspec.json.decode(self._broadcast(np.resize(data, size)).data, type=Setup), "rank 0")
 
     def detach(self) -> None:
         """On rank 0, send nothing more. After an error, the others may be anywhere; torchrun will stop them."""

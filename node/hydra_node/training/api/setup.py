@@ -37,6 +37,16 @@ class Setup(msgspec.Struct, frozen=True):
         """Return an identifier that keeps members with other setups out, even if they have not noticed yet."""
         return hashlib.sha256(secret + msgspec.json.encode(self.shared, order="sorted")).digest()
 
+    def check(self, theirs: "Setup", owner: str) -> None:
+        """Raise SetupMismatchError, with the names of the differences, unless `theirs` agrees."""
+        here, there = (each.shared if theirs.in_swarm else each.shared | each.initial for each in (self, theirs))
+        if names := [name for name in here | there if here.get(name) != there.get(name)]:
+            found = "; ".join(f"{name} ({here.get(name)} here, {there.get(name)} there)" for name in names)
+            raise SetupMismatchError(
+                f"this process differs from {owner} in: {found}",
+                remedy="run the same program on all members, with the same seed if it creates such values at random",
+            )
+
 
 class SetupCheck:
     """Answers with this member's `setup`, and asks the other holders of the `secret` for theirs until `in_swarm`."""
@@ -63,12 +73,7 @@ class SetupCheck:
             theirs, mine = answer.result(), self._setup
             if theirs is None or self._in_swarm() or not (theirs.in_swarm or theirs.created_at <= mine.created_at):
                 continue
-            here, there = ((each.shared if theirs.in_swarm else each.shared | each.initial) for each in (mine, theirs))
-            if names := [name for name in here | there if here.get(name) != there.get(name)]:
-                found = "; ".join(f"{name} ({here.get(name)} here, {there.get(name)} there)" for name in names)
-                raise SetupMismatchError(
-                    f"this member differs from {peer} in: {found}", remedy="run the same program on all members"
-                )
+            mine.check(theirs, peer)
 
     async def watch(self) -> None:
         """Repeat `compare` until this member is in a swarm."""

@@ -55,7 +55,7 @@ def loads(data: bytes | memoryview) -> Any:
             return _CONTAINERS[kind](content)
         name, dtype, shape = content
         tensor = torch.empty(0, dtype=vars(torch)[dtype])
-        return tensor.set_(torch.from_numpy(arrays[name].copy()).untyped_storage()).reshape(shape)
+        return tensor.set_(torch.from_numpy(arrays.pop(name).copy()).untyped_storage()).reshape(shape)
 
     try:
         arrays, metadata = load(data)

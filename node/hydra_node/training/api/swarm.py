@@ -5,20 +5,20 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self, SupportsFloat, TypeVar
 
-import numpy as np
 import torch
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
 
 from hydra_node import allocator
 from hydra_node.training.api.accumulator import Accumulator
-from hydra_node.training.api.data import DRY_RUN_SAMPLES, BatchSource, Collate, count_samples
-from hydra_node.training.api.errors import CallOrderError, UnsupportedLoopError
+from hydra_node.training.api.data import DRY_RUN_SAMPLES, BatchSource, Collate
+from hydra_node.training.api.dry_run import DryRun
+from hydra_node.training.api.errors import CallOrderError
 from hydra_node.training.api.job import SwarmJob
 from hydra_node.training.api.loop import LocalBatch, LoopWorkload
-from hydra_node.training.api.model import MONITOR, LoopModel, Update
+from hydra_node.training.api.model import MONITOR, LoopModel, Stateful, Update
 from hydra_node.training.api.network import NetworkThread
-from hydra_node.training.api.observers import LossObserver, Modules, record_modules
+from hydra_node.training.api.observers import LossObserver
 from hydra_node.training.api.ranks import Command, Ranks
 from hydra_node.training.api.setup import Setup
 from hydra_node.training.data.sampler import Indices
@@ -58,12 +58,12 @@ class Swarm:
         self._local_batch: LocalBatch | None = None
         self._accumulator: Accumulator | None = None
         self._positions: Indices | None = None
-        # The micro-batch that awaits `step`: how many samples were requested and loaded, and what its loss was.
-        self._pending: tuple[int, int, LossObserver] | None = None
+        # The micro-batch that awaits `step`: how many samples it has, and what its loss was.
+        self._pending: tuple[int, LossObserver] | None = None
         self._observing = contextlib.ExitStack()
         self._observes_losses = True
-        self._modules: Modules = {}
-        self._data: dict[str, str] = {}
+        self._dry_run: DryRun | None = None
+        self._has_started = False
 
     @classmethod
     def join(cls, job: SwarmJob, *, listen: str = "", folder: Path | str | None = None) -> Self:
@@ -95,15 +95,20 @@ class Swarm:
         if self._model is not None:
             self._model.guard.close()
         if self._network is None:
-            while kind is None and self._model is not None and self._wait(lambda: False) is not None:
+            while kind is None and self._has_started and self._wait(lambda: False) is not None:
                 pass
             return
         if self.steps < self.job.steps:
             self._network.leave()
         if kind is not None:
             self._ranks.detach()
-        while self._workload is not None and self._workload.next_local_batch() is not None:
-            pass  # Keep running deferred calls: other members may still request this member's state.
+        # Keep running deferred calls: the others may still request this member's state, and wait for its share.
+        while self._workload is not None and self._model is not None:
+            if self._local_batch is not None:
+                self._local_batch.submit(self._model.layout.zeros(), declined=True)
+            self._local_batch = self._workload.next_local_batch()
+            if self._local_batch is None:
+                break
         self._ranks.send(Command.STOP)
         self._network.join()
         if kind is None:
@@ -117,13 +122,13 @@ class Swarm:
     @property
     def steps(self) -> int:
         """Number of optimizer steps completed."""
-        return 0 if self._model is None else self._model.steps
+        return self.job.start_step if self._model is None else self._model.steps
 
     @property
     def metrics(self) -> dict[str, float]:
-        """The metrics of the latest all-reduce, averaged over the swarm. With clipping, `grad_norm` is among them."""
+        """The swarm's means of the latest all-reduce, or NaN if there is none. Clipping adds `grad_norm`."""
         found = {} if self._model is None else self._model.metrics
-        return {name: value for name, value in found.items() if not np.isnan(value)}
+        return {name: value for name, value in found.items() if name != MONITOR}
 
     @property
     def digest(self) -> bytes:
@@ -145,19 +150,27 @@ class Swarm:
             self._network.take_over()
 
     def batches(
-        self, data: Any, *, micro_batch_size: int | None = None, collate: Collate | None = None
+        self,
+        data: Any,
+        *,
+        micro_batch_size: int | None = None,
+        collate: Collate | None = None,
+        after_step: Callable[[], object] | None = None,
+        check_loss: bool = True,
     ) -> Iterator[Any]:
         """Iterate over this member's batches until the job's last step, across epochs. Call `step` after each.
 
-        Batch sizes vary with the machine's speed. The first batch is a dry run of up to 8 samples, which shows the
-        swarm the model and the optimizer. It changes neither.
+        Batch sizes vary with the machine's speed. The first three batches are a dry run of up to 8 samples, which shows
+        the swarm the model, the optimizer and the loss. It changes none of them.
 
         Args:
             data: A map-style dataset, which is reshuffled every epoch; an `IterableDataset`; or a `DataLoader` of
-                either, whose `shuffle`, `collate_fn` and workers are used.
+                either, whose `shuffle`, `drop_last`, `collate_fn` and workers are used.
             micro_batch_size: Maximum samples per yielded batch; larger shares use gradient accumulation. Defaults to
                 the DataLoader's `batch_size`, or 1024.
             collate: Merges a list of samples into a batch. It may drop samples, and return None if none is left.
+            after_step: Called once whenever `steps` has advanced: the place for logging, validation and checkpoints.
+            check_loss: Whether to refuse a loss whose gradient depends on how a batch is split.
 
         Yields:
             Collated micro-batches.
@@ -165,30 +178,31 @@ class Swarm:
         Raises:
             CallOrderError: A batch was not followed by `step`.
             SetupMismatchError: This member's job, model, optimizer or data differs from the swarm's.
-            UnsupportedLoopError: The DataLoader has its own sampler.
+            UnsupportedLoopError: The DataLoader has its own sampler, or the loss is not a mean.
         """
         source = BatchSource(data, self.job, micro_batch_size, collate)
-        if self._model is None:
-            self._data = {} if self.job.private_data else source.describe()
-            count = min(DRY_RUN_SAMPLES, source.micro_batch_size, self.job.global_batch)
-            tries = (next(source.load([np.arange(count) + count * index])) for index in range(DRY_RUN_SAMPLES))
-            if (batch := next((each for each in tries if each is not None), None)) is None:
-                raise UnsupportedLoopError("the collate function dropped all of the first samples")
-            self._observing.enter_context(record_modules(self._modules))
-            yield from self._offer(batch, count)
+        if not self._has_started:
+            yield from self._start(source, check_loss=check_loss)
         assert self._model is not None
-        while (positions := self._take_positions()) is not None:
-            own = self._ranks.share(positions)
-            self._accumulator = Accumulator(self._model, own, len(positions), source.micro_batch_size)
-            if not len(own):
-                self._submit()
-            for micro_batch, batch in zip(
-                self._accumulator.micro_batches, source.load(self._accumulator.micro_batches), strict=True
-            ):
-                if batch is None:
-                    self._add(len(micro_batch), 0, {})
-                else:
-                    yield from self._offer(batch, len(micro_batch))
+        reported = self.steps
+        while True:
+            if self._accumulator is not None and not self._accumulator.is_done:
+                for batch, samples in source.load(self._accumulator.micro_batches):
+                    if batch is None:
+                        self._add(0, {})
+                    else:
+                        yield from self._offer(batch, samples)
+            elif self.steps != reported:
+                reported = self.steps
+                if after_step is not None:
+                    after_step()
+            elif (positions := self._take_positions()) is not None:
+                own = self._ranks.share(positions)
+                self._accumulator = Accumulator(self._model, own, len(positions), source.micro_batch_size)
+                if not len(own):
+                    self._submit()
+            elif self.steps == reported:
+                return
 
     def step(
         self,
@@ -197,6 +211,7 @@ class Swarm:
         *,
         max_grad_norm: float | None = None,
         scaler: torch.amp.GradScaler | None = None,
+        extra_state: Stateful | Sequence[Stateful] | None = None,
         weight: SupportsFloat | None = None,
         metrics: Mapping[str, SupportsFloat | None] | None = None,
         monitor: SupportsFloat | None = None,
@@ -204,13 +219,14 @@ class Swarm:
         """Average the gradients across the swarm, step the optimizer and the scheduler, and clear the gradients.
 
         Blocks until the step is committed or must be retried. For all but the last micro-batch of a member's share, it
-        only accumulates. The first call fixes the first four arguments and the names of the metrics.
+        only accumulates. The first call fixes the first five arguments and the names of the metrics.
 
         Args:
             optimizer: One or several optimizers. Their step hooks see the global gradient.
             scheduler: Learning rate schedulers, stepped after each optimizer step.
             max_grad_norm: Clips the global gradient like `torch.nn.utils.clip_grad_norm_`.
             scaler: The GradScaler that scaled the loss. This call replaces its `unscale_`, `step` and `update`.
+            extra_state: Objects that step hooks update, such as an EMA model. Members that join get their state dicts.
             weight: What the loss is a mean over, such as the number of tokens. Defaults to the denominator of its
                 cross-entropy if it has one, and otherwise to the number of samples.
             metrics: Numbers to average over the swarm by `weight`, into `Swarm.metrics`. None stands for no value.
@@ -225,43 +241,60 @@ class Swarm:
         self._observing.close()
         if self._pending is None:
             raise CallOrderError("step called without a new batch", remedy="call swarm.step once after each batch")
-        (requested, loaded, observer), self._pending = self._pending, None
+        (samples, observer), self._pending = self._pending, None
         scaler = scaler if scaler is not None and scaler.is_enabled() else None
-        update = Update(_as_tuple(optimizer), _as_tuple(scheduler), scaler, max_grad_norm)
+        update = Update(_as_tuple(optimizer), _as_tuple(scheduler), scaler, max_grad_norm, _as_tuple(extra_state))
         given = {**(metrics or {}), MONITOR: monitor}
-        if self._model is None:
-            self._observes_losses = weight is None and bool(observer.losses)
-            self._start(LoopModel(self.job, update, self._modules, given))
+        denominator = observer.weight(samples) if weight is None else _to_float(weight)
+        if self._model is not None:
+            if update != self._model.update or not given.keys() <= set(self._model.metric_names):
+                raise CallOrderError(
+                    "step got another optimizer, scheduler, scaler, max_grad_norm or metric than in its first call",
+                    remedy="pass all of them in every call; a metric may be None",
+                )
+            self._model.check_unmodified()
+        if self._dry_run is None:
+            self._add(denominator, {name: _to_float(value) for name, value in given.items() if value is not None})
             return
-        if update != self._model.update or not given.keys() <= set(self._model.metric_names):
-            raise CallOrderError(
-                "step got another optimizer, scheduler, scaler, max_grad_norm or metric than in its first call",
-                remedy="pass all of them in every call; a metric may be None",
-            )
-        self._model.check_unmodified()
-        values = {name: _to_float(value) for name, value in given.items() if value is not None}
-        self._add(requested, observer.weight(loaded) if weight is None else _to_float(weight), values)
+        self._dry_run.add(update.parameters, denominator)
+        self._observes_losses = weight is None and bool(observer.losses)
+        self._model = self._model or LoopModel(self.job, update, self._dry_run.modules, given)
+        self._model.clear_gradients()
+        self._model.reset_buffers()
 
-    def _offer(self, batch: Any, requested: int) -> Iterator[Any]:
+    def _offer(self, batch: Any, samples: int) -> Iterator[Any]:
         """Yield a micro-batch, and observe the loop's body until it calls `step`."""
-        self._pending = requested, count_samples(batch, requested), (observer := LossObserver())
+        self._pending = samples, (observer := LossObserver())
         with self._observing:
+            if self._dry_run is not None:
+                self._observing.enter_context(self._dry_run.observing())
             if self._observes_losses:
                 self._observing.enter_context(observer)
             yield batch
         if self._pending is not None:
             raise CallOrderError("a batch was not followed by a step", remedy="call swarm.step once after each batch")
 
-    def _start(self, model: LoopModel) -> None:
-        self._model, self._modules = model, {}
+    def _start(self, source: BatchSource, *, check_loss: bool) -> Iterator[Any]:
+        """Yield the batches of the dry run, and then join the swarm."""
+        data = {} if self.job.private_data else source.describe()
+        batches = source.load_dry_run(min(DRY_RUN_SAMPLES, source.micro_batch_size, self.job.global_batch))
+        self._dry_run = dry_run = DryRun()
+        for batch, samples in (collate() for collate in batches):
+            if batch is not None:
+                yield from self._offer(batch, samples)
+        model = self._model
+        assert model is not None
+        dry_run.check(has_scaler=model.update.scaler is not None, compare=check_loss and len(batches) > 1)
+        self._dry_run, self._has_started = None, True
+        shared, initial = model.describe()
+        self._ranks.compare(setup := Setup.of(self.job.describe() | data | shared, initial))
         if self._network is not None:
-            shared, initial = model.describe()
-            self._workload = LoopWorkload(model, self._network.peer_id, self._ranks)
-            self._network.train(self._workload, Setup.of(self.job.describe() | self._data | shared, initial))
+            self._workload = LoopWorkload(model, self._network.peer_id, self._ranks, self._network.senders)
+            self._network.train(self._workload, setup)
 
-    def _add(self, samples: int, weight: float, metrics: Mapping[str, float]) -> None:
+    def _add(self, weight: float, metrics: Mapping[str, float]) -> None:
         assert self._accumulator is not None
-        self._accumulator.add(samples, weight, metrics)
+        self._accumulator.add(weight, metrics)
         if self._accumulator.is_done:
             self._submit()
 
@@ -275,8 +308,10 @@ class Swarm:
         self._positions = self._wait(lambda: self.steps > before)
 
     def _take_positions(self) -> Indices | None:
-        positions, self._positions = self._positions, None
-        positions = self._wait(lambda: self.steps >= self.job.steps) if positions is None else positions
+        """Return the next positions, or None once a step was applied or the swarm has ended."""
+        positions, self._positions, before = self._positions, None, self.steps
+        if positions is None and before < self.job.steps:
+            positions = self._wait(lambda: self.steps != before)
         if self._local_batch is not None:
             self._local_batch.start_timer()
         return positions

@@ -1,5 +1,6 @@
 """Torch's optimizers and schedulers give the result of plain PyTorch, with unequal shares and a replaced member."""
 
+import json
 from collections.abc import Callable
 from typing import Any
 
@@ -10,9 +11,12 @@ from torch import optim
 from torch.optim import lr_scheduler as schedulers
 
 from hydra_node.collective.tensor.vectors import weighted_mean
+from hydra_node.training.api import state_dict
 from hydra_node.training.api.accumulator import Accumulator
 from hydra_node.training.api.errors import UnsupportedLoopError
 from hydra_node.training.api.model import MONITOR, LoopModel, Update
+from hydra_node.training.engine.serialization import save
+from hydra_node.training.engine.state import InvalidStateError
 from tests.support.training.loops import BATCH, IMAGES, JOB, LABELS, STEPS, Loop, distance
 
 OPTIMIZERS = [
@@ -51,10 +55,10 @@ def replicate(loop: Loop) -> LoopModel:
 
 def contribute(loop: Loop, model: LoopModel, positions: np.ndarray) -> np.ndarray:
     accumulator = Accumulator(model, positions, len(positions), 7)
-    for each in accumulator.micro_batches:
+    for each in list(accumulator.micro_batches):
         loss = loop.backward((IMAGES[each], LABELS[each]), model.steps)
         model.check_unmodified()
-        accumulator.add(len(each), len(each), {MONITOR: float(loss)})
+        accumulator.add(len(each), {MONITOR: float(loss)})
     return accumulator.vector
 
 
@@ -112,3 +116,9 @@ def test_two_optimizers() -> None:
 def test_what_cannot_be_replicated_is_refused(make_optimizer: Any, cause: str) -> None:
     with pytest.raises(UnsupportedLoopError, match=cause):
         replicate(Loop(make_optimizer=make_optimizer))
+
+
+def test_a_state_cannot_multiply_one_tensor() -> None:
+    tree = json.dumps({"list": [{"tensor": ["0", "uint8", [-1]]}] * 2})
+    with pytest.raises(InvalidStateError):
+        state_dict.loads(save({"0": np.ones(8, np.uint8)}, {"tree": tree}))

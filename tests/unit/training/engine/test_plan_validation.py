@@ -2,7 +2,6 @@
 
 import pytest
 
-from hydra_node.training.api.loop import BROADCAST_RANGES, InitialPlanValidator
 from hydra_node.training.data.sampler_state import InvalidPlanError
 from hydra_node.training.engine.planner import SamplerPlanValidator
 
@@ -16,10 +15,3 @@ def test_assigned_positions_cannot_be_reassigned() -> None:
     for ranges in ((4, 12),), ((8, 17),), ((8, 12), (11, 13)), ((12, 8),):
         with pytest.raises(InvalidPlanError):
             then.after({"a": ranges}, ())
-
-
-def test_step_zero_assigns_no_samples() -> None:
-    start = InitialPlanValidator(10, QUEUE)
-    assert start.after({"a": BROADCAST_RANGES, "b": ()}, ("a", "b")) is QUEUE
-    with pytest.raises(InvalidPlanError):
-        start.after({"a": ((0, 8),)}, ())
