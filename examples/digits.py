@@ -40,11 +40,13 @@ member = hydra_node.Swarm.join(job, listen=arguments.listen, folder=arguments.fo
 # On Ctrl-C this member leaves the swarm and the others continue.
 with contextlib.suppress(KeyboardInterrupt), member as swarm:
     print("address", swarm.address, flush=True)
-    for images, targets in swarm.batches(train):
+
+    def report() -> None:
+        print(f"step {swarm.steps} loss {swarm.metrics['loss']:.4f} model {swarm.digest.hex()[:16]}", flush=True)
+
+    for images, targets in swarm.batches(train, after_step=report):
         loss = nn.functional.cross_entropy(model(images), targets)
         loss.backward()
-        swarm.step(optimizer)
-        optimizer.zero_grad()
-        print(f"step {swarm.steps} loss {loss:.4f} samples {len(targets)} model {swarm.digest.hex()[:16]}", flush=True)
+        swarm.step(optimizer, metrics={"loss": loss})
     accuracy = (model(test[0]).argmax(1) == test[1]).float().mean()
     print(f"accuracy {accuracy:.3f}", flush=True)

@@ -49,10 +49,9 @@ scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, options.steps)
 job = hydra_node.SwarmJob("resnet", options.steps, 16, min_trainers=options.members, bootstrap=tuple(options.bootstrap))
 with hydra_node.Swarm.join(job) as swarm:
     print("address", swarm.address, flush=True)
-    for batch in swarm.batches(loader):
+    for batch in swarm.batches(loader, after_step=lambda: print("step", swarm.steps, swarm.metrics, flush=True)):
         model.train().resnet.requires_grad_(swarm.steps >= options.steps // 2)
         loss = model(**batch).loss
         loss.backward()
         swarm.step(optimizer, scheduler, max_grad_norm=1.0, metrics={"loss": loss})
-        print(f"step {swarm.steps} {swarm.metrics}", flush=True)
 model.save_pretrained(options.out)

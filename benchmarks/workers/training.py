@@ -95,12 +95,14 @@ class Script:
             lighthouse_addr=self.rendezvous or address,
             replica_id=f"rank{self.rank}",
         )
-        model = torchft.DistributedDataParallel(manager, self.model)
         optimizer = torchft.Optimizer(manager, self.optimizer)
         while True:
             before = manager.current_step()
             optimizer.zero_grad()
-            self.accumulate(model)
+            self.accumulate(self.model)
+            # Its DistributedDataParallel raises when a peer dies during the all-reduce.
+            for work in [manager.allreduce(each.grad) for each in self.model.parameters()]:
+                work.wait()
             optimizer.step()
             if manager.current_step() > before:
                 yield manager.num_participants()
