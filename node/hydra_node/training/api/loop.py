@@ -137,6 +137,8 @@ class LoopWorkload:
         return msgspec.structs.replace(self.sampler_state, retries=anonymous).plan(dict.fromkeys(members, 0) | sizes)
 
     async def contribute(self, step: int, ranges: Ranges) -> Contribution:
+        if self._model.is_replaying:
+            await self._defer(self._announce_catch_up)
         if not ranges:
             return Contribution(self._model.layout.zeros(), 0, Telemetry(0, 0.0))
         if step == 0:
@@ -219,6 +221,10 @@ class LoopWorkload:
         if self._partial is None:
             self._ranks.send(Command.APPLY, vector)
             self._model.apply(vector)
+
+    def _announce_catch_up(self) -> None:
+        self._ranks.send(Command.CAUGHT_UP)
+        self._model.is_replaying = False
 
     def _advance_to(self, step: int, digest: bytes) -> bytes:
         self.step, self.digest, self._consistent = step, digest, True

@@ -67,6 +67,7 @@ class LoopModel:
     Attributes:
         steps: Optimizer steps so far.
         metrics: The means of the latest step.
+        is_replaying: Whether the member has yet to take part in a step, and only applies those of the others.
 
     Raises:
         UnsupportedLoopError: The model or an optimizer cannot be replicated.
@@ -74,6 +75,7 @@ class LoopModel:
 
     def __init__(self, job: SwarmJob, update: Update, modules: Modules, metrics: Iterable[str]) -> None:
         self.job, self.update, self.steps = job, update, job.start_step
+        self.is_replaying = True
         self.metrics = dict.fromkeys(sorted({*metrics, MONITOR}), math.nan)
         self.metric_names = tuple(self.metrics)
         self.parameters = update.parameters

@@ -23,6 +23,7 @@ class Command(IntEnum):
     ADOPT = 2
     APPLY = 3
     LOAD = 4
+    CAUGHT_UP = 5
 
 
 class Ranks:
@@ -80,6 +81,8 @@ class Ranks:
                     model.apply(data.view(np.float32))
                 case Command.LOAD:
                     model.load(data.data)
+                case Command.CAUGHT_UP:
+                    model.is_replaying = False
         return None
 
     def _broadcast(self, array: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:

@@ -170,6 +170,7 @@ class Swarm:
                 the DataLoader's `batch_size`, or 1024.
             collate: Merges a list of samples into a batch. It may drop samples, and return None if none is left.
             after_step: Called once whenever `steps` has advanced: the place for logging, validation and checkpoints.
+                A member that joins late is not held up by it while it catches up.
             check_loss: Whether to refuse a loss whose gradient depends on how a batch is split.
 
         Yields:
@@ -194,7 +195,7 @@ class Swarm:
                         yield from self._offer(batch, samples)
             elif self.steps != reported:
                 reported = self.steps
-                if after_step is not None:
+                if after_step is not None and (not self._model.is_replaying or reported == self.job.steps):
                     after_step()
             elif (positions := self._take_positions()) is not None:
                 own = self._ranks.share(positions)
