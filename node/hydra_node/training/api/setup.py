@@ -85,7 +85,7 @@ class SetupCheck:
         try:
             response = await self._node.request(peer, self._rendezvous.protocol, timeout=REQUEST_SECONDS)
             return msgspec.json.decode(response.body, type=Setup)
-        except (PeerError, msgspec.DecodeError):
+        except (PeerError, msgspec.DecodeError, RecursionError):
             return None  # announcements outlive their peers
 
 
