@@ -50,6 +50,7 @@ nav:
   - How-to guides:
       - how-to/contribute-data.md
       - how-to/run-a-trainer.md
+      - how-to/run-a-node.md
       - how-to/fine-tune.md
       - how-to/sponsor-a-job.md
       - how-to/run-a-validator.md

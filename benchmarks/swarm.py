@@ -25,6 +25,7 @@ from typing import Any
 import requests
 
 from benchmarks.support import result
+from hydra_node.host import read_api_address
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
@@ -41,12 +42,11 @@ class Node:
         self.process = process
         reported = json.loads(process.stdout.readline())
         self.address = str(reported["address"])
-        self.api = str(reported["api"])
+        self.api = read_api_address(Path(reported["data_dir"]))
 
     def sent(self) -> int:
         """Return the block bytes uploaded to peers."""
-        _, _, host, _, port, _ = self.api.split("/")
-        answer = requests.post(f"http://{host}:{port}/api/v0/stats/bw", timeout=10)
+        answer = requests.post(f"{self.api}/api/v0/stats/bw", timeout=10)
         return int(answer.json()["TotalOut"])
 
 

@@ -28,6 +28,7 @@ PACKAGE_SUITES = {
     "collective": "collective schedules trainer training validator",
     "commands": "commands dashboard docs",
     "console": "commands dashboard docs validator",
+    "daemon": "commands dashboard demo docs trainer validator",
     "dashboard": "dashboard docs",
     "datasets": "commands docs validator",
     "demo": "demo",

@@ -16,6 +16,7 @@ from hydra_node.commands import (
     doctor,
     job,
     keys,
+    node,
     peers,
     serve,
     tokens,
@@ -37,6 +38,7 @@ app.command("demo")(demo.demo)
 app.command(context_settings={"allow_extra_args": True, "ignore_unknown_options": True})(demo.demo_finetune)
 app.command("dashboard")(dashboard.dashboard)
 app.command("serve")(serve.serve)
+app.add_typer(node.app, name="node")
 app.command("peers")(peers.peers)
 app.command("doctor")(doctor.doctor)
 app.add_typer(devnet.app, name="devnet")

@@ -1,8 +1,10 @@
 """The services every participant runs: a peer, a block store, and a local Kubo RPC server that exposes both."""
 
 import contextlib
+import os
+import secrets
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Self
@@ -27,7 +29,9 @@ from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.storage.kubo.server import ConnectedPeer, KuboRpcServer, Traffic
 
 API_FILE = "api"
-"""File in the data directory that holds the Kubo RPC multiaddr while the host runs, as in a Kubo repository."""
+"""Owner-only file in the data directory that holds the Kubo RPC URL, with its secret, while the host runs."""
+ADDRESS_FILE = "address"
+MAX_SAVED_PEERS = 16  # from which a guest bootstraps
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +45,7 @@ class Host:
         store: Local block store.
         exchange: Block exchange with other peers.
         ipfs: Synchronous client of the Kubo RPC server. From asyncio code, call it with `asyncio.to_thread`.
-        api: Multiaddr of the Kubo RPC server.
+        api: URL of the Kubo RPC server. It includes the server's secret, so never print it.
         address: Address that other peers can dial.
     """
 
@@ -51,7 +55,7 @@ class Host:
     store: BlockStore
     exchange: BlockExchange
     ipfs: IpfsClient
-    api: str
+    api: str = field(repr=False)
     address: PeerAddress
 
     @property
@@ -67,6 +71,7 @@ class Host:
         *,
         listen: str = "",
         bootstrap: Sequence[str] = (),
+        guest: bool = False,
         api_port: int = 0,
         upload_limit: float | None = None,
         options: NodeOptions | None = None,
@@ -77,6 +82,8 @@ class Host:
             directory: Data directory for the key, the peer store and blocks.
             listen: `HOST:PORT`; port 0 picks a free one. The default is reachable by the bootstrap or saved peers.
             bootstrap: Multiaddrs of bootstrap peers, which may still be offline.
+            guest: Share the block store with the directory's node, which may be running, under a temporary peer key.
+                A guest also bootstraps from that node and its peers, and leaves the store's maintenance to it.
             api_port: Port of the Kubo RPC server; 0 picks a free one.
             upload_limit: Total block upload rate in bytes per second, or None for unlimited.
             options: Transport, DHT and relay settings.
@@ -88,18 +95,20 @@ class Host:
             DirectoryBusyError: Another process is using `directory`.
             StorageError: The block store or the RPC server cannot be opened.
         """
-        entries = [PeerAddress.parse(text) for text in bootstrap]
-        host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, directory / "peer")))
-        identity = Identity.load_or_create(directory / "peer.key")
+        entries = [PeerAddress.parse(text) for text in bootstrap] + (_known_peers(directory) if guest else [])
+        state = None if guest else directory / "peer"
+        host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, state)))
+        identity = Identity.generate() if guest else Identity.load_or_create(directory / "peer.key")
         store = BlockStore(directory / "store")
         async with contextlib.AsyncExitStack() as stack:
-            stack.enter_context(lock_directory(directory, label="--data-dir"))
+            if not guest:
+                stack.enter_context(lock_directory(directory, label="--data-dir"))
             node = await stack.enter_async_context(
-                PeerNode.start(identity, host, port, entries, directory / "peer", options=options)
+                PeerNode.start(identity, host, port, entries, state, options=options)
             )
             assert node.address is not None
             exchange = BlockExchange(
-                node, store, ExchangeOptions(upload=upload_limit), BanList(directory / "peer" / "banlist.json")
+                node, store, ExchangeOptions(upload=upload_limit), BanList(state / "banlist.json" if state else None)
             )
             downloads = Downloads(node, store, exchange)
             reader = FetchingReader(store, exchange.fetch, downloads.fetch_below)
@@ -109,17 +118,20 @@ class Host:
                     exchange.fetch,
                     fetch_leaves=downloads.fetch_below,
                     port=api_port,
+                    secret=secrets.token_hex(16),
                     peer_id=identity.peer_id,
                     peers=lambda: _connected(node),
                     traffic=lambda: Traffic(exchange.received, exchange.uploads.sent),
                 )
             )
-            stack.enter_context(_api_file(directory / API_FILE, rpc.api))
             ipfs = stack.enter_context(IpfsClient(rpc.api))
             tasks = TaskOwner()
             stack.push_async_callback(tasks.close)
-            tasks.start(PinProvider(store, exchange).run())
-            tasks.start(Maintenance(store, reader).run())
+            if not guest:
+                stack.enter_context(_published(directory / API_FILE, rpc.api))
+                stack.enter_context(_published(directory / ADDRESS_FILE, str(node.address)))
+                tasks.start(PinProvider(store, exchange).run())
+                tasks.start(Maintenance(store, reader).run())
             yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address)
 
 
@@ -143,9 +155,11 @@ def lock_directory(directory: Path, *, label: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _api_file(path: Path, api: str) -> Iterator[None]:
-    """Write the API file for local clients and remove it on exit. A crash leaves a stale file."""
-    path.write_text(api, encoding="ascii")
+def _published(path: Path, text: str) -> Iterator[None]:
+    """Write an owner-only file for local clients and remove it on exit. A crash leaves a stale file."""
+    path.unlink(missing_ok=True)
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
+        file.write(text)
     try:
         yield
     finally:
@@ -153,11 +167,19 @@ def _api_file(path: Path, api: str) -> Iterator[None]:
 
 
 def read_api_address(directory: Path) -> str:
-    """Return the Kubo RPC multiaddr of the host running in `directory`. Raises DirectoryBusyError."""
+    """Return the Kubo RPC URL of the host running in `directory`. Raises DirectoryBusyError."""
     try:
         return (directory / API_FILE).read_text(encoding="ascii")
     except FileNotFoundError:
         raise DirectoryBusyError(f"the node in {directory} is starting or shutting down", remedy="try again") from None
+
+
+def _known_peers(directory: Path) -> list[PeerAddress]:
+    """Return the address of the directory's node, if it runs, and those of the peers that it has saved."""
+    saved = [each for each in read_addresses(directory / "peer" / PEERSTORE_FILE) if each.relay is None]
+    with contextlib.suppress(FileNotFoundError, InvalidAddressError):
+        saved.insert(0, PeerAddress.parse((directory / ADDRESS_FILE).read_text(encoding="ascii")))
+    return saved[:MAX_SAVED_PEERS]
 
 
 def bootstrap_hosts(entries: Iterable[PeerAddress], state_dir: Path | None) -> list[str]:

@@ -166,6 +166,25 @@ def commit_for(client: ChainClient, campaign: int, contributor: str, commitment:
     return int(receipt.event("Committed").args["submissionId"])
 
 
+def reveal_due(client: ChainClient, secrets: SecretStore, campaign: int) -> None:
+    """Reveal the stored commitments that this account paid for, if the reveal window is open. Blocking."""
+    history = client.history
+    closed = {each.args["submissionId"] for name in ("Revealed", "Revoked") for each in history.find(name)}
+    commits = history.find("Committed", jobId=campaign, payer=client.address)
+    waiting = {
+        each.args["commitment"]: number for each in commits if (number := each.args["submissionId"]) not in closed
+    }
+    if not waiting:
+        return
+    start, end = client.submissions.deadlines(campaign)
+    if start <= chain_time(client.rpc) < end:
+        for record in secrets.pending(f"job-{campaign}-").values():
+            if number := waiting.get(record.get("commitment")):
+                values: list[Any] = [record[name] for name in ("root", "count", "cid", "licence", "consent", "salt")]
+                root, count, cid, licence, consent, salt = values
+                client.submissions.reveal(number, root, count, cid, licence, consent, salt, key=f"reveal-{number}")
+
+
 def prepare(policy: CampaignPolicy, path: Path, licence: str) -> PreparedSubmission:
     """Read and pack a file, folder or archive. Raises SubmissionRejectedError or InvalidDataError."""
     from hydra_node.datasets.readers.table import open_table
@@ -400,6 +419,8 @@ class Submitter:
         )
         if not known:
             known = {"salt": salt, "cid": str(cid), "commitment": commitment}
+            known |= {"root": prepared.items_root, "count": prepared.item_count}
+            known |= {"licence": prepared.licence_hash, "consent": prepared.consent_hash}
             await asyncio.to_thread(self._secrets.put, self._key(prepared), known)
         return str(cid), salt, commitment
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hydra_node.chain.amounts import format_hydra, parse_hydra
-from hydra_node.console import session
+from hydra_node.console import background, session
 from hydra_node.console.campaign_models import (
     CivilOption,
     EncoderOption,
@@ -213,7 +213,7 @@ def create(
     confirm(f"Escrow {format_hydra(wei)} for '{title}', {fees}?", yes=yes, as_json=as_json)
 
     async def main() -> None:
-        async with options.host(client) as host:
+        async with options.shared(client) as host:
             sponsor = Sponsor(host, client, output.reporter())
             counts = Counter(item.label for item in found)
             update = {
@@ -223,7 +223,9 @@ def create(
                 "class_counts": tuple(counts[label] for label in range(policy.item_schema.classes)),
             }
             campaign = await sponsor.open_campaign(policy.model_copy(update=update), offer, terms)
-            await (_finish if wait else _hand_over)(sponsor, output, campaign, wallet)
+            await (
+                _finish(sponsor, output, campaign, wallet) if wait else _hand_over(sponsor, output, campaign, options)
+            )
 
     session.run(main())
 
@@ -252,22 +254,17 @@ def _parse_weights(options: list[str], classes: list[str]) -> dict[int, int]:
     return weights
 
 
-_OFFLINE_HINT = (
-    "validators decline a campaign whose reference set is offline; to serve it and build the dataset, run: "
-    "hydra-node campaign wait {} --wallet {}"
-)
-
-
-async def _hand_over(sponsor: Sponsor, output: Output, number: int, wallet: str) -> None:
-    """Serve the campaign's inputs only until validators have them."""
+async def _hand_over(sponsor: Sponsor, output: Output, number: int, options: NodeOptions) -> None:
+    """Wait only until validators have the campaign's inputs, and leave it to a background node."""
     from hydra_node.campaigns.terms import validator_stake
 
-    text = _OFFLINE_HINT.format(number, wallet)
+    command = sponsor.client.command(f"campaign wait {number}")
     if await asyncio.to_thread(validator_stake, sponsor.client):
-        with output.if_interrupted(text, campaign=number):
+        with output.if_interrupted(f"resume with: {command}", campaign=number):
             await sponsor.wait_for_committee(number)
-        text = f"validators accepted; to build the dataset, run: {sponsor.client.command(f'campaign wait {number}')}"
-    output.event("not_serving", text, campaign=number)
+    await asyncio.to_thread(background.hand_over, options, output, campaign=number)
+    if not output.as_json:
+        output.note(f"to build the dataset, run: {command}")
 
 
 async def _finish(sponsor: Sponsor, output: Output, number: int, wallet: str) -> None:
@@ -310,7 +307,7 @@ def wait(
     output = Output(as_json)
 
     async def main() -> None:
-        async with options.host(client) as host:
+        async with options.shared(client) as host:
             await _finish(Sponsor(host, client, output.reporter()), output, number, wallet)
 
     session.run(main())

@@ -11,7 +11,7 @@ import typer
 
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.commands import store
-from hydra_node.console import session
+from hydra_node.console import background, session
 from hydra_node.console.confirm import confirm
 from hydra_node.console.data_options import (
     FORMATS,
@@ -56,7 +56,9 @@ def submit(
     image: ImageColumn = "",
     split: SplitOption = "",
     licence: LicenseOption = "CC0-1.0",
-    wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Serve the data until it is scored.")] = True,
+    wait: Annotated[
+        bool, typer.Option("--wait/--no-wait", help="Wait for the score, or leave that to a background node.")
+    ] = True,
     claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim the reward once it is final.")] = True,
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -89,7 +91,7 @@ def submit(
     output = Output(as_json)
 
     async def main() -> None:
-        async with options.host(client) as host:
+        async with options.shared(client, campaign) as host:
             submitter = Submitter(host, client, options.secrets(), campaign, output.reporter())
             policy = await submitter.policy()
             prepared = await asyncio.to_thread(prepare_table, policy, table, licence)
@@ -108,7 +110,7 @@ def submit(
                     confirm(question, yes=yes, as_json=as_json)
             submission = await submitter.submit(prepared)
             if not wait:
-                output.event("not_serving", _OFFLINE_HINT, submission=submission)
+                await asyncio.to_thread(background.hand_over, options, output, submission=submission)
                 return
             with output.if_interrupted(_OFFLINE_HINT, submission=submission):
                 outcome = await submitter.outcome(submission)
@@ -155,7 +157,9 @@ def forget(
     Output(as_json).event("forgotten", text, submission=submission, keys=count)
 
 
-_OFFLINE_HINT = "the bond and reward are lost unless validators can fetch your data; to serve it, rerun with --wait"
+_OFFLINE_HINT = (
+    "the bond and reward are lost unless validators can fetch your data; to serve it, run: hydra-node node start"
+)
 
 
 @app.command()

@@ -268,7 +268,7 @@ async def _download(options: NodeOptions, dataset: Cid, ring: KeyRing) -> None:
         from hydra_node.campaigns.keys import KeyExchange
 
         client = options.client()
-        async with options.host(client) as host:
+        async with options.guest(client) as host:
             await KeyExchange(host, client).unlock(data.manifest, KEY_TIMEOUT)
 
 

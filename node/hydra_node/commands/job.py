@@ -68,7 +68,7 @@ def wait(
     upload_limit: UploadLimitOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Resume serving a job until it is settled. Unspent escrow is then refunded.
+    """Serve a job until it is settled, then pin its model. Unspent escrow is refunded.
 
     Example: hydra-node job wait 2
     """
@@ -83,8 +83,8 @@ def wait(
     output = Output(as_json)
 
     async def main() -> None:
-        async with options.host(client) as host:
-            await serve_until_settled(Sponsor(host, client, output.reporter()), output, number, wallet, timeout)
+        async with options.shared(client, number) as host:
+            await serve_until_settled(Sponsor(host, client, output.reporter()), host, output, number, timeout)
 
     session.run(main())
 
@@ -267,7 +267,7 @@ def export(
         raise InvalidOptionError(f"directory {out.parent} does not exist", remedy="create it, or change --out")
     client = session.open_chain(rpc, deployment)
     require_job(client, number, Kind.TRAINING)
-    node = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap), ephemeral=True)
+    node = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
 
     async def main() -> None:
         from hydra_node.jobs.export import accuracy_name, find_model, write_file, write_folder

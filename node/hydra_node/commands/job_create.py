@@ -17,7 +17,7 @@ import typer
 from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.console import data_options, session
+from hydra_node.console import background, data_options, session
 from hydra_node.console.confirm import confirm
 from hydra_node.console.jobs import SettledTimeout, require_job, serve_until_settled
 from hydra_node.console.node_options import NodeOptions
@@ -127,7 +127,7 @@ def create(
     ] = None,
     timeout: SettledTimeout = None,
     wait: Annotated[
-        bool, typer.Option("--wait/--no-wait", help="Serve the job until settled, or only until accepted.")
+        bool, typer.Option("--wait/--no-wait", help="Serve the job until settled, or leave it to a background node.")
     ] = True,
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -177,7 +177,7 @@ def create(
         from hydra_node.jobs.planning.links import Links
 
         network = Links(links or ("lan" if client.deployment.chain_id in LOCAL_CHAINS else "home"), local_steps)
-        async with node.host(client) as host:
+        async with node.guest(client) as host:
             drafted = given or await _draft(context, client, host.ipfs, output, provisional)
             provisional.update((drafted.dataset, drafted.weights))
             await asyncio.to_thread(payment.apply, client, drafted)  # fail before the calibration
@@ -199,16 +199,15 @@ def create(
         provisional.clear()
 
     async def open_job(job: TrainingSpec) -> None:
-        async with node.host(client) as host:
+        async with node.shared(client) as host:
             sponsor = Sponsor(host, client, output.reporter())
             number = await sponsor.open_job(job.canonical_bytes(), job.digest(), offer, terms, job.global_batch)
             if wait:
-                await serve_until_settled(sponsor, output, number, wallet, timeout)
+                await serve_until_settled(sponsor, host, output, number, timeout)
             else:
                 if await asyncio.to_thread(validator_stake, client):
                     await sponsor.wait_for_committee(number)
-                hint = "the job may be unavailable while this node is offline; to serve it until it is settled, run"
-                output.event("not_serving", f"{hint}: hydra-node job wait {number} --wallet {wallet}", job=number)
+                await asyncio.to_thread(background.hand_over, node, output, job=number)
 
     session.run(open_job(plan.spec))
 
@@ -293,7 +292,7 @@ def _read_spec(node: NodeOptions, path: Path) -> TrainingSpec:
     from hydra_node.training.config.spec import parse_draft
 
     async def count_samples(dataset: str) -> int:
-        async with node.host(node.client()) as host:
+        async with node.guest(node.client()) as host:
             with waiting_for("a peer to provide the dataset"):
                 return len(await asyncio.to_thread(open_dataset, host.ipfs, Cid.parse(dataset)))
 

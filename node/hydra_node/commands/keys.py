@@ -8,16 +8,10 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.amounts import pluralize
-from hydra_node.console import session
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
-    BootstrapOption,
     DataDirOption,
-    DeploymentOption,
     JsonOption,
-    ListenOption,
-    RpcOption,
-    UploadLimitOption,
     WalletOption,
 )
 from hydra_node.console.output import Output
@@ -44,7 +38,7 @@ def grant(
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Grant an account access to a sealed dataset. It can fetch the keys while you run `keys serve`.
+    """Grant an account access to a sealed dataset. It can fetch the keys while your node runs.
 
     Example: hydra-node keys grant bafyrei... 0x52908400098527886E0F7030069857D2E4169EE7
     """
@@ -78,33 +72,3 @@ def revoke(
         ring.revoke(payload, address)
     text = f"revoked access to {dataset} for {address}"
     Output(as_json).event("revoked", text, cid=dataset, address=address, submissions=len(payloads))
-
-
-@app.command()
-def serve(
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    listen: ListenOption = "",
-    upload_limit: UploadLimitOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Serve your data, and its keys to authorized accounts. Runs until stopped. No password is required.
-
-    Example: hydra-node keys serve --wallet sponsor
-    """
-    from hydra_node.campaigns.keys import KeyExchange
-
-    options = NodeOptions(wallet, rpc, deployment, None, None, data_dir, tuple(bootstrap), listen, upload_limit)
-    client = session.open_chain(rpc, deployment)
-
-    async def main() -> None:
-        async with options.host(client) as host:
-            exchange = KeyExchange(host, client)
-            address = str(host.address)
-            Output(as_json).event("serving", f"serving until Ctrl-C at {address}", address=address, api=host.api)
-            await exchange.follow_revocations()
-
-    session.run(main())

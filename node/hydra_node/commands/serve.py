@@ -1,9 +1,10 @@
-"""`hydra-node serve`: run a bootstrap, relay and storage node."""
+"""`hydra-node serve`: run a wallet's node in the foreground."""
 
 from __future__ import annotations
 
 import asyncio
-from pathlib import Path
+import contextlib
+from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -15,7 +16,9 @@ from hydra_node.console.options import (
     DataDirOption,
     DeploymentOption,
     JsonOption,
+    KeystoreOption,
     ListenOption,
+    PasswordFileOption,
     RpcOption,
     UploadLimitOption,
     WalletOption,
@@ -24,11 +27,18 @@ from hydra_node.console.options import (
 from hydra_node.console.output import Output
 
 if TYPE_CHECKING:
-    from hydra_node.jobs.stake_gate import StakeGate
+    from hydra_node.daemon.duties import Duties
+    from hydra_node.host import Host
+
+POLL_SECONDS = 1.0
 
 
 def serve(
+    unlock: Annotated[bool, typer.Option("--unlock", help="Unlock the wallet, to reveal data and claim.")] = False,
+    until_idle: Annotated[bool, typer.Option("--until-idle", help="Exit when the wallet has no duty left.")] = False,
     wallet: WalletOption = "me",
+    keystore: KeystoreOption = None,
+    password_file: PasswordFileOption = None,
     listen: ListenOption = "",
     data_dir: DataDirOption = None,
     bootstrap: BootstrapOption = [],
@@ -43,37 +53,56 @@ def serve(
     deployment: DeploymentOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Run a bootstrap, relay and storage node.
+    """Run a wallet's node in the foreground.
 
-    Helps peers discover each other, serves pinned content, and fetches content requested with `data keep`. No password
-    is required: --wallet only selects the data directory.
+    Serves pinned content and the keys of sealed data, relays for peers, and pins the models of the wallet's jobs. It
+    needs no wallet or chain to be a bootstrap peer. While a trainer of the same wallet runs, it stands by.
 
     Example: hydra-node serve --listen 127.0.0.1:4001
     """
-    from hydra_node.host import Host
+    from hydra_node.chain.finality import LOCAL_CHAINS
+    from hydra_node.daemon.election import Candidate
+    from hydra_node.daemon.registry import Rank, register
     from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
+    from hydra_node.p2p.tasks import TaskOwner
     from hydra_node.p2p.transport.manager import TransportOptions
 
-    folder = NodeOptions(wallet, data_dir=data_dir).folder
-    gate = _gate(min_stake, rpc, deployment) if min_stake else None
+    node = NodeOptions(
+        wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
+    )
+    on_chain = rpc or min_stake or until_idle or session.read_devnet()
+    client = node.client() if unlock else session.open_chain(rpc, deployment) if on_chain else None
+    gate = None
+    if client and min_stake:
+        from hydra_node.jobs.stake_gate import StakeGate
+
+        gate = StakeGate(client, positive_amount(min_stake))
     options = PeerOptions(TransportOptions(admit=gate.admits if gate else None), relay_limit=relay_limit * 1e6)
+    current: list[Duties] = []
+
+    @contextlib.asynccontextmanager
+    async def start() -> AsyncIterator[Host]:
+        async with node.node(client, options, on_duties=current.append) as host:
+            address = str(host.address)
+            Output(as_json).event("serving", f"serving at {address}", address=address, data_dir=str(node.folder))
+            yield host
+        current.clear()
+
+    def is_finished() -> bool:
+        # A devnet that has stopped leaves no duty.
+        devnet = client is not None and client.deployment.chain_id in LOCAL_CHAINS
+        return until_idle and any(each.idle or (devnet and not each.reachable) for each in current)
 
     async def main() -> None:
-        async with Host.start(
-            folder,
-            listen=listen,
-            bootstrap=session.bootstrap(list(bootstrap)),
-            upload_limit=upload_limit,
-            options=options,
-        ) as host:
-            address = str(host.address)
-            Output(as_json).event("serving", f"serving until Ctrl-C at {address}", address=address, api=host.api)
-            await (gate.run() if gate else asyncio.Event().wait())
+        with register(node.folder, Rank.SERVICE, unlocked=unlock) as me:
+            async with contextlib.AsyncExitStack() as stack:
+                await stack.enter_async_context(Candidate(node.folder, me, start).standing())
+                if gate:
+                    stack.push_async_callback((tasks := TaskOwner()).close)
+                    tasks.start(gate.run())
+                while True:
+                    await asyncio.sleep(POLL_SECONDS)
+                    if is_finished():
+                        return
 
     session.run(main())
-
-
-def _gate(min_stake: str, rpc: str, deployment: Path | None) -> StakeGate:
-    from hydra_node.jobs.stake_gate import StakeGate
-
-    return StakeGate(session.open_chain(rpc, deployment), positive_amount(min_stake))

@@ -179,7 +179,7 @@ def limit(
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show or set the block store's disk quota. Existing blocks are kept.
+    """Show or set the disk quota of the block store and of training. Existing blocks are kept.
 
     Example: hydra-node data limit 50
     """

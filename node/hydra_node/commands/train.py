@@ -34,6 +34,9 @@ from hydra_node.console.output import Output
 
 def stake_and_train(
     job: Annotated[str, typer.Option("--job", help="Job ID, or auto for the next open job.")] = "auto",
+    follow: Annotated[
+        bool, typer.Option("--follow", help="Take job after job until stopped. --stake is then the total for all jobs.")
+    ] = False,
     stake: Annotated[
         str, typer.Option("--stake", help="Top up your unallocated stake to this amount before joining.")
     ] = "",
@@ -80,7 +83,8 @@ def stake_and_train(
     """Stake, join a training job and earn rewards.
 
     Trains with the job's other trainers and claims the rewards for audited work. On Ctrl-C or SIGTERM, finishes the
-    current step and leaves gracefully. Rerun the same command to resume.
+    current step and leaves gracefully. Rerun the same command to resume. If this wallet already
+    trains, the job is queued for that process.
 
     Example: hydra-node stake-and-train --job auto --stake "100 HYDRA"
     """
@@ -92,10 +96,14 @@ def stake_and_train(
     from hydra_node.chain.enums import Kind, Role
     from hydra_node.chain.finality import LOCAL_CHAINS
     from hydra_node.console.training_screen import TrainingScreen
+    from hydra_node.daemon.registry import Registration, processes
     from hydra_node.jobs.registration import require_open
+    from hydra_node.trainer.requests import add_request
 
     if job != "auto" and not (job.isdecimal() and int(job) > 0):
         raise InvalidOptionError(f"invalid job {job!r}", expected="a job ID or auto", remedy="see: hydra-node job list")
+    if follow and job != "auto":
+        raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
     wei = positive_amount(stake) if stake else 0
     node = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit, announce
@@ -109,16 +117,23 @@ def stake_and_train(
     if wei:
         require_tokens(client, wei - client.stakes.stake_of(Role.TRAINER, client.address))
         confirm(f"Stake up to {format_hydra(wei)} from {client.address}?", yes=yes, as_json=as_json)
+    output, folder = Output(as_json), node.folder / "training"
+    if not follow and (running := [each.pid for each in processes(node.folder).values() if each.trains]):
+        add_request(folder, 0 if job == "auto" else int(job), wei)
+        text = f"queued for this wallet's trainer (process {running[0]}), which uses its own limits"
+        output.event("queued", text, pid=running[0])
+        return
     # Importing torch takes seconds, so wallet and chain errors are reported first.
-    from hydra_node.trainer.agent import Trainer, TrainerOptions
+    from hydra_node.trainer.agent import TrainerOptions
     from hydra_node.trainer.availability import Availability, TimeRange
+    from hydra_node.trainer.scheduler import train
     from hydra_node.training.engine.compute import resolve_device
     from hydra_node.training.engine.data_parallel import process_group
     from hydra_node.training.engine.workload import WorkerOptions
 
     resolve_device(device)
     options = TrainerOptions(
-        folder=node.folder / "training",
+        folder=folder,
         job_id=None if job == "auto" else int(job),
         stake=wei,
         min_pay=positive_amount(min_pay),
@@ -131,16 +146,19 @@ def stake_and_train(
         ),
         availability=Availability(TimeRange.parse(hours) if hours else None, on_battery),
         claim=claim,
+        follow=follow,
     )
-    output = Output(as_json)
+    registrations: list[Registration] = []
+
+    def attend(jobs: set[int]) -> None:
+        registrations[0].update(trains=True, attending=tuple(jobs))
 
     async def main() -> None:
-        async with node.host(client) as host:
+        async with node.host(client, registrations.append) as host:
+            attend(set())
             with TrainingScreen(output) as screen:
                 screen.report("trainer_started", f"peer {host.peer_id} at {host.address}", {"peer": str(host.peer_id)})
-                outcome = await Trainer(host, client, options, screen.report).run()
-            samples = {"samples": outcome.samples, "samples_paid": outcome.samples_paid}
-            output.event("done", "", job=outcome.job_id, steps=outcome.steps, claimed_wei=outcome.claimed, **samples)
+                await train(host, client, options, screen.report, attend)
 
     with process_group():
         session.run(main())

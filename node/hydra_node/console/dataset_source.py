@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,8 +16,6 @@ from hydra_node.console.progress import waiting_for
 from hydra_node.datasets.dataset import ContentSource, Manifest, load_manifest
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.sharded import Dataset, open_dataset
-from hydra_node.host import read_api_address
-from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid
@@ -38,22 +37,15 @@ async def open_source(options: NodeOptions, gateway: str) -> AsyncIterator[Conte
 
 @contextlib.asynccontextmanager
 async def local_ipfs(options: NodeOptions, client: ChainClient | None = None) -> AsyncIterator[IpfsClient]:
-    """Connect to the local node, starting it for the duration of the context if it is not running.
-
-    With `client`, a node started here also discovers peers on chain. Raises the same errors as `Host.start`.
-    """
-    async with contextlib.AsyncExitStack() as stack:
-        try:
-            ipfs = (await stack.enter_async_context(options.host(client))).ipfs
-        except DirectoryBusyError:
-            ipfs = stack.enter_context(IpfsClient(read_api_address(options.folder)))
-        yield ipfs
+    """Open the node's block store, backed by peers. With `client`, also discover peers on chain."""
+    async with options.guest(client) as host:
+        yield host.ipfs
 
 
 @contextlib.contextmanager
 def offline_ipfs(options: NodeOptions) -> Iterator[IpfsClient]:
     """Serve the local block store, without peers, from a thread. The caller can block, and Ctrl-C interrupts it."""
-    server = KuboRpcServer(BlockStore(options.folder / "store"), None)
+    server = KuboRpcServer(BlockStore(options.folder / "store"), None, secret=secrets.token_hex(16))
     with asyncio.Runner() as runner, contextlib.ExitStack() as stack:
         runner.run(server.start())
         stack.callback(lambda: runner.run(server.close()))

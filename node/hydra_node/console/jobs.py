@@ -79,14 +79,18 @@ def require_job(client: ChainClient, number: int, kind: Kind) -> dict[str, Any]:
     }
 
 
-async def serve_until_settled(
-    sponsor: Sponsor, output: Output, number: int, wallet: str, timeout: float | None
-) -> None:
-    """Wait for a training job's committee and settlement, and report the refund."""
+async def serve_until_settled(sponsor: Sponsor, host: Host, output: Output, number: int, timeout: float | None) -> None:
+    """Wait for a training job's committee and settlement, pin its model and report the refund."""
+    from hydra_node.daemon.duties import keep_model
+
     text = f"keep this running until the job is settled; then run: hydra-node job export {number} --out FOLDER"
     output.event("keep_running", text, job=number)
-    with output.if_interrupted(f"resume with: hydra-node job wait {number} --wallet {wallet}", job=number):
+    with output.if_interrupted(f"resume with: {sponsor.client.command(f'job wait {number}')}", job=number):
         await sponsor.wait_for_settlement(number, timeout)
+        try:
+            await keep_model(sponsor.client, host.ipfs, number)
+        except HydraError as error:
+            output.event("model_not_pinned", f"the model is not on this machine yet: {error}", job=number)
         await sponsor.refund(number)
 
 
@@ -121,6 +125,6 @@ def cancel_job(client: ChainClient, number: int, kind: Kind, *, yes: bool, as_js
 async def ephemeral_host(bootstrap: list[str], client: ChainClient | None = None) -> AsyncIterator[Host]:
     """Run an ephemeral peer with temporary storage to fetch documents. With `client`, also discover peers on chain."""
     with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
-        options = NodeOptions("", data_dir=Path(folder), bootstrap=tuple(bootstrap), ephemeral=True)
-        async with options.host(client) as host:
+        options = NodeOptions("", data_dir=Path(folder), bootstrap=tuple(bootstrap))
+        async with options.guest(client) as host:
             yield host

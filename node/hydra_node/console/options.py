@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -154,13 +155,15 @@ def keystore_dir(given: Path | None) -> Path:
     return given or home() / "keystore"
 
 
-def load_wallet(keystore: Path | None, name: str, password_file: Path | None) -> Wallet:
+def load_wallet(
+    keystore: Path | None, name: str, password_file: Path | None, password: Callable[[], str] | None = None
+) -> Wallet:
     """Load and unlock a wallet. Raises WalletNotFoundError, PasswordMissingError, WrongPasswordError."""
     from hydra_node.chain.wallet.keystore import WalletStore
     from hydra_node.chain.wallet.password import read_password
 
     wallet_address(keystore, name)
-    return WalletStore(keystore_dir(keystore)).load(name, read_password(password_file))
+    return WalletStore(keystore_dir(keystore)).load(name, password() if password else read_password(password_file))
 
 
 def account_address(keystore: Path | None, account: str) -> str:

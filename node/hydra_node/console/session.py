@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -54,13 +54,14 @@ def open_chain(
     keystore: Path | None = None,
     wallet: str = "",
     password_file: Path | None = None,
+    password: Callable[[], str] | None = None,
 ) -> ChainClient:
     """Connect to the chain and verify the deployment. Without `wallet`, the client is read-only. Raises HydraError."""
     from hydra_node.chain.contracts.client import connect
 
     url = endpoint(rpc)
     file = deployment or default_devnet() / "deployment.json"
-    signer = load_wallet(keystore, wallet, password_file) if wallet else None
+    signer = load_wallet(keystore, wallet, password_file, password) if wallet else None
     client = connect(url, file, signer, accounts_dir(), max_fee=max_fee())
     if client.sender is not None:
         _warn_unreported(client.sender)

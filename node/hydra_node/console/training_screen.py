@@ -44,7 +44,7 @@ class TrainingScreen:
         elif text:
             self._live.console.print(text, markup=False, soft_wrap=True)
         if kind == "joined":
-            self._status |= {"steps": fields["steps"], "rate_wei": fields["rate_wei"]}
+            self._status = {"steps": fields["steps"], "rate_wei": fields["rate_wei"]}
         if kind in {"step", "checkpoint"}:
             # A checkpoint carries the index of the next step, which is out of range after the last one.
             self._status |= fields if kind == "step" else {**fields, "step": fields["step"] - 1}

@@ -14,7 +14,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from hydra_node.host import API_FILE
 
 QUERY_TIMEOUT = 2.0
-_API = re.compile(r"/ip4/127\.0\.0\.1/tcp/([0-9]{1,5})/http", re.ASCII)
+_API = re.compile(r"http://hydra:\w+@127\.0\.0\.1:[0-9]{1,5}", re.ASCII)
 _KEY_FILE = "peer.key"
 
 
@@ -79,7 +79,7 @@ async def _query(session: aiohttp.ClientSession, node: NodeFolder) -> RunningNod
         return None
     if found is None:
         return None
-    url = f"http://127.0.0.1:{found[1]}/api/v0"
+    url = f"{found[0]}/api/v0"
     try:
         async with asyncio.timeout(QUERY_TIMEOUT):
             identity = _Id.model_validate_json(await _post(session, f"{url}/id"))

@@ -28,6 +28,7 @@ from hydra_node.demo import facts
 from hydra_node.demo.participants import HYDRA
 from hydra_node.demo.runner import ETHER, NODE, PARAMETERS, VALIDATOR, create_wallet, start_chain
 from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError, Supervisor
+from hydra_node.host import read_api_address
 from hydra_node.storage.kubo.client import IpfsClient
 
 T = TypeVar("T")
@@ -125,13 +126,14 @@ class Cluster:
             for node in (*trainers, *validators) if cleanup else ():
                 stack.callback(shutil.rmtree, self.folder / node.name, ignore_errors=True)
             await stack.enter_async_context(self.supervisor.running())
-            await self._spawn(Node("serve", env={"HYDRA_LISTEN": listen}), NODE, "serve")
+            await self._spawn(Node("serve", env={"HYDRA_LISTEN": listen, "HYDRA_RPC": ""}), NODE, "serve")
             chain = await start_chain(self.supervisor, "embedded", self.folder / "chain")
             await asyncio.to_thread(self._deploy, Rpc(chain.rpc_url), Wallet.from_key(chain.deployer_key()))
             peer, self.rpc_url = await self.event("serve", "serving"), chain.rpc_url
             self._network |= {"HYDRA_RPC": chain.rpc_url, "HYDRA_BOOTSTRAP": peer["address"]}
-            await stack.enter_async_context(facts.archiving(self.client.history, peer["api"]))
-            with IpfsClient(peer["api"]) as self.ipfs:
+            api = read_api_address(Path(peer["data_dir"]))
+            await stack.enter_async_context(facts.archiving(self.client.history, api))
+            with IpfsClient(api) as self.ipfs:
                 yield self
 
     async def command(self, *arguments: str) -> Participant:

@@ -30,6 +30,7 @@ from hydra_node.devnet import bootstrap_peer, brownie, chains, network_file
 from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError, Supervisor
 from hydra_node.devnet.time_warp import TimeWarp
 from hydra_node.errors import HydraError
+from hydra_node.host import read_api_address
 
 NODE, VALIDATOR = "hydra_node", "hydra_validator"
 ETHER = 10**18
@@ -223,7 +224,9 @@ class Demo:
         command = _python(NODE, "serve", "--data-dir", str(self._folder("serve")), "--json")
         peer = await self.supervisor.start("serve", command, bootstrap_peer.isolated_env(self._folder("serve")))
         serving = await peer.wait_for(_is("serving"), "its address", 60)
-        await self.resources.enter_async_context(facts.archiving(client.history, serving["api"]))
+        await self.resources.enter_async_context(
+            facts.archiving(client.history, read_api_address(self._folder("serve")))
+        )
         return (str(serving["address"]),)
 
     # --- stages -------------------------------------------------------------------------------------------------

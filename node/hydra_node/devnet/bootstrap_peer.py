@@ -60,7 +60,7 @@ def _start(directory: Path, listen: str) -> str:
 
 def isolated_env(directory: Path) -> dict[str, str]:
     """Return an environment in which the peer does not join this machine's default network."""
-    return {**os.environ, "HYDRA_HOME": str(directory)}
+    return {**os.environ, "HYDRA_HOME": str(directory), "HYDRA_RPC": ""}
 
 
 def down(directory: Path) -> bool:

@@ -11,6 +11,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.collective.options import MAX_FIRST_VIEW
 from hydra_node.errors import HydraError
 from hydra_node.jobs.admission import sign_binding
+from hydra_node.jobs.rulings import arbiter_state
 from hydra_node.p2p.identity import Identity
 
 POST_MARGIN_SECONDS = 60
@@ -164,6 +165,18 @@ def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
         and not client.training.trainer(job_id, client.address).banned
     ]
     return sorted(open_ones, key=lambda job_id: not _is_in_progress(client, identity, job_id))
+
+
+def needs_trainers(client: ChainClient, job_id: int) -> bool:
+    """Return whether this wallet has joined a job, or the job has started and its swarm has not finished."""
+    history = client.history
+    if not job_state(history, job_id).started_at:
+        return False
+    if has_joined(client, job_id):
+        return True
+    members = arbiter_state(history.all(), job_id).members
+    last = history.find("RecordPosted", jobId=job_id, lastStep=client.training.terms(job_id).steps - 1)
+    return not any(post.args["trainer"] in members for post in last)
 
 
 def _is_in_progress(client: ChainClient, identity: Identity, job_id: int) -> bool:

@@ -1,8 +1,10 @@
 """The trainer's lifecycle: register for a job, train, post the journal and claim the reward."""
 
 import asyncio
+import math
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,15 +15,16 @@ from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import RewardTree, claim
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.jobs import registration
+from hydra_node.jobs import disk, registration
 from hydra_node.jobs.job import Job, input_bytes, load, load_spec
-from hydra_node.jobs.planning.estimate import check_disk
+from hydra_node.jobs.planning.estimate import check_disk, estimate
 from hydra_node.logs import bind_context
 from hydra_node.storage.errors import StorageError
 from hydra_node.trainer.availability import Availability
@@ -46,6 +49,8 @@ from hydra_node.training.engine.workload import StepReport, WorkerOptions
 from hydra_node.training.journal.journal import Journal
 
 JOB_RETRY_SECONDS = 20.0  # before retrying a job that failed to load
+MAX_RETRY_SECONDS = 3600.0
+FORMATION_SECONDS = 600.0  # that a following trainer waits for a job's other trainers
 HANDOVER_SECONDS = 60.0  # on interruption, to post, and again to serve evidence in addition to its transfer time
 QUIET_SECONDS = 10.0  # without an upload, after which validators presumably have the evidence
 
@@ -71,6 +76,7 @@ class TrainerOptions:
         availability: When this machine may train.
         claim: Whether to claim rewards as rounds are settled. Only claimed rewards count in takeovers.
         job_timeout: Maximum wait for a job to open, in seconds.
+        follow: Never wait long for one job, and treat `stake` as the total for all jobs.
     """
 
     folder: Path
@@ -81,6 +87,32 @@ class TrainerOptions:
     availability: Availability = field(default_factory=Availability)
     claim: bool = True
     job_timeout: float = 86_400.0
+    follow: bool = False
+
+
+class SharedState:
+    """What the trainers of one process share. `on_change` is called with `jobs`, the jobs that they have taken."""
+
+    def __init__(self, on_change: Callable[[set[int]], None] = lambda _: None) -> None:
+        self.compute = asyncio.Lock()
+        self.jobs: set[int] = set()
+        self.retry_at: dict[int, float] = {}
+        self._on_change, self._deferrals = on_change, Counter[int]()
+
+    def take(self, job_id: int) -> None:
+        self.jobs.add(job_id)
+        self._on_change(self.jobs)
+
+    def release(self, job_id: int) -> None:
+        self.jobs.discard(job_id)
+        self._on_change(self.jobs)
+
+    def defer(self, job_id: int) -> None:
+        """Skip a job for twice as long as the last time."""
+        self.retry_at[job_id] = time.monotonic() + min(
+            JOB_RETRY_SECONDS * 2 ** self._deferrals[job_id], MAX_RETRY_SECONDS
+        )
+        self._deferrals[job_id] = min(self._deferrals[job_id] + 1, 16)
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +135,11 @@ class Trainer:
         options: Job selection, stake and resource limits.
         report: Called with `(event name, message, fields)` for every event. The message may be empty.
         on_step: Called on the event loop after each committed step; must not block.
+        shared: State shared with the other trainers of this process.
+
+    Attributes:
+        job_id: The job, or 0 until one is chosen.
+        idle: Whether it only awaits the settlement.
     """
 
     def __init__(
@@ -112,7 +149,11 @@ class Trainer:
         options: TrainerOptions,
         report: Reporter,
         on_step: Callable[[StepReport], None] | None = None,
+        *,
+        shared: SharedState | None = None,
     ) -> None:
+        self.job_id, self.idle = options.job_id or 0, False
+        self._shared = shared or SharedState()
         self._host = host
         self._client = client
         self._options = options
@@ -124,7 +165,6 @@ class Trainer:
         self._steps = self._credited = 0
         self._claiming = threading.Lock()
         self._explained: Event | None = None
-        self._retry_at: dict[int, float] = {}
         self._samples_per_s = float("inf")
 
     async def run(self) -> TrainerResult:
@@ -142,7 +182,8 @@ class Trainer:
         """
         # Check the job before staking, so that nothing is locked for a job that this machine cannot run.
         job = await self._find_job()
-        job_id = job.job_id
+        self.job_id = job_id = job.job_id
+        self._shared.take(job_id)
         bind_context(job=job_id)
         is_new = await self._join(job_id)
         fields = {"job": job_id, "steps": job.spec.steps, "rate_wei": job.terms.rate_per_sample}
@@ -154,7 +195,13 @@ class Trainer:
         self._report("joined", text, fields)
         monitor = JobMonitor(self._client, job_id, self._report)
         try:
-            await _race(self._work(job, monitor), self._follow_results(monitor), monitor.run(), self._await_end(job_id))
+            await _race(
+                self._work(job, monitor),
+                self._follow_results(monitor),
+                monitor.run(),
+                self._await_end(job_id),
+                self._leave_if_stalled(job_id),
+            )
         except asyncio.CancelledError:
             await self._hand_over(job)
             raise
@@ -169,18 +216,36 @@ class Trainer:
                 lambda: lifecycle.wait_for(client, job_id, lambda job: job.started_at, "it started"), self._report
             )
         if not await asyncio.to_thread(registration.has_joined, client, job_id):
-            if added := await asyncio.to_thread(registration.stake_up_to, client, self._options.stake):
+            if added := await asyncio.to_thread(registration.stake_up_to, client, await self._planned_stake()):
                 self._report("staked", f"staked {format_hydra(added)}", {"amount_wei": added})
             if await asyncio.to_thread(registration.bind_peer, client, identity):
                 self._report("bound", f"bound peer {self._host.peer_id}", {"peer": str(self._host.peer_id)})
         return await asyncio.to_thread(registration.join, client, identity, job_id)
 
+    async def _planned_stake(self) -> int:
+        """Return the unallocated stake to reach before joining, in wei."""
+        if not self._options.follow:
+            return self._options.stake
+        account = await asyncio.to_thread(self._client.stakes.account_of, Role.TRAINER, self._client.address)
+        return max(0, self._options.stake - account.allocated)
+
+    async def _leave_if_stalled(self, job_id: int) -> None:
+        """When following, leave a job that too few trainers join and raise RegistrationError. Never returns."""
+        if self._options.follow:
+            await asyncio.sleep(FORMATION_SECONDS)
+            if await retry_rpc(
+                lambda: asyncio.to_thread(registration.leave_if_unused, self._client, job_id), self._report
+            ):
+                raise registration.RegistrationError("too few trainers joined, so this trainer left")
+        await asyncio.Event().wait()
+
     async def _find_job(self) -> Job:
         if self._options.job_id is not None:
+            self._shared.take(self._options.job_id)
             return await self._load(self._options.job_id)
         reported = False
         try:
-            async with asyncio.timeout(self._options.job_timeout):
+            async with asyncio.timeout(None if self._options.follow else self._options.job_timeout):
                 while (job := await retry_rpc(self._open_job, self._report)) is None:
                     if not reported:
                         self._report("waiting", "waiting for a training job", {})
@@ -196,17 +261,23 @@ class Trainer:
         """Return the first open job that loads, so that a broken job cannot starve the others."""
         await asyncio.to_thread(self._history.refresh)
         for job_id in await asyncio.to_thread(registration.open_jobs, self._client, self._host.identity):
-            if self._retry_at.get(job_id, 0) > time.monotonic():
+            if job_id in self._shared.jobs or self._shared.retry_at.get(job_id, 0) > time.monotonic():
+                continue
+            if self._options.follow and not await asyncio.to_thread(registration.needs_trainers, self._client, job_id):
                 continue
             started = time.monotonic()
+            self._shared.take(job_id)
             try:
                 return await self._load(job_id)
-            except CHAIN_OUTAGES:
-                raise
             except HydraError as error:
+                self._shared.release(job_id)
+                if isinstance(error, CHAIN_OUTAGES):
+                    raise
                 # Checking a large model is expensive, so it takes at most a tenth of the time.
                 spent = 0.0 if isinstance(error, StorageError) else time.monotonic() - started
-                self._retry_at[job_id] = time.monotonic() + max(JOB_RETRY_SECONDS, 10 * spent)
+                self._shared.retry_at[job_id] = time.monotonic() + max(JOB_RETRY_SECONDS, 10 * spent)
+                if not await asyncio.to_thread(registration.has_joined, self._client, job_id):
+                    await asyncio.to_thread(disk.discard_job, self._host.store, self._options.folder, job_id)
                 self._report("passed_over", f"skipping job {job_id}: {error}", {"job": job_id})
         return None
 
@@ -217,13 +288,15 @@ class Trainer:
         if is_new := not await asyncio.to_thread(registration.has_joined, self._client, job_id):
             await asyncio.to_thread(registration.release_ended, self._client)
             await asyncio.to_thread(registration.require_feasible, self._client, job_id, spec.steps * spec.global_batch)
-            await asyncio.to_thread(registration.require_stake, self._client, job_id, self._options.stake)
+            await asyncio.to_thread(registration.require_stake, self._client, job_id, await self._planned_stake())
             size = await asyncio.to_thread(input_bytes, self._host.ipfs, spec)
             check_disk(spec, size, self._host.directory)
+            await asyncio.to_thread(disk.require_quota, self._host.store, estimate(spec, math.inf, size, 0).disk_bytes)
             text = f"job {job_id}: fetching {size / 1e6:,.1f} MB for {describe_model(spec)}"
             self._report("fetching", text, {"job": job_id, "bytes": size})
-        job = await asyncio.to_thread(load, self._client, self._host.ipfs, job_id)
-        await self._benchmark(job, is_new=is_new)
+        job = await asyncio.to_thread(load, self._client, self._host.ipfs, job_id, tag=f"training/{job_id}")
+        async with self._shared.compute:
+            await self._benchmark(job, is_new=is_new)
         return job
 
     async def _benchmark(self, job: Job, *, is_new: bool) -> None:
@@ -264,7 +337,8 @@ class Trainer:
         while True:
             folder, rollbacks = self._options.folder / f"job-{job_id}", monitor.arbiter.rollbacks
             self._journal_folder = folder = folder / f"rollback-{rollbacks}" if rollbacks else folder
-            finished = assignment() is not None and await self._train_until_paused(job, monitor, folder)
+            async with self._shared.compute:
+                finished = assignment() is not None and await self._train_until_paused(job, monitor, folder)
             await self._post_partial_round(job)
             release_freed_memory()
             idle = {None, rollbacks} if finished else {None}
@@ -275,7 +349,9 @@ class Trainer:
                 )
                 self._report("awaiting_settlement", text, {"job": job_id})
             while assignment() in idle:
+                self.idle = True
                 await monitor.wait()
+            self.idle = False
 
     async def _train_until_paused(self, job: Job, monitor: JobMonitor, folder: Path) -> bool:
         """Run a session, or wait for the machine to become available; return whether no work is left for it."""

@@ -52,6 +52,7 @@ def test_job_settles_if_the_validator_starts_last(home: Path, hydra: Command, cr
 @pytest.mark.usefixtures("validator")
 def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
     job = json.loads(hydra(*create, "--no-wait", "--yes", "--json", timeout=180).stdout.splitlines()[-1])["job"]
+    assert hydra("node", "stop").returncode == 0
     for name in ("me", "vera"):
         client = client_of(home, name)
         stake(client, Role.TRAINER, 100 * HYDRA)

@@ -14,7 +14,7 @@ import pytest
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.devnet import network_file
-from tests.support.commands import TITLE, Command, run_in, save, started, until
+from tests.support.commands import TITLE, Command, client_of, run_in, save, started, until
 
 pytestmark = pytest.mark.slow
 
@@ -42,8 +42,8 @@ def test_interrupt_before_reveal_exits_promptly_and_resumes(
         due = until(contributor.stdout, "reveal_due")[-1]
         submission = due["submission"]
         assert due["bond_wei"] == 2 * 10**18 and due["reveal_until_at"] == due["reveal_from_at"] + 3600
-        second = hydra(*command, "--yes")
-        assert second.returncode == 2 and "another process runs a node in" in second.stderr
+        with started(home, *command) as second:
+            assert until(second.stdout, "resumed")[-1]["submission"] == submission
         contributor.send_signal(signal.SIGINT)
         assert contributor.wait(15) == 130
         assert until(contributor.stdout, "interrupted")[-1] == {**due, "event": "interrupted"}
@@ -55,11 +55,25 @@ def test_interrupt_before_reveal_exits_promptly_and_resumes(
         contributor.kill()
     advance_time(home, due["reveal_from_at"])
     with started(home, *command, "--no-wait") as contributor:
-        events = until(contributor.stdout, "not_serving")
-        assert [event["event"] for event in events] == ["resumed", "reveal_due", "revealed", "not_serving"]
+        events = until(contributor.stdout, "in_background")
+        assert [event["event"] for event in events] == ["resumed", "reveal_due", "revealed", "in_background"]
         assert contributor.wait(30) == 0
+    assert hydra("node", "stop").returncode == 0
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]
     assert [(item["submission"], item["state"], item["items"]) for item in listed] == [(submission, "revealed", 50)]
+
+
+def test_node_reveals_for_a_killed_command(home: Path, hydra: Command, campaign: str, tmp_path: Path) -> None:
+    data = save(tmp_path / "killed.npz", 300, 350)
+    with started(home, "data", "submit", "--campaign", campaign, "--file", data) as contributor:
+        due = until(contributor.stdout, "reveal_due")[-1]
+    advance_time(home, due["reveal_from_at"])
+    assert hydra("node", "start").returncode == 0
+    try:
+        history = client_of(home, "me").history
+        asyncio.run(history.wait_for(lambda it: it.find("Revealed", submissionId=due["submission"]), "the reveal", 60))
+    finally:
+        assert hydra("node", "stop").returncode == 0
 
 
 def test_missed_reveal_reports_forfeited_bond_without_resubmitting(

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from hydra_node.host import read_api_address
 from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.exchange import inventory
 from hydra_node.p2p.exchange.banlist import BanList
@@ -73,7 +74,7 @@ async def served(folder: Path, *start: str, cap: float) -> AsyncIterator[Served]
         assert process.stdout is not None
         async with asyncio.timeout(TIMEOUT):
             said = json.loads(await process.stdout.readline())
-        with IpfsClient(said["api"]) as ipfs:
+        with IpfsClient(read_api_address(folder)) as ipfs:
             yield Served(process, folder, said["address"], ipfs)
     finally:
         with contextlib.suppress(ProcessLookupError):
@@ -119,8 +120,7 @@ async def bandwidth(node: Served) -> dict[str, int]:
     """Return the result of `stats/bw`."""
     import requests
 
-    _, _, host, _, port, _ = node.ipfs.api.split("/")
-    answer = await asyncio.to_thread(requests.post, f"http://{host}:{port}/api/v0/stats/bw", timeout=10)
+    answer = await asyncio.to_thread(requests.post, f"{read_api_address(node.folder)}/api/v0/stats/bw", timeout=10)
     found: dict[str, int] = answer.json()
     return found
 

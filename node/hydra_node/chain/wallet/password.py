@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import getpass
 import os
 import sys
@@ -43,7 +44,7 @@ def read_password(
     """Return the password from the first of `file`, HYDRA_PASSWORD_FILE, HYDRA_PASSWORD and a prompt.
 
     `ask` prompts without echo (default: `getpass`, if there is a terminal), twice with `confirm`. One trailing newline
-    is stripped from a file. Raises `PasswordMissingError`.
+    is stripped from a file; the file `-` is standard input. Raises `PasswordMissingError`.
     """
     environment = os.environ if environment is None else environment
     if file is None and environment.get(PASSWORD_FILE_VARIABLE):
@@ -64,7 +65,7 @@ def read_password(
 
 def _from_file(path: Path) -> Password:
     try:
-        with path.open("rb") as file:
+        with contextlib.nullcontext(sys.stdin.buffer) if path == Path("-") else path.open("rb") as file:
             raw = file.read(4 * MAX_PASSWORD + 2)
     except OSError as error:
         raise PasswordMissingError(f"the password file {path} cannot be read ({error.strerror})") from None

@@ -81,7 +81,7 @@ class IpfsClient:
     The daemon is untrusted: CIDs of added content are computed locally, and all data read is verified.
 
     Args:
-        api: A multiaddr ("/ip4/127.0.0.1/tcp/5001/http") or URL ("http://127.0.0.1:5001").
+        api: A multiaddr ("/ip4/127.0.0.1/tcp/5001/http") or URL ("http://[USER:PASSWORD@]127.0.0.1:5001").
         timeout: Seconds allowed without progress, so a transfer of any size completes while data keeps arriving.
             Fetched blocks stay in the store, so repeating a call resumes it. Each method's `timeout` overrides it.
 
@@ -91,7 +91,8 @@ class IpfsClient:
     """
 
     def __init__(self, api: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
-        self.api = _multiaddr(api)
+        self.api, self._given, url = _multiaddr(api), api, urlsplit(api)
+        self._auth = (url.username, url.password) if url.password else None
         self.timeout = timeout
         self._local = threading.local()
         self._clients: list[Any] = []
@@ -116,7 +117,7 @@ class IpfsClient:
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle without open connections."""
-        return partial(type(self), self.api, timeout=self.timeout), ()
+        return partial(type(self), self._given, timeout=self.timeout), ()
 
     # Content
 
@@ -336,7 +337,9 @@ class IpfsClient:
         client = getattr(self._local, "client", None)
         if client is None:
             # Avoid `ipfshttpclient.connect`, which fails on versions it cannot parse.
-            client = ipfshttpclient.Client(self.api, session=True, chunk_size=_SEND_BYTES, timeout=self.timeout)
+            client = ipfshttpclient.Client(
+                self.api, session=True, chunk_size=_SEND_BYTES, timeout=self.timeout, auth=self._auth
+            )
             _ignore_proxies(client)
             self._local.client = client
             with self._lock:

@@ -5,6 +5,8 @@ only POST and rejects foreign Host and Origin headers.
 """
 
 import asyncio
+import base64
+import hmac
 import ipaddress
 import json
 import logging
@@ -70,6 +72,7 @@ class KuboRpcServer:
 
     `fetch` and `fetch_leaves` retrieve missing blocks (None: offline). `peer_id`, `peers` and `traffic` back `id`,
     `swarm/peers` and `stats/bw`. `port=0` selects a free port. `timeout` is in seconds and `max_upload` in bytes.
+    With a `secret`, every request must carry it as the password of HTTP basic authentication; `api` includes it.
     """
 
     def __init__(
@@ -85,6 +88,7 @@ class KuboRpcServer:
         traffic: Callable[[], Traffic] = lambda: Traffic(0, 0),
         max_upload: int = MAX_UPLOAD_BYTES,
         timeout: float = DEFAULT_TIMEOUT,
+        secret: str = "",
     ) -> None:
         if not ipaddress.ip_address(host).is_loopback:
             raise StorageError(f"the storage API may not listen on {host}", expected="a loopback address")
@@ -93,7 +97,7 @@ class KuboRpcServer:
         self._host, self._port = host, port
         self._peer_id, self._peers, self._traffic = peer_id, peers, traffic
         self._max_upload = max_upload
-        self._timeout = timeout
+        self._timeout, self._secret = timeout, secret
         self._listener: asyncio.Server | None = None
         self._runner: web.AppRunner | None = None
 
@@ -104,7 +108,10 @@ class KuboRpcServer:
 
     @property
     def api(self) -> str:
-        """The multiaddr for `IpfsClient`, once started."""
+        """The address for `IpfsClient`, once started: a multiaddr, or a URL with the secret."""
+        if self._secret:
+            host = f"[{self._host}]" if ":" in self._host else self._host
+            return f"http://hydra:{self._secret}@{host}:{self._port}"
         family = "ip6" if ":" in self._host else "ip4"
         return f"/{family}/{self._host}/tcp/{self._port}/http"
 
@@ -173,6 +180,10 @@ class KuboRpcServer:
         origin = request.headers.get(hdrs.ORIGIN)
         if origin is not None and origin not in {f"http://{host}" for host in hosts}:
             raise web.HTTPForbidden(text="403 - Forbidden: foreign Origin header")
+        given = request.headers.get(hdrs.AUTHORIZATION, "").encode(errors="replace")
+        expected = b"Basic " + base64.b64encode(f"hydra:{self._secret}".encode())
+        if self._secret and not hmac.compare_digest(given, expected):
+            raise web.HTTPForbidden(text="403 - Forbidden: see the file `api` in the node's data directory")
         return await handler(request)
 
     @web.middleware

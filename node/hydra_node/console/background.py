@@ -1,0 +1,87 @@
+"""Start a node that outlives the command that needs it."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from typing import TYPE_CHECKING
+
+from hydra_node.errors import HydraError
+
+if TYPE_CHECKING:
+    from hydra_node.console.node_options import NodeOptions
+    from hydra_node.console.output import Output
+    from hydra_node.daemon.registry import Record
+
+LOG_FILE = "node.log"
+MAX_LOG_BYTES = 10 << 20  # checked at each start
+START_SECONDS = 60.0
+POLL_SECONDS = 0.1
+_DETACHED_ON_WINDOWS = 0x208  # DETACHED_PROCESS | CREATE_NEW_PROCESS_GROUP
+
+
+class NodeError(HydraError):
+    """The background node failed to start or to stop."""
+
+
+def start(options: NodeOptions, *, until_idle: bool) -> Record:
+    """Start `hydra-node serve --unlock` unless it is running, and return its record. Raises NodeError."""
+    from hydra_node.chain.files import private_directory
+    from hydra_node.chain.wallet.password import PASSWORD_VARIABLE
+    from hydra_node.daemon.registry import Rank, processes
+
+    def service() -> Record | None:
+        live = processes(options.folder).values()
+        return next((each for each in live if each.rank is Rank.SERVICE and any(one.address for one in live)), None)
+
+    if found := service():
+        return found
+    log = private_directory(options.folder) / LOG_FILE
+    if log.exists() and log.stat().st_size > MAX_LOG_BYTES:
+        log.replace(log.with_suffix(".log.1"))
+    command = [sys.executable, "-m", "hydra_node", "serve", "--unlock", "--password-file", "-", *_arguments(options)]
+    environment = {"HYDRA_LOG": "info"} | {key: value for key, value in os.environ.items() if key != PASSWORD_VARIABLE}
+    with open(log, "ab", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
+        process = subprocess.Popen(  # noqa: S603  this package's own command, no shell
+            [*command, "--until-idle"] if until_idle else command,
+            env=environment,
+            stdin=subprocess.PIPE,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+            creationflags=_DETACHED_ON_WINDOWS if sys.platform == "win32" else 0,
+        )
+    assert process.stdin is not None
+    with process.stdin as pipe:
+        pipe.write(options.password.encode() + b"\r\n")  # the reader strips exactly this
+    deadline = time.monotonic() + START_SECONDS
+    while not (found := service()):
+        if process.poll() is not None or time.monotonic() > deadline:
+            process.kill()
+            raise NodeError("the background node failed to start", remedy=f"see {log}")
+        time.sleep(POLL_SECONDS)
+    return found
+
+
+def hand_over(options: NodeOptions, output: Output, **fields: object) -> None:
+    """Leave the wallet's duties to a background node, which exits when none is left."""
+    record = start(options, until_idle=True)
+    does = "serves this wallet's jobs" + (" and claims its rewards" if record.unlocked else ", but cannot claim")
+    text = f"a background node {does}; see: hydra-node node status --wallet {options.wallet}"
+    output.event("in_background", text, pid=record.pid, **fields)
+
+
+def _arguments(options: NodeOptions) -> list[str]:
+    given = {
+        "--wallet": options.wallet,
+        "--rpc": options.rpc,
+        "--deployment": options.deployment,
+        "--keystore": options.keystore,
+        "--data-dir": options.folder,
+        "--listen": options.listen,
+        "--upload-limit": options.upload_limit and options.upload_limit / 1e6,
+    }
+    pairs = [*given.items(), *(("--bootstrap", peer) for peer in options.bootstrap)]
+    return [f"{name}={value}" for name, value in pairs if value]

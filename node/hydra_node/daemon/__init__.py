@@ -1,0 +1,1 @@
+"""The node that a wallet's commands share: which process runs it, and its duties."""

@@ -1,0 +1,106 @@
+"""The control channel between the processes of one data directory.
+
+    control/ID.lock   held for the life of the process, so that the operating system releases it after a crash
+    control/ID.json   its `Record`
+    control/ID.stop   a request to exit
+
+The directory has mode 0700, and no password or key passes through it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+from collections.abc import Iterator
+from enum import IntEnum
+from pathlib import Path
+
+import msgspec
+from filelock import FileLock, Timeout
+
+from hydra_node.chain.files import private_directory, write_private
+
+
+class Rank(IntEnum):
+    """The claim of a process to run the node. It yields the node to any higher rank."""
+
+    COMMAND = 0
+    SERVICE = 1
+    EXCLUSIVE = 2  # needs the peer key itself, such as a trainer
+
+
+class Record(msgspec.Struct):
+    """The published state of a process.
+
+    Attributes:
+        unlocked: Whether it can sign for the wallet.
+        address: The node's multiaddr, while this process runs the node.
+        attending: The jobs that it handles itself, and which the node therefore leaves alone.
+        trains: Whether it takes requests to train.
+    """
+
+    pid: int
+    rank: Rank
+    unlocked: bool = False
+    address: str = ""
+    attending: tuple[int, ...] = ()
+    trains: bool = False
+
+
+class Registration:
+    """This process's entry in the registry. Create it with `register`."""
+
+    def __init__(self, file: Path, record: Record) -> None:
+        self._file, self.record = file, record
+        self.update()
+
+    def update(self, **fields: object) -> None:
+        """Publish new values for fields of the record."""
+        self.record = msgspec.structs.replace(self.record, **fields)
+        write_private(self._file, msgspec.json.encode(self.record))
+
+    @property
+    def must_stop(self) -> bool:
+        """Whether `request_stop` was called, or the data directory was deleted."""
+        return self._file.with_suffix(".stop").exists() or not self._file.exists()
+
+
+@contextlib.contextmanager
+def register(folder: Path, rank: Rank, *, unlocked: bool = False) -> Iterator[Registration]:
+    """List this process in the data directory `folder`. Raises FolderUnusableError."""
+    file = private_directory(private_directory(folder) / "control") / f"{secrets.token_hex(8)}.json"
+    try:
+        with FileLock(file.with_suffix(".lock"), thread_local=False):
+            yield Registration(file, Record(os.getpid(), rank, unlocked))
+    finally:
+        _remove(file)
+
+
+def processes(folder: Path) -> dict[str, Record]:
+    """Return the live processes by ID, and remove the entries of dead ones."""
+    found = {}
+    for file in folder.glob("control/*.json"):
+        try:
+            with FileLock(file.with_suffix(".lock"), timeout=0):
+                pass
+        except Timeout:
+            with contextlib.suppress(FileNotFoundError):  # it has just exited
+                found[file.stem] = msgspec.json.decode(file.read_bytes(), type=Record)
+        else:
+            _remove(file)
+    return found
+
+
+def request_stop(folder: Path) -> set[str]:
+    """Ask every live process to exit as on Ctrl-C, and return their IDs."""
+    asked = set(processes(folder))
+    for name in asked:
+        (folder / "control" / f"{name}.stop").touch()
+    return asked
+
+
+def _remove(file: Path) -> None:
+    for suffix in (".json", ".stop", ".lock"):
+        with contextlib.suppress(FileNotFoundError, PermissionError):  # Windows refuses while another process reads it
+            file.with_suffix(suffix).unlink()

@@ -1,0 +1,53 @@
+"""Keep a node within its disk quota, which covers the block store and the trainer's files."""
+
+import contextlib
+import json
+import shutil
+from pathlib import Path
+
+from hydra_node.jobs.planning.estimate import InsufficientDiskError
+from hydra_node.storage.blockstore import tags
+from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld.cid import Cid
+
+TRIM_FRACTION = 0.8  # of the quota, above which cached blocks are deleted early
+TRIM_GRACE_SECONDS = 600.0  # for blocks that a download has not pinned yet
+
+
+def usage(store: BlockStore) -> int:
+    """Return the bytes that count against the quota. Blocking."""
+    size = store.usage().size
+    for file in (store.directory.parent / "training").rglob("*"):
+        with contextlib.suppress(FileNotFoundError):  # a running job has deleted it
+            size += file.stat().st_size if file.is_file() else 0
+    return size
+
+
+def trim(store: BlockStore, needed: int = 0) -> None:
+    """Delete unpinned blocks if `needed` more bytes would come close to the quota. Blocking."""
+    if store.quota is not None and usage(store) + needed > TRIM_FRACTION * store.quota:
+        store.gc(grace_seconds=TRIM_GRACE_SECONDS)
+
+
+def require_quota(store: BlockStore, needed: int) -> None:
+    """Raise InsufficientDiskError unless `needed` more bytes fit within the quota. Blocking."""
+    trim(store, needed)
+    if (quota := store.quota) is not None and (used := usage(store)) + needed > quota:
+        raise InsufficientDiskError(
+            f"{used / 1e6:,.1f} MB of the disk quota of {quota / 1e6:,.1f} MB are in use",
+            expected=f"room for the job's {needed / 1e6:,.1f} MB",
+            remedy="raise it with: hydra-node data limit",
+        )
+
+
+def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
+    """Delete all that a trainer keeps for a job, except its metrics. Blocking, and safe to repeat after a crash."""
+    folder = training / f"job-{job_id}"
+    for index in folder.rglob("checkpoints.json"):
+        store.discard(*map(Cid.parse, json.loads(index.read_bytes()).values()))
+    tags.discard(store, lambda name: name.startswith((f"journal/{job_id}/", f"training/{job_id}/")))
+    for path in folder.glob("*"):
+        if path.is_dir():
+            shutil.rmtree(path)
+        elif path.name != "metrics.jsonl":
+            path.unlink()

@@ -1,0 +1,82 @@
+"""Train several jobs in one process: one at a time, while earlier ones await their settlement."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.errors import HydraError
+from hydra_node.host import Host
+from hydra_node.jobs import disk
+from hydra_node.trainer.agent import JOB_RETRY_SECONDS, BannedError, SharedState, Trainer, TrainerOptions
+from hydra_node.trainer.posting import Reporter
+from hydra_node.trainer.requests import take_request
+from hydra_node.trainer.rpc_retry import POLL_SECONDS
+
+
+async def train(
+    host: Host, client: ChainClient, options: TrainerOptions, report: Reporter, attend: Callable[[set[int]], None]
+) -> None:
+    """Train the job of `options` and those that other commands request; with `options.follow`, every suitable job.
+
+    `attend` is called with the jobs in progress whenever they change. Each job ends with a `done` event.
+
+    Raises:
+        HydraError: The first error of `Trainer.run`, once all other jobs have ended. With `options.follow`, a job's
+            failure is only reported, except for a ban.
+    """
+    shared, errors = SharedState(attend), list[HydraError]()
+    running: dict[asyncio.Task[None], Trainer] = {}
+
+    async def run(trainer: Trainer, chosen: TrainerOptions) -> None:
+        try:
+            result = await trainer.run()
+            if options.follow:
+                await asyncio.to_thread(disk.discard_job, host.store, options.folder, result.job_id)
+            samples = {"samples": result.samples, "samples_paid": result.samples_paid}
+            report("done", "", {"job": result.job_id, "steps": result.steps, "claimed_wei": result.claimed, **samples})
+        except HydraError as error:
+            if options.follow or chosen is not options:
+                report("job_failed", f"job {trainer.job_id}: {error}", {"job": trainer.job_id})
+                shared.defer(trainer.job_id)
+            if isinstance(error, BannedError) or not options.follow:
+                errors.append(error)
+            elif not trainer.job_id:
+                await asyncio.sleep(JOB_RETRY_SECONDS)
+        if options.follow:
+            shared.release(trainer.job_id)
+
+    def start(chosen: TrainerOptions) -> None:
+        trainer = Trainer(host, client, chosen, report, shared=shared)
+        running[asyncio.create_task(run(trainer, chosen))] = trainer
+
+    start(options)
+    try:
+        while running:
+            done, _ = await asyncio.wait(running, timeout=POLL_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                del running[task]
+                if not task.cancelled():
+                    task.result()
+            for task in [task for task, each in running.items() if errors and not each.job_id]:
+                task.cancel()
+            if errors or not all(each.idle or (options.follow and not each.job_id) for each in running.values()):
+                continue
+            if request := _next(options.folder, shared):
+                start(replace(options, job_id=request[0] or None, stake=request[1], follow=False))
+            elif options.follow and all(each.job_id for each in running.values()):
+                start(options)
+    finally:
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)
+    if errors:
+        raise errors[0]
+
+
+def _next(folder: Path, shared: SharedState) -> tuple[int, int] | None:
+    """Return the next request for a job that is not in progress."""
+    while (request := take_request(folder)) and request[0] in shared.jobs:
+        pass
+    return request
