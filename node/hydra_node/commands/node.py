@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from typing import Annotated
 
@@ -64,15 +63,8 @@ def stop(
 
     Example: hydra-node node stop
     """
-    from hydra_node.daemon.registry import processes, request_stop
-
-    folder, deadline = NodeOptions(wallet, data_dir=data_dir).folder, time.monotonic() + timeout
-    asked = request_stop(folder)
-    while left := [each.pid for name, each in processes(folder).items() if name in asked]:
-        if time.monotonic() > deadline:
-            raise background.NodeError(f"process {left[0]} has not exited yet", remedy="wait, or kill it")
-        time.sleep(background.POLL_SECONDS)
-    Output(as_json).event("node_stopped", "stopped" if asked else "the node is not running", processes=len(asked))
+    count = background.stop(NodeOptions(wallet, data_dir=data_dir).folder, timeout)
+    Output(as_json).event("node_stopped", "stopped" if count else "the node is not running", processes=count)
 
 
 @app.command()

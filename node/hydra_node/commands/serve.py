@@ -95,6 +95,7 @@ def serve(
 
     async def main() -> None:
         with register(node.folder, Rank.SERVICE, unlocked=unlock) as me:
+            me.update(until_idle=until_idle)
             async with contextlib.AsyncExitStack() as stack:
                 await stack.enter_async_context(Candidate(node.folder, me, start).standing())
                 if gate:

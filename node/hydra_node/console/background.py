@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hydra_node.errors import HydraError
@@ -36,6 +37,8 @@ def start(options: NodeOptions, *, until_idle: bool) -> Record:
         live = processes(options.folder).values()
         return next((each for each in live if each.rank is Rank.SERVICE and any(one.address for one in live)), None)
 
+    if not until_idle:
+        stop(options.folder, START_SECONDS, only_on_demand=True)
     if found := service():
         return found
     log = private_directory(options.folder) / LOG_FILE
@@ -63,6 +66,18 @@ def start(options: NodeOptions, *, until_idle: bool) -> Record:
             raise NodeError("the background node failed to start", remedy=f"see {log}")
         time.sleep(POLL_SECONDS)
     return found
+
+
+def stop(folder: Path, timeout: float, *, only_on_demand: bool = False) -> int:
+    """Stop the processes that share a node and return their number. Raises NodeError after `timeout` seconds."""
+    from hydra_node.daemon.registry import processes, request_stop
+
+    asked, deadline = request_stop(folder, only_on_demand=only_on_demand), time.monotonic() + timeout
+    while left := [each.pid for name, each in processes(folder).items() if name in asked]:
+        if time.monotonic() > deadline:
+            raise NodeError(f"process {left[0]} has not exited yet", remedy="wait, or kill it")
+        time.sleep(POLL_SECONDS)
+    return len(asked)
 
 
 def hand_over(options: NodeOptions, output: Output, **fields: object) -> None:

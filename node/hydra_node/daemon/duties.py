@@ -16,6 +16,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.files import private_directory
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.daemon.registry import processes
 from hydra_node.errors import HydraError
@@ -56,9 +57,10 @@ class Ledger:
         history.refresh()
         left = Counter(event.args["jobId"] for event in history.find("TrainerLeft", trainer=account))
         joined = Counter(event.args["jobId"] for event in history.find("TrainerJoined", trainer=account))
+        commits = history.find("Committed", payer=account) + history.find("Committed", contributor=account)
         jobs = {
             "sponsor": [event.args["jobId"] for event in history.find("JobOpened", sponsor=account)],
-            "contributor": [event.args["jobId"] for event in history.find("Committed", payer=account)],
+            "contributor": [event.args["jobId"] for event in commits],
             "trainer": [job for job in joined if joined[job] > left[job] or self._has_work(job)],
         }
         duties = {Duty(job, role) for role, found in jobs.items() for job in found}
@@ -108,7 +110,8 @@ class Duties:
 
     async def run(self) -> None:
         """Poll the chain and start each due duty, until canceled."""
-        tasks, running, ledger, trim_at = TaskOwner(), dict[Duty, asyncio.Task[None]](), None, 0.0
+        tasks, running, trim_at = TaskOwner(), dict[Duty, asyncio.Task[None]](), 0.0
+        ledger: Ledger | None = None
         try:
             while True:
                 await asyncio.sleep(POLL_SECONDS)
@@ -161,7 +164,7 @@ class Duties:
             await self._claim(duty.job)
         job = lifecycle.job_state(client.history, duty.job)
         # Validators advance a job, so only its expiry is left to this wallet.
-        if time.time() > (job.expiry if job.started_at else job.form_by):
+        if await asyncio.to_thread(chain_time, client.rpc) > (job.expiry if job.started_at else job.form_by):
             await asyncio.to_thread(lifecycle.advance, client, duty.job)
 
     async def _conclude(self, duty: Duty) -> None:

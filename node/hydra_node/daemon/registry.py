@@ -38,6 +38,7 @@ class Record(msgspec.Struct):
         address: The node's multiaddr, while this process runs the node.
         attending: The jobs that it handles itself, and which the node therefore leaves alone.
         trains: Whether it takes requests to train.
+        until_idle: Whether it exits when no duty is left.
     """
 
     pid: int
@@ -46,6 +47,7 @@ class Record(msgspec.Struct):
     address: str = ""
     attending: tuple[int, ...] = ()
     trains: bool = False
+    until_idle: bool = False
 
 
 class Registration:
@@ -92,9 +94,9 @@ def processes(folder: Path) -> dict[str, Record]:
     return found
 
 
-def request_stop(folder: Path) -> set[str]:
+def request_stop(folder: Path, *, only_on_demand: bool = False) -> set[str]:
     """Ask every live process to exit as on Ctrl-C, and return their IDs."""
-    asked = set(processes(folder))
+    asked = {name for name, each in processes(folder).items() if each.until_idle or not only_on_demand}
     for name in asked:
         (folder / "control" / f"{name}.stop").touch()
     return asked
