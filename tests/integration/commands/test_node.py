@@ -72,6 +72,8 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
                 break
     assert {event["job"] for event in done} == {first, second}, events
     assert all(event["claimed_wei"] and event["samples_paid"] == event["samples"] for event in done)
+    order = [event["event"] for event in events if event["event"] in {"joined", "done"}]
+    assert order == ["joined", "joined", "done", "done"], "the trainer idled through a settlement"
     assert usage(store) < peak / 10 and peak <= QUOTA_GB * 1e9
 
     # The sponsor's node pins both models and then has no duty left.
@@ -79,7 +81,7 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
     assert returned.returncode == 0, returned.stderr
     for job in (first, second):
         exported = hydra("job", "export", str(job), "--out", str(tmp_path / str(job)), "--json", timeout=200)
-        assert json.loads(exported.stdout)["metrics"], exported.stderr
+        assert exported.returncode == 0 and list((tmp_path / str(job)).glob("*.safetensors")), exported.stderr
     assert PASSWORD not in hydra("node", "logs").stdout
 
 
