@@ -18,7 +18,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.daemon.registry import processes
 from hydra_node.jobs.disk import usage
 from hydra_node.storage.blockstore.store import BlockStore
-from tests.support.commands import PASSWORD, Command, client_of, run_in, started, stored_digits, until
+from tests.support.commands import PASSWORD, Command, client_of, run_in, started, stored_digits
 from tests.support.seeds import SEED
 
 HYDRA = 10**18
@@ -90,9 +90,11 @@ def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, creat
     job, pid = open_job(hydra, *create, "--steps", "40", "--rate", "0.001 HYDRA")
     sponsor, client, rng = psutil.Process(pid), client_of(home, "tom"), random.Random(SEED)
     before = client.token.balance_of(client.address) + client.stakes.stake_of(Role.TRAINER, client.address)
-    for _ in range(20):
+    for kill in range(20):
         with started(home, *FOLLOW, "--cpu-limit", "0.05") as trainer:
-            until(trainer.stdout, "trainer_started")
+            # Most faults follow the join, because loading the job can take longer than the random delay.
+            awaited = {"joined", "waiting"} if kill % 4 else {"trainer_started"}
+            assert any(json.loads(line)["event"] in awaited for line in trainer.stdout or ())
             time.sleep(rng.uniform(0, 5))  # the moment of the fault
     with started(home, *FOLLOW):
         asyncio.run(client.history.wait_for(lambda it: it.find("JobEnded", jobId=job), "the job's end", 400))
