@@ -1,15 +1,19 @@
-"""Read a training job's results and the documents that they name."""
+"""Read a job's results and the documents that they name."""
 
+import contextlib
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 
 from hydra_node.chain.bindings.structs import Result
+from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, retained_until
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
+from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError
-from hydra_node.storage.errors import InvalidCidError, MalformedNodeError
+from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 
@@ -18,6 +22,10 @@ MAX_CARRYOVER_BYTES = 1 << 29
 
 class InvalidSettlementError(HydraError):
     """A result's document is malformed or contradicts the result."""
+
+
+class ResultUnavailableError(ContentNotFoundError):
+    """Part of a job's result could not be fetched, which says nothing about what the job produced."""
 
 
 class TrainerStatement(msgspec.Struct, frozen=True):
@@ -119,6 +127,20 @@ class SettlementDocument(msgspec.Struct, frozen=True):
 def settled_rounds(history: EventStore, job_id: int) -> list[Event]:
     """Return a job's `RoundSettled` events, whose results can no longer be appealed, in order."""
     return history.find("RoundSettled", jobId=job_id)
+
+
+@contextlib.contextmanager
+def fetching_result(history: EventStore, job_id: int, what: str, alternative: str = "") -> Iterator[None]:
+    """Raise ResultUnavailableError about `what` if no peer provides content. `alternative` extends the remedy."""
+    try:
+        yield
+    except ContentNotFoundError as error:
+        until = retained_until(history, job_id)
+        period = f"until {format_timestamp(until)}" if until else f"for {RETENTION_DAYS} days after the job ends"
+        raise ResultUnavailableError(
+            f"{what} is unavailable: this node lacks it and no reachable peer provided it",
+            remedy=f"validators keep it {period}; retry when a node that has it is online{alternative}",
+        ) from error
 
 
 def read(ipfs: IpfsClient, settled: Event, timeout: float | None = None) -> SettlementDocument:

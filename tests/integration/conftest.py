@@ -64,7 +64,17 @@ def campaign(home: Path, hydra: Command, committee_member: ChainClient, tmp_path
     hydra("wallet", "new", "sponsor")
     hydra("devnet", "fund", "sponsor")
     reference = save(tmp_path / "reference.npz", 0, 100)
-    arguments = ("campaign", "create", "--wallet", "sponsor", "--reference", reference, "--reward", "100 HYDRA")
+    arguments: tuple[str, ...] = (
+        "campaign",
+        "create",
+        "--wallet",
+        "sponsor",
+        "--reference",
+        reference,
+        "--reward",
+        "100 HYDRA",
+    )
+    arguments += ("--request-id", tmp_path.name)
     with started(home, *arguments, "--commit-seconds", "900", "--scale", "16", "--title", TITLE) as sponsor:
         number = until(sponsor.stdout, "campaign_created")[-1]["campaign"]
         form_committee(committee_member, number)

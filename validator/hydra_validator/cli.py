@@ -74,6 +74,7 @@ def run(
         ),
     ] = "",
     hourly_fee: Annotated[str, typer.Option(help="Decline jobs that pay less per hour of computation.")] = "0.1 HYDRA",
+    storage_fee: Annotated[str, typer.Option(help="Decline jobs that pay less per GB and 30 days.")] = "0.02 HYDRA",
     annual_return: Annotated[
         float, typer.Option(min=0, max=1e6, help="Decline jobs that pay less on allocated stake, in percent per year.")
     ] = 5.0,
@@ -111,7 +112,8 @@ def run(
         raise typer.BadParameter("pass either --announce or --no-announce")
     device = _resolve(device)
     wei = positive_amount(stake) if stake else 0
-    prices = parse_hydra(hourly_fee), annual_return, parse_hydra(appeal_budget) if appeal_budget else None
+    budget = parse_hydra(appeal_budget) if appeal_budget else None
+    prices = parse_hydra(hourly_fee), annual_return, budget, parse_hydra(storage_fee)
     node = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, announce=announce
     )

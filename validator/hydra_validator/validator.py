@@ -68,7 +68,8 @@ class Validator:
             async with asyncio.TaskGroup() as group:
                 for service in (watch.run, self.services.keys.follow_revocations, self._keep_seat):
                     group.create_task(service(), name=service.__qualname__)
-                group.create_task(retention.delete_expired(self.services), name="retention")
+                for duty in (retention.fetch_results, retention.delete_expired):
+                    group.create_task(duty(self.services), name=duty.__qualname__)
                 while True:
                     await watch.next_update()
                     for job_id in {event.args["jobId"] for event in watch.find("JobOpened", final=True)} - seen:

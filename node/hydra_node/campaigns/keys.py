@@ -87,7 +87,7 @@ class KeyExchange:
                 while True:
                     async for peers in self._host.exchange.candidates(payload):
                         if record := await self._race(peers, job, payload, verify):
-                            await asyncio.to_thread(self._store_keys, record)
+                            await asyncio.to_thread(self.ring.add, record)
                             return record.keys
                     await self._host.exchange.pause(RETRY_INTERVAL)
         except TimeoutError:
@@ -118,6 +118,7 @@ class KeyExchange:
             return bytes(revealed[0].args["itemsRoot"])
 
         await self.obtain(revealed[0].args["jobId"], entry.payload, timeout, verify)
+        await asyncio.to_thread(self._host.ipfs.pin, entry.payload)  # so that peers find this node as a key holder
 
     async def follow_revocations(self) -> None:
         """Destroy the keys of revoked submissions until canceled."""
@@ -146,11 +147,6 @@ class KeyExchange:
             log.debug("%s was not pinned: %s", payload, error)
 
     # Client
-
-    def _store_keys(self, record: KeyRecord) -> None:
-        """Store the keys and pin the payload, so that peers find this node as a provider of both."""
-        self.ring.add(record)
-        self._host.ipfs.pin(record.payload)
 
     async def _race(
         self, peers: Sequence[PeerId], job: int, payload: Cid, verify: Callable[[Keys], bytes]

@@ -7,6 +7,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from hydra_node.campaigns.claims import final_result
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy, PinnedModel
@@ -15,7 +17,7 @@ from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.submit import fetch_policy, wait_for_committee
 from hydra_node.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.chain.amounts import format_hydra, pluralize
-from hydra_node.chain.bindings.structs import CampaignTerms, Job, TrainingTerms
+from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import current_phase, display_name
@@ -23,10 +25,12 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import NotSeenOnChainError
 from hydra_node.chain.rewards.tree import RewardTree
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.datasets import dataset, items
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.storage.ipld.cid import Cid
+from hydra_node.settlements import fetching_result
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
 KEY_TIMEOUT = 120.0
@@ -47,40 +51,50 @@ class Sponsor:
     """
 
     def __init__(self, host: Host, client: ChainClient, report: Reporter) -> None:
-        self._host = host
+        self.host = host
         self.client = client
         self._report = report
         self._history = client.history
 
     async def add(self, data: bytes) -> Cid:
         """Add and pin `data` on the sponsor's node and return its CID."""
-        return await asyncio.to_thread(self._host.ipfs.add, data)
+        return await asyncio.to_thread(self.host.ipfs.add, data)
 
     async def add_model(self, name: str, files: Mapping[str, Path]) -> PinnedModel:
         """Add and pin the files of a pretrained model."""
-        cids = {file: str(await asyncio.to_thread(self._host.ipfs.add, path.resolve())) for file, path in files.items()}
+        cids = {file: str(await asyncio.to_thread(self.host.ipfs.add, path.resolve())) for file, path in files.items()}
         return PinnedModel(name=name, files=cids, size=sum(path.stat().st_size for path in files.values()))
 
-    async def open_campaign(self, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms) -> int:
+    async def open_campaign(
+        self, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms, *, key: str | None = None
+    ) -> int:
         """Escrow a reward, open a campaign and return its ID. Keep the node running until a committee has formed.
 
         Args:
             policy: Requirements for submitted data.
             offer: Reward, validator fee and schedule.
             terms: Reveal window, capacity and bond.
+            key: Idempotency key. Reusing it returns the same campaign, whatever the terms.
 
         Raises:
             InvalidTermsError: The terms are inconsistent or underfunded. No funds have moved.
             InvalidArgumentError: A term does not fit its ABI type. No funds have moved.
         """
         await asyncio.to_thread(check_campaign, self.client, offer, terms)
-        job = await self._open(policy.to_bytes(), policy.digest(), offer, terms)
+        job = await self._open(policy.to_bytes(), policy.digest(), offer, terms, key)
         fields = {"campaign": job, "reward_wei": offer.reward, "reference": policy.reference}
         self._report("campaign_created", f"campaign {job} is open", fields)
         return job
 
     async def open_job(
-        self, spec: bytes, spec_hash: bytes, offer: Offer, terms: TrainingTerms, samples_per_step: int
+        self,
+        spec: bytes,
+        spec_hash: bytes,
+        offer: Offer,
+        terms: TrainingTerms,
+        samples_per_step: int,
+        *,
+        key: str | None = None,
     ) -> int:
         """Escrow a reward, open a training job and return its ID. Raises the same errors as `open_campaign`.
 
@@ -90,42 +104,78 @@ class Sponsor:
             offer: Reward, validator fee and schedule.
             terms: On-chain step count, rate and stake.
             samples_per_step: Global batch size, used to check that the reward covers the job.
+            key: Idempotency key, as for `open_campaign`.
         """
         await asyncio.to_thread(check_training, self.client, offer, terms, terms.steps * samples_per_step)
-        job = await self._open(spec, spec_hash, offer, terms)
+        job = await self._open(spec, spec_hash, offer, terms, key)
         self._report("job_created", f"training job {job} is open", {"job": job, "reward_wei": offer.reward})
         return job
 
     async def wait_for_committee(self, job: int) -> None:
-        """Serve a job's inputs until validators have accepted it. Raises JobEndedError with their reasons."""
+        """Serve a job's inputs until validators have accepted it and hold them. Raises JobEndedError with reasons."""
         await wait_for_committee(self.client, job, self._report)
+        if (state := lifecycle.job_state(self._history, job)).ended_at:
+            return
+        if state.kind == Kind.CAMPAIGN:
+            noun, result, command = "campaign", "accepted data", f"campaign wait {job}"
+        else:
+            noun, result, command = "job", "model", f"job export {job} --out FOLDER"
+        text = (
+            f"validators hold the {noun}'s inputs, so you may go offline. The refund is automatic. They keep the "
+            f"{result} for {lifecycle.RETENTION_DAYS} days after the {noun} ends; to get it, run: "
+            + self.client.command(command)
+        )
+        self._report("replicated", text, {noun: job, "retention_days": lifecycle.RETENTION_DAYS})
 
     async def build_dataset(self, campaign: int) -> Cid:
         """Wait until `campaign` is scored, store the accepted items as a dataset and return the manifest CID.
 
         Raises:
             CampaignFailedError: The campaign ended without a result, or nothing was accepted.
+            ResultUnavailableError: No peer provided the result or a submission. Calling again resumes the download.
+            KeyMissingError: No peer provided the keys of a sealed submission.
         """
         await lifecycle.wait_for(self.client, campaign, lambda job: job.ended_at, "its end")
         if (result := final_result(self._history, campaign)) is None:
             raise self._failure(campaign, lifecycle.end_reason(self._history, campaign))
-        document = await asyncio.to_thread(self._host.ipfs.get_node, Cid.parse(result.evidence_cid))
+        with fetching_result(self._history, campaign, f"the data of campaign {campaign}"):
+            return await self._store_dataset(campaign, result)
+
+    async def _store_dataset(self, campaign: int, result: Result) -> Cid:
+        report = Cid.parse(result.evidence_cid)
+        document = await asyncio.to_thread(self.host.ipfs.get_node, report)
         RewardTree.from_document(campaign, document, result.root)
-        policy = await fetch_policy(self.client, self._host, self._history, campaign)
+        await asyncio.to_thread(self.host.ipfs.pin, report, max_bytes=MAX_BLOCK_BYTES)
+        policy = await fetch_policy(self.client, self.host, self._history, campaign)
         manifest = self._manifest(campaign, policy, read_scores(document))
-        cid = await asyncio.to_thread(dataset.save, self._host.ipfs, manifest)
         get_keys: dataset.KeyLookup = dataset.no_keys
         if policy.sealed:
-            exchange = KeyExchange(self._host, self.client)
-            await exchange.unlock(manifest, KEY_TIMEOUT)
+            exchange = KeyExchange(self.host, self.client)
             get_keys = exchange.ring.get_keys
+            manifest = await asyncio.to_thread(self._without_erased, campaign, manifest, get_keys)
+            await exchange.unlock(manifest, KEY_TIMEOUT)
         # Loading fetches every payload, so this node can provide the entire dataset.
         count = 0
         for entry in manifest.entries:
-            count += len(await asyncio.to_thread(dataset.load_entry, self._host.ipfs, manifest.schema, entry, get_keys))
+            count += len(await asyncio.to_thread(dataset.load_entry, self.host.ipfs, manifest.schema, entry, get_keys))
+        cid = await asyncio.to_thread(dataset.save, self.host.ipfs, manifest)
         fields = {"campaign": campaign, "cid": str(cid), "items": count}
         self._report("dataset", f"dataset {cid}: {pluralize(count, 'item')}", fields)
         return cid
+
+    def _without_erased(self, campaign: int, manifest: dataset.Manifest, keys: dataset.KeyLookup) -> dataset.Manifest:
+        """Omit revoked submissions whose keys were destroyed before this node got them."""
+        job = lifecycle.job_state(self._history, campaign)
+        if chain_time(self.client.rpc) < job.ended_at + job.notice_seconds:
+            return manifest
+        revoked = {event.args["submissionId"] for event in self._history.find("Revoked", jobId=campaign)}
+        kept = tuple(entry for entry in manifest.entries if entry.submission not in revoked or keys(entry.payload))
+        if not kept:
+            raise self._failure(campaign, "all accepted submissions were revoked, and their keys destroyed")
+        if lost := len(manifest.entries) - len(kept):
+            text = f"left out {pluralize(lost, 'revoked submission')}, whose keys were destroyed"
+            self._report("submissions_erased", text, {"campaign": campaign, "submissions": lost})
+        return msgspec.structs.replace(manifest, entries=kept)
 
     async def wait_for_settlement(self, job: int, timeout: float | None = None) -> None:
         """Wait until a training job is settled beyond appeal, refunded or expired.
@@ -173,9 +223,11 @@ class Sponsor:
         self._report("refunded", format_refund(kind, job, amount), {"job": job, "amount_wei": amount})
         return amount
 
-    async def _open(self, spec: bytes, spec_hash: bytes, offer: Offer, terms: CampaignTerms | TrainingTerms) -> int:
+    async def _open(
+        self, spec: bytes, spec_hash: bytes, offer: Offer, terms: CampaignTerms | TrainingTerms, key: str | None
+    ) -> int:
         job = offer.job_terms(spec_hash, str(await self.add(spec)))
-        return await asyncio.to_thread(actions.open_job, self.client, job, terms)
+        return await asyncio.to_thread(actions.open_job, self.client, job, terms, key)
 
     def _failure(self, campaign: int, reason: str) -> CampaignFailedError:
         refunded = format_hydra(self._history.find("JobEnded", jobId=campaign)[0].args["refund"])

@@ -342,7 +342,8 @@ class Submitter:
 
         proposals = partial(self._history.find, "ResultProposed", jobId=self._campaign)
         if not (await until(lambda: proposals() or self._is_held(submission))).ended_at and self._is_held(submission):
-            text = "the validators hold the data; you may stop, and rerun this command later for the bond and reward"
+            text = "the validators hold the data, so you may go offline; collect the bond and reward later with: "
+            text += self._client.command("claim")
             self._report("replicated", text, {"submission": submission})
         if not (await until(proposals)).ended_at:
             await self._report_proposal(submission, proposals()[-1])

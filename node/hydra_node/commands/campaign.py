@@ -7,7 +7,9 @@ import contextlib
 import dataclasses
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -45,6 +47,8 @@ from hydra_node.console.jobs import (
     list_jobs,
     refund_job,
     require_job,
+    resume_opening,
+    serve_until_accepted,
 )
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
@@ -64,6 +68,7 @@ from hydra_node.console.options import (
 )
 from hydra_node.console.output import Output
 from hydra_node.console.progress import waiting_for
+from hydra_node.console.request import RequestIdOption, request_key
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
@@ -78,6 +83,7 @@ NumberArgument = Annotated[int, typer.Argument(min=1, help="Campaign ID.")]
 
 @app.command()
 def create(
+    context: typer.Context,
     reference: Annotated[Path, typer.Option("--reference", help=f"Clean reference set: {FORMATS}.")],
     reward: Annotated[str, typer.Option("--reward", help='Total reward to escrow, such as "1000 HYDRA".')],
     title: Annotated[str, typer.Option("--title", help="Short description of the requested data.")] = "training data",
@@ -136,6 +142,7 @@ def create(
     sealed: Annotated[
         bool, typer.Option("--sealed", help="Encrypt submissions for the selected validators and, once paid, for you.")
     ] = False,
+    request_id: RequestIdOption = "",
     wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Wait for scoring and build the dataset.")] = True,
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -151,14 +158,14 @@ def create(
 ) -> None:
     """Create a data campaign and escrow its reward.
 
-    Serves the reference set until scoring ends, builds a dataset from the accepted items, and refunds unspent escrow.
+    Waits for the scores and builds a dataset from the accepted items. Once validators hold the reference set, you may
+    go offline. Repeating the command resumes the same campaign.
 
     Example: hydra-node campaign create --reference clean.npz --reward "1000 HYDRA" --title "handwritten digits"
     """
     from hydra_node.campaigns.capacity import Capacity, default_max_items
     from hydra_node.campaigns.policy import CampaignPolicy
     from hydra_node.campaigns.reading import infer_schema, to_items
-    from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.campaigns.terms import Offer, check_campaign, default_fee, default_window
     from hydra_node.chain.bindings.structs import CampaignTerms
     from hydra_node.console import pixel_scale
@@ -192,6 +199,11 @@ def create(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
     )
     client = options.client()
+    serve = partial(_serve, options, client, output, wait=wait)
+    key = request_key(context, "reference", "encoder", "language_model")
+    if resumed := resume_opening(client, key, output):
+        session.run(serve(resumed))
+        return
     models = locate_models(policy.item_schema, encoder, language_model, output.note, civil=civil)
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     require_trusted(read_located(models))  # or validators would decline, and the opening fee would be lost
@@ -208,24 +220,49 @@ def create(
     check_campaign(client, offer, terms)
     _check_size(len(found), output)
     output.note(f"capacity: {max_submissions} submissions of up to {max_items:,} items")
+    if sealed:
+        _note_erasure(client, offer.window, output)
     pixel_scale.warn(output, items.to_arrays(policy.item_schema, found[: pixel_scale.SAMPLE_ROWS])[0])
     fees = f"{format_hydra(fee)} of it for validators, and pay an opening fee of {format_hydra(opening_fee)}"
     confirm(f"Escrow {format_hydra(wei)} for '{title}', {fees}?", yes=yes, as_json=as_json)
 
-    async def main() -> None:
-        async with options.host(client) as host:
-            sponsor = Sponsor(host, client, output.reporter())
-            counts = Counter(item.label for item in found)
-            update = {
-                "reference": str(await sponsor.add(packed)),
-                "max_items": max_items,
-                "models": {role: await sponsor.add_model(*model) for role, model in models.items()},
-                "class_counts": tuple(counts[label] for label in range(policy.item_schema.classes)),
-            }
-            campaign = await sponsor.open_campaign(policy.model_copy(update=update), offer, terms)
-            await (_finish if wait else _hand_over)(sponsor, output, campaign, wallet)
+    async def open_campaign(sponsor: Sponsor) -> int:
+        counts = Counter(item.label for item in found)
+        update = {
+            "reference": str(await sponsor.add(packed)),
+            "max_items": max_items,
+            "models": {role: await sponsor.add_model(*model) for role, model in models.items()},
+            "class_counts": tuple(counts[label] for label in range(policy.item_schema.classes)),
+        }
+        return await sponsor.open_campaign(policy.model_copy(update=update), offer, terms, key=key)
 
-    session.run(main())
+    session.run(serve(open_campaign))
+
+
+async def _serve(
+    options: NodeOptions,
+    client: ChainClient,
+    output: Output,
+    opening: Callable[[Sponsor], Awaitable[int]] | int,
+    *,
+    wait: bool,
+) -> None:
+    """Start the node, open a campaign unless `opening` is already its ID, and serve it."""
+    from hydra_node.campaigns.sponsor import Sponsor
+    from hydra_node.chain.enums import Kind
+
+    async with options.host(client) as host:
+        sponsor = Sponsor(host, client, output.reporter())
+        number = opening if isinstance(opening, int) else await opening(sponsor)
+        if wait:
+            await _finish(sponsor, output, number, options.wallet)
+        else:
+            await serve_until_accepted(sponsor, output, number, Kind.CAMPAIGN)
+
+
+def _note_erasure(client: ChainClient, window: int, output: Output) -> None:
+    notice = timedelta(seconds=client.escrow.limits().notice_seconds + window)
+    output.note(f"build the dataset within {notice} of the campaign's end: revoked submissions are then erased")
 
 
 def _check_size(reference_items: int, output: Output) -> None:
@@ -252,26 +289,8 @@ def _parse_weights(options: list[str], classes: list[str]) -> dict[int, int]:
     return weights
 
 
-_OFFLINE_HINT = (
-    "validators decline a campaign whose reference set is offline; to serve it and build the dataset, run: "
-    "hydra-node campaign wait {} --wallet {}"
-)
-
-
-async def _hand_over(sponsor: Sponsor, output: Output, number: int, wallet: str) -> None:
-    """Serve the campaign's inputs only until validators have them."""
-    from hydra_node.campaigns.terms import validator_stake
-
-    text = _OFFLINE_HINT.format(number, wallet)
-    if await asyncio.to_thread(validator_stake, sponsor.client):
-        with output.if_interrupted(text, campaign=number):
-            await sponsor.wait_for_committee(number)
-        text = f"validators accepted; to build the dataset, run: {sponsor.client.command(f'campaign wait {number}')}"
-    output.event("not_serving", text, campaign=number)
-
-
 async def _finish(sponsor: Sponsor, output: Output, number: int, wallet: str) -> None:
-    text = f"keep this running until the campaign is scored; for deadlines, run: hydra-node campaign show {number}"
+    text = f"keep this running until validators have accepted; for deadlines, run: hydra-node campaign show {number}"
     output.event("keep_running", text, campaign=number)
     with output.if_interrupted(f"resume with: hydra-node campaign wait {number} --wallet {wallet}", campaign=number):
         await sponsor.wait_for_committee(number)
@@ -295,11 +314,10 @@ def wait(
 ) -> None:
     """Resume a campaign and wait for its dataset.
 
-    Serves the reference set until scoring ends, builds the dataset, and refunds unspent escrow.
+    Also works after the campaign has ended: validators keep its data for 30 days.
 
     Example: hydra-node campaign wait 1
     """
-    from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.chain.enums import Kind
 
     options = NodeOptions(
@@ -307,13 +325,7 @@ def wait(
     )
     client = options.client()
     require_job(client, number, Kind.CAMPAIGN)
-    output = Output(as_json)
-
-    async def main() -> None:
-        async with options.host(client) as host:
-            await _finish(Sponsor(host, client, output.reporter()), output, number, wallet)
-
-    session.run(main())
+    session.run(_serve(options, client, Output(as_json), number, wait=True))
 
 
 @app.command()

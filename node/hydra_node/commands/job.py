@@ -68,7 +68,7 @@ def wait(
     upload_limit: UploadLimitOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Resume serving a job until it is settled. Unspent escrow is then refunded.
+    """Follow a job until it is settled, and store its model on this node.
 
     Example: hydra-node job wait 2
     """
@@ -255,7 +255,7 @@ def export(
     """Save a job's trained model with its metrics and a model card.
 
     A fine-tuned model loads with transformers' from_pretrained; LoRA adapters are merged. Files come from the wallet's
-    node if it has them, and otherwise from peers.
+    node if it has them, and otherwise from peers. The node then keeps the model. Validators keep it for 30 days.
 
     Example: hydra-node job export 2 --out my-model/
     """
@@ -271,12 +271,18 @@ def export(
 
     async def main() -> None:
         from hydra_node.jobs.export import accuracy_name, find_model, write_file, write_folder
+        from hydra_node.settlements import fetching_result
 
         write = write_file if out.suffix == ".safetensors" else write_folder
         with atomic_create(out) as temporary, waiting_for("the model's download and evaluation"):
             async with local_ipfs(node, client) as ipfs:
                 trained = await find_model(client, ipfs, number)
-                metrics = await asyncio.to_thread(write, ipfs, trained, temporary)
+                what, alternative = (
+                    f"job {number}'s dataset, which the metrics need,",
+                    ", or use --out FILE.safetensors",
+                )
+                with fetching_result(client.history, number, what, alternative):
+                    metrics = await asyncio.to_thread(write, ipfs, trained, temporary)
         accuracy = accuracy_name(trained.spec)
         lines = [f"{out}: the model of job {number}, {trained.checkpoint}"] + [
             f"{stage} training: validation loss {each['loss']:.4f}, {accuracy} {each['accuracy']:.2%}"

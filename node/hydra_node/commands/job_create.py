@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, fields
 from datetime import timedelta
 from pathlib import Path
@@ -19,7 +19,13 @@ from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.console import data_options, session
 from hydra_node.console.confirm import confirm
-from hydra_node.console.jobs import SettledTimeout, require_job, serve_until_settled
+from hydra_node.console.jobs import (
+    SettledTimeout,
+    require_job,
+    resume_opening,
+    serve_until_accepted,
+    serve_until_settled,
+)
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     BootstrapOption,
@@ -40,6 +46,7 @@ from hydra_node.console.options import (
 )
 from hydra_node.console.output import Output
 from hydra_node.console.progress import waiting_for
+from hydra_node.console.request import RequestIdOption, request_key
 
 if TYPE_CHECKING:
     from hydra_node.campaigns.terms import Offer
@@ -125,9 +132,10 @@ def create(
     post_seconds: Annotated[
         int | None, _payment("--post-seconds", "Grace period for posting a round. Default: 60, or --window.", min=1)
     ] = None,
+    request_id: RequestIdOption = "",
     timeout: SettledTimeout = None,
     wait: Annotated[
-        bool, typer.Option("--wait/--no-wait", help="Serve the job until settled, or only until accepted.")
+        bool, typer.Option("--wait/--no-wait", help="Follow the job until settled, or only until accepted.")
     ] = True,
     wallet: WalletOption = "me",
     rpc: RpcOption = "",
@@ -144,12 +152,14 @@ def create(
     """Create a training job and escrow its reward.
 
     Infers the task and hyperparameters that you leave out, and shows time, traffic, disk and cost before it asks to
-    escrow. Serves the model and data, which become public, until the job is settled and the unspent reward refunded.
+    escrow. The model and data become public. Once validators hold them, you may go offline. Repeating the command
+    resumes the same job.
 
     Example: hydra-node job create --model distilbert/distilgpt2 --lora 8 --data chat.jsonl --reward "500 HYDRA"
     """
     from hydra_node.campaigns.sponsor import Sponsor
-    from hydra_node.campaigns.terms import default_fee, validator_stake
+    from hydra_node.campaigns.terms import default_fee
+    from hydra_node.chain.enums import Kind
 
     _check_options(context)
     node = NodeOptions(
@@ -157,6 +167,20 @@ def create(
     )
     given = _read_spec(node, spec) if spec else _preset(context.params) if dataset else None
     client, output, total = node.client(), Output(as_json), positive_amount(reward)
+
+    async def serve(opening: Callable[[Sponsor], Awaitable[int]] | int) -> None:
+        async with node.host(client) as host:
+            sponsor = Sponsor(host, client, output.reporter())
+            number = opening if isinstance(opening, int) else await opening(sponsor)
+            if wait:
+                await serve_until_settled(sponsor, output, number, wallet, timeout)
+            else:
+                await serve_until_accepted(sponsor, output, number, Kind.TRAINING)
+
+    key = None if dry_run else request_key(context, "spec", "model", "data")
+    if key and (resumed := resume_opening(client, key, output)):
+        session.run(serve(resumed))
+        return
     payment = _Payment(
         total,
         positive_amount(rate or _FIXED_RATE) if rate or given else None,
@@ -198,19 +222,9 @@ def create(
         confirm(f"Escrow {format_hydra(offer.reward)} for {pluralize(terms.steps, 'step')}?", yes=yes, as_json=as_json)
         provisional.clear()
 
-    async def open_job(job: TrainingSpec) -> None:
-        async with node.host(client) as host:
-            sponsor = Sponsor(host, client, output.reporter())
-            number = await sponsor.open_job(job.canonical_bytes(), job.digest(), offer, terms, job.global_batch)
-            if wait:
-                await serve_until_settled(sponsor, output, number, wallet, timeout)
-            else:
-                if await asyncio.to_thread(validator_stake, client):
-                    await sponsor.wait_for_committee(number)
-                hint = "the job may be unavailable while this node is offline; to serve it until it is settled, run"
-                output.event("not_serving", f"{hint}: hydra-node job wait {number} --wallet {wallet}", job=number)
-
-    session.run(open_job(plan.spec))
+    job = plan.spec
+    order = job.canonical_bytes(), job.digest(), offer, terms, job.global_batch
+    session.run(serve(lambda sponsor: sponsor.open_job(*order, key=key)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -371,6 +385,7 @@ def _show_plan(
 ) -> None:
     from rich.filesize import decimal
 
+    from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
     from hydra_node.console import pixel_scale
     from hydra_node.training.config.spec import describe_model, vector_format
     from hydra_node.training.engine.profiler import state_bytes
@@ -397,6 +412,7 @@ def _show_plan(
         "cost": f"{format_hydra(pay)} for trainers ({format_hydra(terms.rate_per_sample)} per sample) and "
         f"{format_hydra(fees)} for audits; the rest is refunded. Opening burns another {format_hydra(opening_fee)}",
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
+        "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
     }
     if pretrained and not getattr(spec.model, "frozen", 0) and needs.slow_link_seconds > 10 * needs.lan_seconds:
         flags = "--lora 8" if spec.codec != "fp32" else "--links home or --lora 8"
@@ -412,6 +428,7 @@ def _show_plan(
         cost_wei=pay + fees + opening_fee,
         window_seconds=offer.window,
         duration_seconds=offer.duration,
+        retention_days=RETENTION_DAYS,
         **needs._asdict(),
     )
     if not pretrained and (warning := pixel_scale.check_range(plan.examples.features)):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import tempfile
 from collections.abc import AsyncIterator
@@ -55,7 +56,7 @@ def list_jobs(client: ChainClient, kind: Kind) -> dict[int, tuple[Any, ...]]:
 
 def require_job(client: ChainClient, number: int, kind: Kind) -> dict[str, Any]:
     """Return a job's escrow fields for display. Raises NoSuchJobError."""
-    from hydra_node.chain.contracts.lifecycle import opening
+    from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, opening, retained_until
     from hydra_node.chain.contracts.phases import current_phase
 
     noun = NOUN[kind.name]
@@ -73,6 +74,8 @@ def require_job(client: ChainClient, number: int, kind: Kind) -> dict[str, Any]:
         "refunded_wei": ledger.refunded,
         "window_seconds": job.window,
         "refundable_at": job.ended_at or job.expiry,
+        "retention_days": RETENTION_DAYS,
+        "retained_until_at": retained_until(client.history, number),
         "committee": list(client.committees.members(number)),
         "declined": sorted({repr(e.args["reason"]) for e in client.history.find("Declined", jobId=number)}) or None,
         "spec_hash": opening(client.history, number).args["terms"].spec_hash.hex(),
@@ -82,12 +85,51 @@ def require_job(client: ChainClient, number: int, kind: Kind) -> dict[str, Any]:
 async def serve_until_settled(
     sponsor: Sponsor, output: Output, number: int, wallet: str, timeout: float | None
 ) -> None:
-    """Wait for a training job's committee and settlement, and report the refund."""
-    text = f"keep this running until the job is settled; then run: hydra-node job export {number} --out FOLDER"
+    """Wait for a training job's committee and settlement, report the refund, and pin the model."""
+    from hydra_node.jobs.final_checkpoint import pin_model
+
+    text = f"keep this running until validators have accepted the job; for its state, run: hydra-node job show {number}"
     output.event("keep_running", text, job=number)
     with output.if_interrupted(f"resume with: hydra-node job wait {number} --wallet {wallet}", job=number):
         await sponsor.wait_for_settlement(number, timeout)
         await sponsor.refund(number)
+        try:
+            cid = await pin_model(sponsor.client, sponsor.host.ipfs, number)
+        except HydraError as error:
+            output.event("model_not_pinned", str(error), job=number, reason=str(error))
+        else:
+            export = sponsor.client.command(f"job export {number} --out FOLDER")
+            output.event("model_pinned", f"this node has the model; run: {export}", job=number, cid=str(cid))
+
+
+async def serve_until_accepted(sponsor: Sponsor, output: Output, number: int, kind: Kind) -> None:
+    """Serve a job's inputs only until validators hold them, or not at all if the chain has no validators."""
+    from hydra_node.campaigns.terms import validator_stake
+
+    noun = NOUN[kind.name]
+    command = sponsor.client.command(f"{noun} wait {number}")
+    text = f"validators can accept the {noun} only while this node serves its inputs; to serve them, run: {command}"
+    if await asyncio.to_thread(validator_stake, sponsor.client):
+        with output.if_interrupted(text, **{noun: number}):
+            await sponsor.wait_for_committee(number)
+    else:
+        output.event("not_serving", text, **{noun: number})
+
+
+def resume_opening(client: ChainClient, key: str, output: Output) -> int | None:
+    """Report and return the job that an earlier run of the same command opened, if any."""
+    from hydra_node.chain.contracts import actions
+    from hydra_node.chain.contracts.phases import current_phase
+
+    if (number := actions.resume_opening(client, key)) is not None:
+        job = client.escrow.job(number)
+        noun, phase = NOUN[job.kind.name], current_phase(client, number)
+        text = (
+            f"this command has already opened {noun} {number} ({phase}), so nothing more is escrowed; "
+            "to open another, add --request-id with a new name"
+        )
+        output.event(f"{noun}_created", text, **{noun: number}, reward_wei=job.reward, resumed=True)
+    return number
 
 
 def refund_job(client: ChainClient, number: int, kind: Kind, as_json: bool) -> None:

@@ -9,12 +9,12 @@ from typing import NamedTuple
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import columns, sharded
-from hydra_node.jobs.final_checkpoint import audit_warnings, final_checkpoint
-from hydra_node.jobs.job import MODEL_EXTRA_BYTES, load_spec, open_samples, open_task
+from hydra_node.jobs.final_checkpoint import audit_warnings, checkpoint_limit, pin_model
+from hydra_node.jobs.job import load_spec, open_samples, open_task
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.model_config import PretrainedSpec
-from hydra_node.training.config.spec import TrainingSpec, describe_model, parameter_count
+from hydra_node.training.config.spec import TrainingSpec, describe_model
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.compute import FlatModel
 from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch, read_checkpoint
@@ -37,8 +37,8 @@ class TrainedModel(NamedTuple):
 
 
 async def find_model(client: ChainClient, ipfs: IpfsClient, job_id: int) -> TrainedModel:
-    """Look up a job's result. Raises NoModelError, InvalidJobError, StorageError."""
-    checkpoint = await final_checkpoint(client, ipfs, job_id)
+    """Download and pin a job's model. Raises InvalidJobError and the errors of `pin_model`."""
+    checkpoint = await pin_model(client, ipfs, job_id)
     spec, _ = await asyncio.to_thread(load_spec, client, ipfs, job_id)
     warnings = await asyncio.to_thread(audit_warnings, client, ipfs, job_id)
     for warning in warnings:
@@ -101,7 +101,7 @@ def accuracy_name(spec: TrainingSpec) -> str:
 
 
 def _load_checkpoint(ipfs: IpfsClient, trained: TrainedModel, model: FlatModel) -> None:
-    data = ipfs.cat(trained.checkpoint, 4 * parameter_count(trained.spec) + MODEL_EXTRA_BYTES)
+    data = ipfs.cat(trained.checkpoint, checkpoint_limit(trained.spec))
     model.load(read_checkpoint(model.task, data))
 
 

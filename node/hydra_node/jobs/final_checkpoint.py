@@ -3,27 +3,71 @@
 import asyncio
 
 from hydra_node import settlements
+from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
-from hydra_node.storage.ipld.cid import Cid
+from hydra_node.jobs.job import MODEL_EXTRA_BYTES, load_spec, model_files, pin
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import TrainingSpec, parameter_count
 
 
 class NoModelError(HydraError):
-    """No final result names a model yet."""
+    """The job has no final result, or the latest one was read and names no model."""
 
 
 async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Cid:
-    """Return the CID of the audited model, which validators serve. Raises NoModelError, StorageError."""
+    """Return the CID of the audited model. Raises NoModelError, ResultUnavailableError, StorageError."""
     await asyncio.to_thread(client.history.refresh)
     for settled in settlements.settled_rounds(client.history, job_id)[-1:]:
-        if model := (await asyncio.to_thread(settlements.read, ipfs, settled)).model:
-            return Cid.parse(model)
+        with settlements.fetching_result(client.history, job_id, f"the result that would name job {job_id}'s model"):
+            if model := (await asyncio.to_thread(settlements.read, ipfs, settled)).model:
+                return Cid.parse(model)
+    if lifecycle.job_state(client.history, job_id).ended_at:
+        raise NoModelError(
+            f"job {job_id} ended without an audited model: {lifecycle.end_reason(client.history, job_id)}",
+            remedy=f"see: hydra-node job show {job_id}",
+        )
     raise NoModelError(
-        f"job {job_id} has no audited model",
+        f"job {job_id} has no audited model yet",
         expected="a final result that verifies its last step or ends it",
         remedy=f"wait for the validators; see: hydra-node job show {job_id}",
     )
+
+
+async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> Cid:
+    """Download and pin what exporting a job's weights needs: its result, spec, initial weights and checkpoint.
+
+    Idempotent, and needs no peers once it has succeeded. With a `tag`, the pins are tags below `{tag}/`.
+
+    Returns:
+        The CID of the checkpoint.
+
+    Raises:
+        NoModelError: The job has no audited model, or none yet.
+        ResultUnavailableError: No peer provided a part. Calling again resumes the download.
+        StorageError: A part is larger than the spec warrants, or the local store failed.
+    """
+    checkpoint = await final_checkpoint(client, ipfs, job_id)
+    document = settlements.settled_rounds(client.history, job_id)[-1].args["result"].evidence_cid
+
+    def download() -> None:
+        pin(ipfs, Cid.parse(document), MAX_BLOCK_BYTES, tag, document)
+        spec, _ = load_spec(client, ipfs, job_id, tag=tag)
+        pin(ipfs, checkpoint, checkpoint_limit(spec), tag, "model")
+        if files := model_files(ipfs, spec):
+            pin(ipfs, Cid.parse(spec.weights), sum(file.size for file in files) + MODEL_EXTRA_BYTES, tag, "weights")
+
+    with settlements.fetching_result(
+        client.history, job_id, f"job {job_id} has the audited model {checkpoint}, but it"
+    ):
+        await asyncio.to_thread(download)
+    return checkpoint
+
+
+def checkpoint_limit(spec: TrainingSpec) -> int:
+    """Return the most bytes that a job's checkpoint may have."""
+    return 4 * parameter_count(spec) + MODEL_EXTRA_BYTES
 
 
 def audit_warnings(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[str, ...]:

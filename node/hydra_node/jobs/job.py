@@ -67,7 +67,7 @@ def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -
 
     Raises InvalidJobError, InvalidSpecError, InvalidSamplesError, and chain or storage errors.
     """
-    spec, terms = load_spec(client, ipfs, job_id)
+    spec, terms = load_spec(client, ipfs, job_id, tag=tag)
     task = open_task(ipfs, spec)
     samples = open_samples(ipfs, task)
     pin_inputs(ipfs, spec, tag)
@@ -83,8 +83,12 @@ def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
     limit = 2 * input_bytes(ipfs, spec) + (1 << 30)
     for name, text in (("dataset", spec.dataset), ("weights", spec.weights)):
         if text:
-            cid = Cid.parse(text)
-            ipfs.pin(ipfs.put_node(tags.node(f"{tag}/{name}", cid), pin=False) if tag else cid, max_bytes=limit)
+            pin(ipfs, Cid.parse(text), limit, tag, name)
+
+
+def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None:
+    """Download and pin content, by the tag `{tag}/{name}` unless `tag` is empty. Blocking; raises StorageError."""
+    ipfs.pin(ipfs.put_node(tags.node(f"{tag}/{name}", cid), pin=False) if tag else cid, max_bytes=max_bytes)
 
 
 def model_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
@@ -132,8 +136,10 @@ def swarm_id(chain_id: int, registry: str, job_id: int, rollbacks: int = 0) -> b
     return hashlib.sha256(f"hydra-swarm:{chain_id}:{registry.lower()}:{job_id}:{rollbacks}".encode()).digest()
 
 
-def load_spec(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[TrainingSpec, TrainingTerms]:
-    """Return a job's spec and terms after checking that they match. Blocking."""
+def load_spec(
+    client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = ""
+) -> tuple[TrainingSpec, TrainingTerms]:
+    """Return a job's spec and terms after checking that they match, and pin the spec like `pin`. Blocking."""
     history = client.history
     history.refresh()
     opened = history.find("JobOpened", "JobEscrow", jobId=job_id)
@@ -143,7 +149,7 @@ def load_spec(client: ChainClient, ipfs: IpfsClient, job_id: int) -> tuple[Train
     cid = Cid.parse(opened[0].args["terms"].spec_cid)
     document = ipfs.cat(cid, MAX_SPEC_BYTES)
     spec = parse_published(document, opened[0].args["terms"].spec_hash)
-    ipfs.pin(cid, max_bytes=MAX_SPEC_DAG_BYTES)
+    pin(ipfs, cid, MAX_SPEC_DAG_BYTES, tag, "spec")
     if (spec.steps, spec.round_steps, spec.min_trainers) != (terms.steps, terms.round_steps, terms.min_trainers):
         raise InvalidJobError(
             f"job {job_id}: the spec has {spec.steps} steps in rounds of {spec.round_steps}"

@@ -19,6 +19,7 @@ from hydra_node.datasets.items import pack
 from hydra_node.host import Host
 from hydra_node.inference.files import in_folder
 from hydra_node.inference.trust import VARIABLE, UntrustedModelError, require_trusted
+from hydra_node.storage.blockstore import tags
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.campaign.judge import CampaignJudge
@@ -88,10 +89,12 @@ async def test_a_submission_is_held_only_while_its_blocks_are_stored(world: Worl
         store = services.host.store
         blocks = {cid: store.get(cid) for cid in store.walk(payload)}
         assert (await judge.holdings(opened, NEVER))[0] == 1
-        store.discard(payload)
+        store.discard(*(pin for pin in store.pins() if tags.read(store, pin)[1] == payload))
         assert (await judge.holdings(opened, NEVER))[0] == 0
         store.put_all(blocks)
-        assert (await judge.holdings(opened, NEVER))[0] == 1 and payload in store.pins()
+        assert (await judge.holdings(opened, NEVER))[0] == 1
+        store.gc()
+        assert all(map(store.has, blocks))
 
 
 async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> None:

@@ -42,6 +42,7 @@ def test_job_settles_if_the_validator_starts_last(home: Path, hydra: Command, cr
         number = until(sponsor.stdout, "waiting_for_committee")[-1]["job"]
         with started(home, *VALIDATOR, module="hydra_validator"):
             refund = until(sponsor.stdout, "refunded")[-1]["amount_wei"]
+            until(sponsor.stdout, "model_pinned")
             assert trainer.wait(60) == 0
             shown = json.loads(hydra("job", "show", str(number), "--json").stdout)
     assert 2010 * HYDRA - refund == plan["cost_wei"]
@@ -51,7 +52,9 @@ def test_job_settles_if_the_validator_starts_last(home: Path, hydra: Command, cr
 
 @pytest.mark.usefixtures("validator")
 def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
-    job = json.loads(hydra(*create, "--no-wait", "--yes", "--json", timeout=180).stdout.splitlines()[-1])["job"]
+    created = hydra(*create, "--request-id", "canceled", "--no-wait", "--yes", "--json", timeout=180)
+    assert (last := json.loads(created.stdout.splitlines()[-1]))["event"] == "replicated"
+    job = last["job"]
     for name in ("me", "vera"):
         client = client_of(home, name)
         stake(client, Role.TRAINER, 100 * HYDRA)

@@ -12,11 +12,13 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.host import Host
+from hydra_node.storage.blockstore import tags
 from hydra_node.storage.ipld.cid import Cid
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import retention
-from hydra_validator.committee.judge import Services
+from hydra_validator.committee.judge import Services, UnsuitableJobError
+from hydra_validator.committee.policy import Policy
 from tests.support.chain.committee import decide, form_committee, skip_time
 from tests.support.validator.audited_job import AuditedJob, audited_job
 from tests.support.validator.campaigns import open_campaign
@@ -29,12 +31,13 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 @contextlib.asynccontextmanager
-async def validator(job: AuditedJob) -> AsyncIterator[Services]:
-    """Run only the cleanup, on a host of its own."""
+async def validator(job: AuditedJob, name: str = "val") -> AsyncIterator[Services]:
+    """Run only the retention duties, on a host of its own."""
     bootstrap = [str(job.host.address)]
-    async with Host.start(job.world.folder / "val", bootstrap=bootstrap) as host, asyncio.TaskGroup() as group:
-        services = Services.create(host, job.world.client("val"), quiet)
-        tasks = [group.create_task(each) for each in (services.watch.run(), retention.delete_expired(services))]
+    async with Host.start(job.world.folder / name, bootstrap=bootstrap) as host, asyncio.TaskGroup() as group:
+        services = Services.create(host, job.world.client(name), quiet)
+        duties = services.watch.run(), retention.fetch_results(services), retention.delete_expired(services)
+        tasks = [group.create_task(each) for each in duties]
         await services.watch.next_update()
         yield services
         for task in tasks:
@@ -62,23 +65,43 @@ async def test_inputs_of_a_job_without_a_result_are_deleted_unless_the_operator_
             assert store.has(policy)
 
 
-async def test_a_training_set_expires_after_its_job(world: World) -> None:
-    async with audited_job(world, {}, "val", "a", "b") as job, validator(job) as services:
-        store, dataset, member = services.host.store, Cid.parse(job.job.spec.dataset), world.client("val")
-        await TrainingJudge(services, job.job.job_id).assess()
-        actions.stake(member, Role.VALIDATOR, 300 * HYDRA)
-        skip_time(member, 2)
-        form_committee(member, job.job.job_id)
-        await job.anchor("a", "b")
-        skip_time(member, 7 * retention.DAY_SECONDS)
-        result = Result(bytes(32), 0, 0, last=True, rollback=False, penalties=[], evidence_cid="evidence")
-        decide(member, job.job.job_id, result)
-        skip_time(member, 60)
-        lifecycle.advance(member, job.job.job_id)
-        await job.event("JobEnded")
-        skip_time(member, retention.DATASET_SECONDS - retention.DAY_SECONDS)
-        await services.watch.until_time(chain_time(member.rpc))
-        assert not retention._has_expired(services, f"{retention.input_tag(job.job.job_id)}/dataset")
-        assert store.has(dataset)
-        skip_time(member, 2 * retention.DAY_SECONDS)
-        await eventually(lambda: not store.has(dataset), "the deletion of the dataset")
+async def test_a_member_fetches_the_model_and_keeps_it_for_the_retention_period(world: World) -> None:
+    async with audited_job(world, {}, "val", "other", "a", "b") as job:
+        job_id, member, ipfs = job.job.job_id, world.client("val"), job.host.ipfs
+        async with validator(job) as services, validator(job, "other") as unpaid:
+            store, dataset = services.host.store, Cid.parse(job.job.spec.dataset)
+            for each in (services, unpaid):
+                await (judge := TrainingJudge(each, job_id)).assess()
+            assert judge.retained_bytes > sum(store.present_sizes([dataset])) > 0
+            actions.stake(member, Role.VALIDATOR, 300 * HYDRA)
+            skip_time(member, 2)
+            form_committee(member, job_id)
+            await job.anchor("a", "b")
+            skip_time(member, 7 * retention.DAY_SECONDS)
+            model = await asyncio.to_thread(ipfs.add, bytes(range(256)) * 2000)
+            document = await asyncio.to_thread(ipfs.put_node, {"leaves": [], "model": str(model)})
+            decide(member, job_id, Result(bytes(32), 0, 0, True, False, [], str(document)))
+            skip_time(member, 60)
+            lifecycle.advance(member, job_id)
+            await eventually(lambda: model in (tags.read(store, pin)[1] for pin in store.pins()), "the model", 60)
+            await eventually(lambda: not unpaid.host.store.pins(), "the deletion by a validator without a fee", 60)
+            skip_time(member, (lifecycle.RETENTION_DAYS - 1) * retention.DAY_SECONDS)
+            await services.watch.until_time(chain_time(member.rpc))
+            await asyncio.to_thread(retention._delete_expired, services)
+            assert store.has(dataset) and store.has(model)
+            skip_time(member, 2 * retention.DAY_SECONDS)
+            await eventually(lambda: not (store.has(dataset) or store.has(model)), "the deletion", 60)
+            assert [tags.read(store, pin)[1] for pin in store.pins()] == [document], "only claims need anything"
+
+
+async def test_a_job_beyond_the_quota_is_declined(world: World) -> None:
+    async with audited_job(world, {}, "val") as job, validator(job) as services:
+        services.host.store.set_quota(20_000)
+        with pytest.raises(UnsuitableJobError, match="disk space"):
+            await TrainingJudge(services, job.job.job_id).assess()
+
+
+def test_the_fee_must_pay_for_storage_until_the_data_expires() -> None:
+    Policy().check_fee(21 * HYDRA, 0, 3600, stored=10**12)
+    with pytest.raises(UnsuitableJobError, match="raise --validator-fee"):
+        Policy().check_fee(19 * HYDRA, 0, 3600, stored=10**12)

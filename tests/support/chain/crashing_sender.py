@@ -42,6 +42,9 @@ class CrashingOutbox(Outbox):
     def mark_mined(self, *arguments: Any, **keywords: Any) -> Any:
         return self._crash_around("mark_mined", *arguments, **keywords)
 
+    def acknowledge(self, *arguments: Any, **keywords: Any) -> Any:
+        return self._crash_around("acknowledge", *arguments, **keywords)
+
     def _crash_around(self, step: str, *arguments: Any, **keywords: Any) -> Any:
         self._at(f"before {step}")
         result = getattr(super(), step)(*arguments, **keywords)

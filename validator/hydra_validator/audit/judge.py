@@ -31,6 +31,7 @@ from hydra_validator.audit.findings import Findings
 from hydra_validator.audit.rounds import Post, facts_at
 from hydra_validator.audit.settlement import Round, Settlement
 from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, Check, Inputs, Judge, Proposal, Services, reimburse
+from hydra_validator.committee.retention import keep
 from hydra_validator.committee.votes import inputs_of
 from hydra_validator.watch import DeadlinePassedError
 
@@ -81,8 +82,12 @@ class TrainingJudge(Judge):
                 await downloads.forget(lambda file: file not in downloads.finished)
 
     async def assess(self) -> float:
-        _, downloads = await self._load()
+        spec, downloads = await self._load()
         self._auditor, seconds = await suitability.assess(self.services, self.job_id, downloads, self._compute)
+        # The stored blocks count, since a manifest can understate its size.
+        inputs = [Cid.parse(cid) for cid in (spec.dataset, spec.weights) if cid]
+        sizes = await asyncio.to_thread(self.services.host.store.present_sizes, inputs)
+        self.retained_bytes = sum(sizes) + 4 * parameter_count(spec)
         return seconds
 
     def release(self) -> None:
@@ -336,7 +341,7 @@ class TrainingJudge(Judge):
         def work() -> Result:
             assert self._auditor is not None
             result, block = settlement.publish(self._auditor, add)
-            self._ipfs.put_block(Cid.parse(result.evidence_cid), block, pin=True)
+            keep(self.services.host, self.job_id, self._ipfs.put_block(Cid.parse(result.evidence_cid), block))
             return result
 
         return await asyncio.get_running_loop().run_in_executor(self._compute, work)
@@ -346,17 +351,17 @@ class TrainingJudge(Judge):
         store, prefix = self.services.host.store, f"{self._tag}/"
         if not await asyncio.to_thread(lambda: any(tags.read(store, p)[0].startswith(prefix) for p in store.pins())):
             return
-        processed, keep = dict[str, int](), set[str]()
+        processed, needed = dict[str, int](), set[str]()
         for settled in self._find("RoundSettled", final=True)[-1:]:
             document = await asyncio.to_thread(settlements.read, self._ipfs, settled)
             processed = {each.peer: each.posts for each in document.trainers} | {"": settled.args["round"] + 1}
-            keep = {document.model}
+            needed = {document.model}
             if not ended:
                 retained = await asyncio.to_thread(document.retained, self._ipfs)
-                keep |= {document.checkpoint, document.carryover, *retained}
+                needed |= {document.checkpoint, document.carryover, *retained}
 
         def obsolete(peer: str, post: int | str, cid: str) -> bool:
-            return cid not in keep and (ended or int(post) < processed.get(peer, 0))
+            return cid not in needed and (ended or int(post) < processed.get(peer, 0))
 
         def matches(name: str) -> bool:
             return name.startswith(prefix) and obsolete(*name.removeprefix(prefix).split("/"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import Iterator
 from concurrent.futures import Executor
@@ -21,6 +22,7 @@ from hydra_node.storage.errors import InvalidCidError, MalformedNodeError, Stora
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_validator.audit.evidence import Store
 from hydra_validator.committee.judge import Services, UnsuitableJobError
+from hydra_validator.committee.resources import free_disk
 from hydra_validator.committee.retention import input_tag
 
 if TYPE_CHECKING:
@@ -34,8 +36,6 @@ def _declining() -> Iterator[None]:
     """Treat every error as permanent, except an unavailable chain, store or file."""
     try:
         yield
-    except estimate.InsufficientDiskError as error:  # its message names a local path, and reasons are published
-        raise UnsuitableJobError("not enough disk space") from error
     except UnsuitableJobError:
         raise
     except HydraError as error:
@@ -48,7 +48,7 @@ def _declining() -> Iterator[None]:
 @_declining()
 def checked_spec(services: Services, job_id: int) -> TrainingSpec:
     """Return a job's spec."""
-    return load_spec(services.watch.client, services.host.ipfs, job_id)[0]
+    return load_spec(services.watch.client, services.host.ipfs, job_id, tag=input_tag(job_id))[0]
 
 
 def fetch_job(services: Services, job_id: int) -> Job:
@@ -59,8 +59,10 @@ def fetch_job(services: Services, job_id: int) -> Job:
     spec, ipfs = checked_spec(services, job_id), services.host.ipfs
     check_memory(spec, None)
     store = services.host.store
-    if {spec.dataset, spec.weights} - {"", *(str(tags.read(store, pin)[1]) for pin in store.pins())}:
-        estimate.check_disk(spec, 2 * input_bytes(ipfs, spec), services.host.directory)
+    missing = {spec.dataset, spec.weights} - {"", *(str(tags.read(store, pin)[1]) for pin in store.pins())}
+    # The data of earlier jobs is never evicted for a new one.
+    if missing and estimate.estimate(spec, math.inf, 2 * input_bytes(ipfs, spec), 0).disk_bytes > free_disk(store):
+        raise UnsuitableJobError("not enough disk space")
     return load(services.watch.client, ipfs, job_id, tag=input_tag(job_id))
 
 

@@ -41,7 +41,7 @@ from hydra_validator.committee.judge import (
     UnsuitableJobError,
     reimburse,
 )
-from hydra_validator.committee.retention import input_tag
+from hydra_validator.committee.retention import keep
 from hydra_validator.committee.votes import proposal_of
 from hydra_validator.scoring import report
 from hydra_validator.scoring.pieces import using
@@ -125,6 +125,7 @@ class CampaignJudge(Judge):
             ) from error
         except (*_UNUSABLE, InvalidTermsError, ceilings.JobTooLargeError) as error:
             raise UnsuitableJobError(str(error)) from error
+        self.retained_bytes = capacity.disk_bytes + payload_limit(capacity.schema, campaign.reference_items)
         return capacity.compute_seconds
 
     async def prefetch(self) -> None:
@@ -218,8 +219,8 @@ class CampaignJudge(Judge):
                     pass  # stored on disk only, since anyone can open campaigns
                 trial = not self._job.started_at
                 count = await self.services.workers.run(lambda: len(self._reference(policy)), trial=trial)
-                for name, cid in (("policy", terms.spec_cid), ("reference", policy.reference)):
-                    await self._pin(name, Cid.parse(cid))
+                for cid in (terms.spec_cid, policy.reference):
+                    await self._keep(Cid.parse(cid))
                 self._loaded = _Campaign(policy, count, Payloads(host, self.services.keys, self.job_id, policy, stall))
             return self._loaded
 
@@ -229,17 +230,15 @@ class CampaignJudge(Judge):
 
     async def _fetch_models(self, policy: CampaignPolicy) -> None:
         """Store and pin the models' files, which together may not exceed the sizes that the policy declares."""
-        for role, model in policy.models.items():
+        for model in policy.models.values():
             left = model.size
-            for number, cid in enumerate(map(Cid.parse, model.files.values())):
+            for cid in map(Cid.parse, model.files.values()):
                 async for chunk in read_chunks(self._host, cid, left, self._stall_seconds, []):
                     left -= len(chunk)
-                await self._pin(f"{role}-{number}", cid)
+                await self._keep(cid)
 
-    async def _pin(self, name: str, cid: Cid) -> None:
-        host, tag = self._host, tags.node(f"{input_tag(self.job_id)}/{name}", cid)
-        # Pinning through the client would fetch links without a limit.
-        await asyncio.to_thread(host.store.pin, await asyncio.to_thread(host.ipfs.put_node, tag, pin=False))
+    async def _keep(self, cid: Cid) -> None:
+        await asyncio.to_thread(keep, self._host, self.job_id, cid)
 
     def _try(self, campaign: _Campaign, capacity: Capacity) -> None:
         """Validate the whole reference, but score against only a part, because scoring takes quadratic time."""
@@ -360,7 +359,8 @@ class CampaignJudge(Judge):
         payloads = {reveal.id: report.Payload(reveal.items_root, reveal.cid) for reveal in reveals}
         score, about = await self._evaluate(inputs.opened, included), await self._round(inputs.opened)
         document, tree = await asyncio.to_thread(report.build, about, payloads, score, appeal)
-        cid = await asyncio.to_thread(self._host.ipfs.put_node, document)
+        cid = await asyncio.to_thread(self._host.ipfs.put_node, document, pin=False)
+        await self._keep(cid)
         bitmap = sum(submission_bit(reveal.id) for reveal in reveals if reveal not in included)
         penalties = [bitmap >> shift & (2**256 - 1) for shift in range(0, bitmap.bit_length(), 256)]
         return Result(tree.root, tree.total, 0, last=True, rollback=False, penalties=penalties, evidence_cid=str(cid))

@@ -25,6 +25,7 @@ from hydra_node.storage.blockstore.fetching import FetchingReader, first_error
 from hydra_node.storage.errors import ContentNotFoundError, InvalidCidError, MalformedNodeError, TooLargeError
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_validator.committee.retention import keep
 from hydra_validator.scoring.score import Submission
 
 UNAVAILABLE = "payload-unavailable"
@@ -181,7 +182,7 @@ class Payloads:
             return
         if not submission.fault:
             # This pin outlasts the campaign, since the contributor may be offline when the dataset is built.
-            await asyncio.to_thread(self._host.store.pin, blocks[0])
+            await asyncio.to_thread(keep, self._host, self._job_id, blocks[0])
         elif blocks:
             await self._keep_invalid(blocks)
         self._blocks[reveal] = blocks

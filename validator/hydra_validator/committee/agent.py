@@ -169,7 +169,8 @@ class JobAgent:
         self._policy.check_fee(fee, required, self._job.duration)
         if required > account.active - account.allocated:
             raise StakeAllocatedError(f"{needs}, of which other jobs hold {format_hydra(account.allocated)}")
-        self._policy.check_fee(fee, required, self._job.duration, await self._assess())
+        seconds = await self._assess()
+        self._policy.check_fee(fee, required, self._job.duration, seconds, self._judge.retained_bytes)
         return required
 
     async def _assess(self) -> float:

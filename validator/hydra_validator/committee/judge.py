@@ -93,11 +93,15 @@ class Judge(ABC):
     Any method may be the first one called, may be canceled at a deadline, and is retried after an exception other than
     UnsuitableJobError. So a judge that cannot check raises. Only `run`, `prefetch` and `attestations` overlap
     with other calls. Deadlines are in chain time.
+
+    Attributes:
+        retained_bytes: The disk space that the job may occupy until its data expires. Set by `assess`.
     """
 
     def __init__(self, services: Services, job_id: int) -> None:
         self.services = services
         self.job_id = job_id
+        self.retained_bytes = 0
 
     @abstractmethod
     async def run(self) -> None:

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.enums import Review
 from hydra_node.chain.events.store import EventStore
 from hydra_validator.committee.judge import UnsuitableJobError
@@ -20,17 +21,25 @@ class Policy:
         annual_return: Percent of the allocated stake per year.
         appeal_budget: Wei per 30 days for appeals that prove no fault; None for half of the stake, plus one appeal
             against a result that this validator has found to be false.
+        storage_fee: Wei per GB and 30 days.
     """
 
     hourly_fee: int = 10**17
     annual_return: float = 5.0
     appeal_budget: int | None = None
+    storage_fee: int = 2 * 10**16
 
-    def check_fee(self, fee: int, allocation: int, duration: int, compute_seconds: float = 0.0) -> None:
-        """Raise UnsuitableJobError unless `fee` wei pay for the work and the allocation over `duration` seconds."""
+    def check_fee(
+        self, fee: int, allocation: int, duration: int, compute_seconds: float = 0.0, stored: int = 0
+    ) -> None:
+        """Raise UnsuitableJobError unless `fee` wei pay for a job of `duration` seconds.
+
+        The price covers the allocation, the computation, and `stored` bytes until the retention period ends.
+        """
         # A job in which nobody takes part pays only half of its fee.
         rent = 2 * allocation * self.annual_return / 100 * duration / YEAR_SECONDS
-        if fee < (price := int(rent + self.hourly_fee * compute_seconds / 3600)):
+        storage = self.storage_fee * stored / 1e9 * (duration / 86_400 + RETENTION_DAYS) / 30
+        if fee < (price := int(rent + storage + self.hourly_fee * compute_seconds / 3600)):
             raise UnsuitableJobError(
                 f"this validator's share of the fee is {format_hydra(fee)}",
                 expected=f"at least {format_hydra(price)}",

@@ -1,42 +1,112 @@
-"""How long a validator keeps the inputs of jobs. Anyone can open jobs, so none may occupy its disk for free."""
+"""What a validator keeps of a job, and for how long (decision 0097).
+
+Anyone can open jobs, so none may occupy the disk for free. Everything is pinned by a tag that names its job.
+"""
 
 import asyncio
-from functools import partial
+import re
+from functools import cache, partial
 
+from hydra_node.campaigns.claims import final_result
+from hydra_node.chain.contracts.lifecycle import job_state, retained_until
+from hydra_node.chain.enums import Kind
+from hydra_node.errors import HydraError
+from hydra_node.host import Host
+from hydra_node.jobs.final_checkpoint import NoModelError, pin_model
+from hydra_node.jobs.job import pin
 from hydra_node.storage.blockstore import tags
-from hydra_node.storage.errors import StorageError
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_validator.committee.judge import Services
 
 DAY_SECONDS = 86_400
-DATASET_SECONDS = 30 * DAY_SECONDS
-"""How long a training set stays available after its job, for the metrics of `job export`."""
+RETRY_SECONDS = 600
 
-_PREFIX = "inputs/"
+_TAG = re.compile(r"(?:inputs|audit)/([0-9]+)/(.*)")
 
 
 def input_tag(job_id: int) -> str:
-    """Return the prefix of the tags that keep a job's inputs. The input's name follows after a slash."""
-    return f"{_PREFIX}{job_id}"
+    """Return the prefix of the tags that keep a job's inputs and results. A name follows after a slash."""
+    return f"inputs/{job_id}"
+
+
+def keep(host: Host, job_id: int, cid: Cid) -> None:
+    """Pin content that is already stored, until the job's data expires. Blocking."""
+    # Pinning through the client would fetch links without a limit.
+    host.store.pin(host.ipfs.put_node(tags.node(f"{input_tag(job_id)}/{cid}", cid), pin=False))
+
+
+async def fetch_results(services: Services) -> None:
+    """Fetch the final results and models that this validator must keep, until canceled.
+
+    It has computed most of them itself, but it may have missed the last vote or have been outvoted.
+    """
+    watch, retry_at = services.watch, dict[int, float]()
+    while True:
+        await watch.next_update()
+        for job_id in (event.args["jobId"] for event in watch.find("JobEnded", final=True)):
+            if retry_at.get(job_id, 0) > watch.now:
+                continue
+            retry_at[job_id] = float("inf")
+            try:
+                if not _has_expired(services, job_id):
+                    await _fetch_result(services, job_id)
+            except (HydraError, OSError) as error:
+                retry_at[job_id] = watch.now + RETRY_SECONDS
+                services.report("result_not_kept", f"job {job_id}: {error}", {"job": job_id})
+
+
+async def _fetch_result(services: Services, job_id: int) -> None:
+    client, ipfs, tag = services.watch.client, services.host.ipfs, input_tag(job_id)
+    document = _final_document(services, job_id)
+    await asyncio.to_thread(pin, ipfs, Cid.parse(document), MAX_BLOCK_BYTES, tag, document)
+    if job_state(client.history, job_id).kind == Kind.TRAINING:
+        try:
+            model = await pin_model(client, ipfs, job_id, tag=tag)
+        except NoModelError:
+            return
+        fields = {"job": job_id, "cid": str(model), "until_at": retained_until(client.history, job_id)}
+        services.report("model_kept", f"job {job_id}: keeping the model {model}", fields)
 
 
 async def delete_expired(services: Services) -> None:
-    """Delete expired inputs daily and whenever a job ends, until canceled."""
+    """Delete expired data daily and whenever a job ends, until canceled."""
     watch, checked = services.watch, (-1, -1)
     while True:
         await watch.next_update()
         if checked != (checked := (len(watch.find("JobEnded", final=True)), watch.now // DAY_SECONDS)):
             try:
-                await asyncio.to_thread(tags.discard, services.host.store, partial(_has_expired, services))
-            except (OSError, StorageError) as error:
-                services.report("cleanup_failed", f"cannot delete expired inputs; retrying tomorrow: {error}", {})
+                await asyncio.to_thread(_delete_expired, services)
+            except (HydraError, OSError) as error:
+                services.report("cleanup_failed", f"cannot delete expired data; retrying tomorrow: {error}", {})
 
 
-def _has_expired(services: Services, tag: str) -> bool:
-    """Return whether a tag keeps an input of a job that ended without a result, or an old training set."""
-    if not tag.startswith(_PREFIX):
+def _delete_expired(services: Services) -> None:
+    store, ring, expired = services.host.store, services.keys.ring, cache(partial(_has_expired, services))
+
+    def matches(tag: str) -> bool:
+        # Rewards can be claimed at any time, which needs the final document. It is a single block.
+        found = _TAG.fullmatch(tag)
+        return bool(found and expired(int(found[1])) and found[2] != _final_document(services, int(found[1])))
+
+    tags.discard(store, matches)
+    for record in ring.all():
+        # If the operator has pinned the payload, as its contributor or sponsor, it needs the keys too.
+        if expired(record.job) and not store.has(record.payload):
+            ring.forget(record.payload, record.job)
+
+
+def _has_expired(services: Services, job_id: int) -> bool:
+    """Return whether a job has ended, and its retention period is over or this validator had no part in its fee."""
+    watch, me = services.watch, services.watch.client.address
+    find = partial(watch.find, jobId=job_id)
+    if not find("JobEnded", final=True):
         return False
-    job_id, name = tag.removeprefix(_PREFIX).split("/")
-    find = partial(services.watch.find, jobId=int(job_id), final=True)
-    if not (ended := find("JobEnded")):
-        return False
-    return not find("RoundSettled") or (name == "dataset" and services.watch.now > ended[0].timestamp + DATASET_SECONDS)
+    member = find("Accepted", validator=me, draw=len(find("DrawRequested")))
+    voted = any(watch.find("BallotRevealed", voteId=each.args["voteId"], validator=me) for each in find("VoteOpened"))
+    until = retained_until(watch.client.history, job_id) or 0
+    return not (find("RoundSettled") and (member or voted)) or watch.now > until
+
+
+def _final_document(services: Services, job_id: int) -> str:
+    result = final_result(services.watch.client.history, job_id)
+    return result.evidence_cid if result else ""

@@ -31,14 +31,23 @@ def stake(client: ChainClient, role: Role, amount: int) -> Receipt:
         return client.stakes.stake(role, amount)
 
 
-def open_job(client: ChainClient, job: JobTerms, terms: CampaignTerms | TrainingTerms) -> int:
-    """Escrow the reward, pay the opening fee and return the job's ID. Raises `RevertedError`."""
+def open_job(client: ChainClient, job: JobTerms, terms: CampaignTerms | TrainingTerms, key: str | None = None) -> int:
+    """Escrow the reward, pay the opening fee and return the job's ID. Raises `RevertedError`.
+
+    An idempotency `key` opens at most one job, with the terms of the first call that was signed.
+    """
     with ensure_allowance(client, client.escrow.address, job.reward + client.escrow.opening_fee(job.reward)):
         if isinstance(terms, CampaignTerms):
-            receipt = client.submissions.open_campaign(job, terms)
+            receipt = client.submissions.open_campaign(job, terms, key=key)
         else:
-            receipt = client.training.open_training(job, terms)
+            receipt = client.training.open_training(job, terms, key=key)
     return int(receipt.event("JobOpened").args["jobId"])
+
+
+def resume_opening(client: ChainClient, key: str) -> int | None:
+    """Return the ID of the job that `open_job` opened with `key`, once it is mined, or None if nothing was sent."""
+    receipt = client.submissions.resume(key) or client.training.resume(key)
+    return int(receipt.event("JobOpened").args["jobId"]) if receipt else None
 
 
 def max_submission_fee(client: ChainClient, job_id: int) -> int:

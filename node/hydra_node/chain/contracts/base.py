@@ -49,6 +49,14 @@ class Contract:
         title = f"{self.NAME}.{function.partition('(')[0]}"
         return ContractCall(title, self.address, encode_call(self.NAME, function, args), gas=gas)
 
+    def resume(self, key: str) -> Receipt | None:
+        """Wait for the transaction that was sent to this contract with an idempotency key, if any."""
+        return self._sender.resume(self._scoped(key)) if self._sender else None
+
+    def _scoped(self, key: str) -> str:
+        # IDs restart in every deployment, and an account may use several.
+        return f"{self.address}/{key}"
+
     def _view(self, signature: str, *args: Any, at: int | None = None) -> Any:
         from web3.exceptions import BadFunctionCallOutput
 
@@ -78,6 +86,5 @@ class Contract:
             raise NoWalletError(
                 f"{self.NAME}.{signature.partition('(')[0]} needs a wallet", remedy="select one with --wallet"
             )
-        # Scope the key to the contract: IDs restart in every deployment, and an account may use several.
-        scoped_key = None if key is None else f"{self.address}/{key}"
+        scoped_key = None if key is None else self._scoped(key)
         return self._sender.send(self.call(signature, *args), key=scoped_key, timeout=timeout)

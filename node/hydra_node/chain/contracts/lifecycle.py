@@ -13,6 +13,8 @@ from hydra_node.errors import HydraError
 
 POLL_SECONDS = 0.4
 ADVANCE_SECONDS = 10.0  # validators normally advance a job first, and pay the gas
+RETENTION_DAYS = 30
+"""How long validators keep a job's inputs and its model or accepted data after it has ended (decision 0097)."""
 T = TypeVar("T")
 
 
@@ -33,6 +35,13 @@ def job_state(history: EventStore, job_id: int) -> Job:
     """Return what `JobEscrow.job` would, without a request. Raises UnknownJobError."""
     job: Job = _latest(history, "JobUpdated", job_id).args["job"]
     return job
+
+
+def retained_until(history: EventStore, job_id: int) -> int | None:
+    """Return the chain time at which validators delete a job's data, or None until it ends. Raises UnknownJobError."""
+    if not (ended_at := job_state(history, job_id).ended_at):
+        return None
+    return ended_at + (RETENTION_DAYS * 86_400 if history.find("RoundSettled", jobId=job_id) else 0)
 
 
 def advance(client: ChainClient, job_id: int) -> bool:

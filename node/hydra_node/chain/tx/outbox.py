@@ -167,9 +167,10 @@ class Outbox:
         return self._select("nonce = ?", nonce)
 
     def prepare(self, call: ContractCall, key: str | None = None) -> Entry:
-        """Create an entry for a call, or return the existing entry with the same key."""
+        """Create an entry for a call, or return the one with the same key, which takes the call unless it is signed."""
         now = time.time()
         self._hold_owner_lock()
+        what = (call.title, call.address, call.data, str(call.value), call.gas)
         with self._transaction() as db:
             if key is not None:
                 row = db.execute(
@@ -178,15 +179,15 @@ class Outbox:
                 if row is not None:
                     number = row[0]
                     db.execute(
-                        "UPDATE entries SET owner = ? WHERE number = ? AND state IN ('prepared', 'simulated')",
-                        (self.owner, number),
+                        "UPDATE entries SET title = ?, target = ?, data = ?, value = ?, gas = ?, owner = ? "
+                        "WHERE number = ? AND state IN ('prepared', 'simulated')",
+                        (*what, self.owner, number),
                     )
                     return self._read(db, "number = ?", number)[0]
-            what = (key, call.title, call.address, call.data, str(call.value), call.gas)
             cursor = db.execute(
                 "INSERT INTO entries (key, title, target, data, value, gas, state, owner, created, updated) "
                 "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-                (*what, TxState.PREPARED, self.owner, now, now),
+                (key, *what, TxState.PREPARED, self.owner, now, now),
             )
             return self._read(db, "number = ?", cursor.lastrowid)[0]
 

@@ -150,6 +150,12 @@ class Sender:
             return self.wait(self._resume(entry), timeout=timeout, confirmations=confirmations)
         return self.wait(self.submit(self.simulate(call, key=key)), timeout=timeout, confirmations=confirmations)
 
+    def resume(self, key: str) -> Receipt | None:
+        """Wait for the transaction with this idempotency key, like `send`. Return None if none can be mined."""
+        self._recover_once()
+        entry = self.outbox.by_key(key)
+        return self.wait(self._resume(entry)) if entry is not None and entry.attempts else None
+
     def send_all(self, calls: Sequence[ContractCall], *, timeout: float = TIMEOUT) -> list[Receipt]:
         """Send independent calls together, so that they can share a block, and return their receipts in order.
 

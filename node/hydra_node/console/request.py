@@ -1,0 +1,46 @@
+"""The idempotency key of a command that escrows a reward (decision 0097)."""
+
+import dataclasses
+import hashlib
+import json
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from hydra_node.console.node_options import NodeOptions
+
+RequestIdOption = Annotated[
+    str,
+    typer.Option(
+        "--request-id", metavar="NAME", help="Repeating a command resumes it. To escrow again, pass a new NAME."
+    ),
+]
+_IGNORED = {"wait", "timeout", "yes", "as_json", *(field.name for field in dataclasses.fields(NodeOptions))}
+
+
+def request_key(context: typer.Context, *inputs: str) -> str:
+    """Return a digest of what the user asked for, which excludes all measurements and how the node runs.
+
+    Args:
+        context: The command's parameters. Those at their default are omitted, so that new options change no key.
+        *inputs: The parameters that may name a file or folder, which then counts by its contents.
+    """
+    request = {}
+    for parameter in context.command.params:
+        name = str(parameter.name)
+        value, default = (json.dumps(each, default=str) for each in (context.params[name], parameter.default))
+        if name not in _IGNORED and value != default:
+            request[name] = (name in inputs and _contents(Path(context.params[name]).expanduser())) or value
+    return hashlib.sha256(json.dumps(request, sort_keys=True).encode()).hexdigest()
+
+
+def _contents(path: Path) -> dict[str, str]:
+    """Return the digests of the regular files at or below `path`, by relative name. Hidden files do not count."""
+    names = (each.relative_to(path) for each in (path, *path.rglob("*")) if each.is_file())
+    digests = {}
+    for name in names:
+        if not any(part.startswith(".") for part in name.parts):
+            with (path / name).open("rb") as file:
+                digests[name.as_posix()] = hashlib.file_digest(file, "sha256").hexdigest()
+    return digests

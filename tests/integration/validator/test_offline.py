@@ -1,0 +1,125 @@
+"""Sponsors and contributors go offline once a validator holds their data."""
+
+import asyncio
+import contextlib
+import json
+import os
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from safetensors.numpy import load_file
+
+from hydra_node.campaigns.claims import claim_everything
+from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRing
+from hydra_node.campaigns.sponsor import Sponsor
+from hydra_node.campaigns.submit import prepare
+from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets import dataset
+from hydra_node.host import Host
+from hydra_node.jobs import rendezvous
+from hydra_node.jobs.final_checkpoint import pin_model
+from hydra_node.jobs.job import load
+from hydra_node.settlements import ResultUnavailableError
+from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
+from tests.support.chain.committee import skip_time
+from tests.support.commands import save
+from tests.support.storage.server import serving
+from tests.support.validator.audited_job import audited_job
+from tests.support.validator.campaigns import BUDGET, open_campaign
+from tests.support.validator.validators import World, eventually, quiet, running_world
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path)
+
+
+@contextlib.asynccontextmanager
+async def online(world: World, folder: str) -> AsyncIterator[Host]:
+    """Run a node that knows only the chain."""
+    async with Host.start(world.folder / folder) as host, rendezvous.discover_peers(host.node, world.client("sponsor")):
+        yield host
+
+
+def export(world: World, name: str) -> dict:
+    chain = "--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")
+    files = "--data-dir", str(world.folder / "host"), "--out", str(world.folder / name)
+    command = [sys.executable, "-m", "hydra_node", "job", "export", "1", *chain, *files, "--json"]
+    environment = {**os.environ, "HYDRA_HOME": str(world.folder / "home")}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+async def test_a_sponsor_exports_after_the_trainers_and_then_the_validators_have_left(world: World) -> None:
+    told: list[str] = []
+    async with audited_job(world, {"val": ()}, "ann", "ben", steps=4, round_steps=4) as job:
+        await Sponsor(job.host, job.sponsor, lambda _kind, text, _fields: told.append(text)).wait_for_committee(1)
+    assert "you may go offline" in told[-1] and "30 days" in told[-1]
+    async with online(world, "trainers") as host:  # they never publish a checkpoint
+        job = replace(job, host=host, job=await asyncio.to_thread(load, job.sponsor, host.ipfs, 1))
+        swarm = await job.anchor("ann", "ben")
+        await asyncio.to_thread(swarm.train, 4)
+        await job.post(swarm)
+        await job.event("JobEnded")
+    kept = await world.validators[0].wait_for("model_kept")
+    assert (await asyncio.to_thread(export, world, "first.safetensors"))["cid"] == kept["cid"]
+    world.validators[0].kill()
+    BlockStore(world.folder / "host" / "store").gc()
+    assert (await asyncio.to_thread(export, world, "second"))["cid"] == kept["cid"]
+    first, second = (load_file(world.folder / name) for name in ("first.safetensors", "second/model.safetensors"))
+    assert first and all((second[name] == tensor).all() for name, tensor in first.items())
+    store = BlockStore(world.folder / "host" / "store")
+    store.discard(Cid.parse(kept["cid"]))
+    with serving(store) as server, IpfsClient(server.api) as ipfs:
+        with pytest.raises(ResultUnavailableError, match=r"has the audited model .* is unavailable.*keep it until"):
+            await pin_model(job.sponsor, ipfs, 1)
+
+
+async def test_a_sealed_campaign_completes_without_its_sponsor_and_contributors(world: World) -> None:
+    world.fund("sponsor", "ann", "eve", "val")
+    client = world.client("sponsor")
+    async with Host.start(world.folder / "host") as host:
+        await world.validator("val", str(host.address)).wait_for("staked")
+        campaign = await open_campaign(world, host, sealed=True)
+        await campaign.sponsor.wait_for_committee(campaign.id)
+
+    async def contribute(name: str, start: int) -> int:
+        held, file = asyncio.Event(), Path(save(world.folder / f"{name}.npz", start, start + 60))
+        async with online(world, f"{name}/node") as own:
+            submitter = campaign.submitter(own, name, lambda kind, *_: kind == "replicated" and held.set())
+            submission = await submitter.submit(prepare(await submitter.policy(), file, "CC0-1.0"))
+            tasks = asyncio.create_task(submitter.outcome(submission)), asyncio.create_task(held.wait())
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        assert held.is_set()
+        return submission
+
+    async with world.time_warp(contributors=2):
+        honest, revoked = await asyncio.gather(contribute("ann", 0), contribute("eve", 60))
+    job = await lifecycle.wait_for(client, campaign.id, lambda job: job if job.ended_at else None, "its end")
+    await asyncio.to_thread(world.client("eve").submissions.revoke, revoked)
+    skip_time(client, job.notice_seconds)
+    data = world.folder / "val" / "data"
+    ring = KeyRing(SecretStore(data / KEYS_FOLDER))
+    await eventually(lambda: len(ring.all()) == 1, "the destruction of the revoked keys", 60)
+    async with online(world, "host") as host:
+        cid = await Sponsor(host, client, quiet).build_dataset(campaign.id)
+        (entry,) = (await asyncio.to_thread(dataset.load_manifest, host.ipfs, cid)).entries
+    assert entry.submission == honest and len(entry.accepted) > 40
+
+    skip_time(client, (lifecycle.RETENTION_DAYS + 1) * 86_400)
+    await eventually(lambda: not (ring.all() or BlockStore(data / "store").has(entry.payload)), "the deletion", 60)
+    async with online(world, "ann/node") as own:
+        assert 0 < (await claim_everything(world.client("ann"), own.ipfs)).amounts[campaign.id] < BUDGET
