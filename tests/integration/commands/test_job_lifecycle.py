@@ -53,7 +53,8 @@ def test_job_settles_if_the_validator_starts_last(home: Path, hydra: Command, cr
 @pytest.mark.usefixtures("validator")
 def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
     created = hydra(*create, "--request-id", "canceled", "--no-wait", "--yes", "--json", timeout=180)
-    assert (last := json.loads(created.stdout.splitlines()[-1]))["event"] == "replicated"
+    last = json.loads(created.stdout.splitlines()[-1])
+    assert last["event"] == "replicated"
     job = last["job"]
     for name in ("me", "vera"):
         client = client_of(home, name)

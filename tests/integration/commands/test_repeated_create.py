@@ -69,7 +69,7 @@ def test_a_key_opens_one_job_although_the_terms_change(
     assert stored.data == client.training.call("openTraining", JOB if signed else second, TRAINING).data
 
 
-@pytest.mark.parametrize("accepted", [False, True])
+@pytest.mark.parametrize("accepted", [False, pytest.param(True, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("kind", Kind)
 def test_canceling_an_unused_job_refunds_it_at_once(world: World, kind: Kind, accepted: bool) -> None:
     client = world.client("sponsor")

@@ -80,9 +80,9 @@ async def test_a_sponsor_exports_after_the_trainers_and_then_the_validators_have
     assert first and all((second[name] == tensor).all() for name, tensor in first.items())
     store = BlockStore(world.folder / "host" / "store")
     store.discard(Cid.parse(kept["cid"]))
-    with serving(store) as server, IpfsClient(server.api) as ipfs:
-        with pytest.raises(ResultUnavailableError, match=r"has the audited model .* is unavailable.*keep it until"):
-            await pin_model(job.sponsor, ipfs, 1)
+    unavailable = pytest.raises(ResultUnavailableError, match=r"has the audited model .* is unavailable.*keep it until")
+    with serving(store) as server, IpfsClient(server.api) as ipfs, unavailable:
+        await pin_model(job.sponsor, ipfs, 1)
 
 
 async def test_a_sealed_campaign_completes_without_its_sponsor_and_contributors(world: World) -> None:
