@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections import Counter
@@ -22,11 +23,8 @@ from hydra_node.daemon.registry import processes
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs import disk, registration
-from hydra_node.jobs.final_checkpoint import NoModelError, final_checkpoint
+from hydra_node.jobs.final_checkpoint import NoModelError, pin_model
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.storage.blockstore import tags
-from hydra_node.storage.ipld.cid import Cid
-from hydra_node.storage.kubo.client import IpfsClient
 
 log = logging.getLogger(__name__)
 
@@ -75,21 +73,6 @@ class Ledger:
 
     def _marker(self, duty: Duty) -> Path:
         return self._done / f"{duty.role}-{duty.job}"
-
-
-async def keep_model(client: ChainClient, ipfs: IpfsClient, job: int) -> Cid | None:
-    """Pin an ended job's model and the settlement that names it, and return the model's CID. Raises StorageError."""
-    try:
-        model = await final_checkpoint(client, ipfs, job)
-    except NoModelError:
-        return None
-    result = final_result(client.history, job)
-    assert result is not None
-    await asyncio.to_thread(ipfs.pin, Cid.parse(result.evidence_cid))
-    # A tag, because a trainer in the same directory removes its own pin of the model.
-    tag = await asyncio.to_thread(ipfs.put_node, tags.node(f"model/{job}", model), pin=False)
-    await asyncio.to_thread(ipfs.pin, tag)
-    return model
 
 
 class Duties:
@@ -177,7 +160,8 @@ class Duties:
             await asyncio.to_thread(settle_bonds, client, jobId=duty.job)
             await self._claim(duty.job)
         elif lifecycle.job_state(client.history, duty.job).kind == Kind.TRAINING:
-            await keep_model(client, host.ipfs, duty.job)
+            with contextlib.suppress(NoModelError):
+                await pin_model(client, host.ipfs, duty.job)
 
     async def _claim(self, job: int) -> None:
         if (result := final_result(self._client.history, job)) != self._claimed.get(job):
