@@ -26,6 +26,7 @@ from hydra_node.commands import (
 from hydra_node.console import entry
 
 app = typer.Typer(
+    cls=entry.Program,
     no_args_is_help=True,
     add_completion=True,
     pretty_exceptions_enable=False,

@@ -1,6 +1,7 @@
 """The services every participant runs: a peer, a block store, and a local Kubo RPC server that exposes both."""
 
 import contextlib
+import os
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -20,9 +21,10 @@ from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.peerstore import PEERSTORE_FILE, read_addresses
-from hydra_node.storage.blockstore.fetching import FetchingReader
+from hydra_node.storage.blockstore.fetching import FetchingReader, FetchLeaves
 from hydra_node.storage.blockstore.maintenance import Maintenance
 from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.kubo.bridge import KuboBridge, TimedFetch
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.storage.kubo.server import ConnectedPeer, KuboRpcServer, Traffic
 
@@ -43,6 +45,7 @@ class Host:
         ipfs: Synchronous client of the Kubo RPC server. From asyncio code, call it with `asyncio.to_thread`.
         api: Multiaddr of the Kubo RPC server.
         address: Address that other peers can dial.
+        fetch: Fetches blocks into the store, from peers and from the Kubo daemon if there is one.
     """
 
     directory: Path
@@ -53,6 +56,7 @@ class Host:
     ipfs: IpfsClient
     api: str
     address: PeerAddress
+    fetch: TimedFetch
 
     @property
     def peer_id(self) -> PeerId:
@@ -70,6 +74,7 @@ class Host:
         api_port: int = 0,
         upload_limit: float | None = None,
         options: NodeOptions | None = None,
+        ipfs_api: str | None = None,
     ) -> AsyncIterator[Self]:
         """Run a host for the duration of an `async with` block.
 
@@ -80,13 +85,14 @@ class Host:
             api_port: Port of the Kubo RPC server; 0 picks a free one.
             upload_limit: Total block upload rate in bytes per second, or None for unlimited.
             options: Transport, DHT and relay settings.
+            ipfs_api: RPC address of a Kubo daemon to bridge to, or "" for none. The default is HYDRA_IPFS_API.
 
         Raises:
             InvalidAddressError: `listen` or a bootstrap address is malformed.
             PortUnavailableError: The listen address cannot be bound.
             IdentityFileUnusableError: The key file cannot be created or loaded.
             DirectoryBusyError: Another process is using `directory`.
-            StorageError: The block store or the RPC server cannot be opened.
+            StorageError: The block store or the RPC server cannot be opened, or `ipfs_api` is malformed.
         """
         entries = [PeerAddress.parse(text) for text in bootstrap]
         host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, directory / "peer")))
@@ -102,12 +108,18 @@ class Host:
                 node, store, ExchangeOptions(upload=upload_limit), BanList(directory / "peer" / "banlist.json")
             )
             downloads = Downloads(node, store, exchange)
-            reader = FetchingReader(store, exchange.fetch, downloads.fetch_below)
+            fetch: TimedFetch = exchange.fetch
+            fetch_leaves: FetchLeaves = downloads.fetch_below
+            if kubo := os.environ.get("HYDRA_IPFS_API") if ipfs_api is None else ipfs_api:
+                bridge = KuboBridge(kubo, store, identity.peer_id, fetch, fetch_leaves)
+                await stack.enter_async_context(bridge.running())
+                fetch, fetch_leaves = bridge.fetch, bridge.fetch_leaves
+            reader = FetchingReader(store, fetch, fetch_leaves)
             rpc = await stack.enter_async_context(
                 KuboRpcServer(
                     store,
-                    exchange.fetch,
-                    fetch_leaves=downloads.fetch_below,
+                    fetch,
+                    fetch_leaves=fetch_leaves,
                     port=api_port,
                     peer_id=identity.peer_id,
                     peers=lambda: _connected(node),
@@ -120,7 +132,7 @@ class Host:
             stack.push_async_callback(tasks.close)
             tasks.start(PinProvider(store, exchange).run())
             tasks.start(Maintenance(store, reader).run())
-            yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address)
+            yield cls(directory, identity, node, store, exchange, ipfs, rpc.api, node.address, fetch)
 
 
 @contextlib.contextmanager

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 DeviceOption = Annotated[str, typer.Option("--device", help="Device for audits: auto, cpu, cuda, cuda:N or mps.")]
 
 app = typer.Typer(
+    cls=entry.Program,
     no_args_is_help=True,
     add_completion=True,
     pretty_exceptions_enable=False,

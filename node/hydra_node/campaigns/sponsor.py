@@ -119,6 +119,8 @@ class Sponsor:
             exchange = KeyExchange(self._host, self.client)
             await exchange.unlock(manifest, KEY_TIMEOUT)
             get_keys = exchange.ring.get_keys
+        else:
+            await asyncio.to_thread(self._host.store.mark_public, cid)
         # Loading fetches every payload, so this node can provide the entire dataset.
         count = 0
         for entry in manifest.entries:

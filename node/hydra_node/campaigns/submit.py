@@ -306,6 +306,8 @@ class Submitter:
         self._report(kind, text, {**fields, "fee_wei": fee})
         if not self._history.find("Revealed", submissionId=submission):
             await self._reveal(submission, prepared, cid, salt)
+        if not prepared.sealed:  # not before the reveal, when others could still commit to a copy
+            await asyncio.to_thread(self._host.store.mark_public, Cid.parse(cid))
         return submission
 
     async def outcome(self, submission: int) -> SubmissionResult:

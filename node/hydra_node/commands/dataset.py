@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from hydra_node.chain.amounts import pluralize
+from hydra_node.commands.store import ensure_local
 from hydra_node.console import session
 from hydra_node.console.confirm import confirm
 from hydra_node.console.data_options import (
@@ -61,7 +62,7 @@ KEY_TIMEOUT = 30.0
 
 @app.command()
 def create(
-    source: Annotated[str, typer.Argument(help=f"Input: {FORMATS}.")],
+    source: Annotated[str, typer.Argument(help=f"Input: {FORMATS}, or the CID of a file or folder.")],
     label: LabelColumn = "",
     text: TextColumn = "",
     image: ImageColumn = "",
@@ -77,6 +78,7 @@ def create(
     licence: LicenseOption = "none",
     wallet: WalletOption = "me",
     data_dir: DataDirOption = None,
+    bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
     """Create a dataset from local data, without a campaign.
@@ -95,7 +97,10 @@ def create(
     options = ReadOptions(
         label, text, image, prompt, completion, messages, tuple(drop), split, encoding, scale, classes, skip_unlabeled
     )
-    with offline_ipfs(NodeOptions(wallet, data_dir=data_dir)) as ipfs:
+    node = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
+    if root := local.file_cid(source):
+        ensure_local(node, root)
+    with offline_ipfs(node) as ipfs:
         data = sharded.open_dataset(ipfs, local.create(ipfs, source, options, license_name=licence, report=output.note))
         if data.columns[0].kind == "array":
             sample = data.take(range(min(len(data), pixel_scale.SAMPLE_ROWS)))

@@ -76,6 +76,7 @@ def doctor(
         run_check("disk", lambda: check_disk(data_dir or home())),
         run_check("keys", lambda: check_keys(keystore_dir(keystore))),
         *check_chain(rpc, deployment, keystore, wallet),
+        *([run_check("kubo", lambda: check_kubo(api))] if (api := os.environ.get("HYDRA_IPFS_API")) else []),
         *asyncio.run(check_network(listen, session.bootstrap(list(bootstrap)) or announced(rpc, deployment))),
     ]
     rows = [[each.check, not each.problem, each.found, each.problem] for each in findings]
@@ -103,6 +104,14 @@ def check_disk(folder: Path) -> str:
     if free < MIN_FREE_BYTES:
         raise UnhealthyError(f"only {free / 1e9:.1f} GB free at {existing}", expected=f"{MIN_FREE_BYTES / 1e9:.0f} GB")
     return f"{free / 1e9:.0f} GB free at {existing}"
+
+
+def check_kubo(api: str) -> str:
+    """Check that the Kubo daemon responds."""
+    from hydra_node.storage.kubo.client import IpfsClient
+
+    with IpfsClient(api, timeout=10) as kubo:
+        return f"version {kubo.version()} at {api}"
 
 
 def check_keys(folder: Path) -> str:

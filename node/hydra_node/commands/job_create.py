@@ -71,7 +71,9 @@ def create(
     model: Annotated[
         str, typer.Option("--model", help="Hub name, folder, job:N, or mlp, cnn or resnet to train from scratch.")
     ] = "",
-    data: Annotated[str, typer.Option("--data", help=f"Dataset CID, or {data_options.FORMATS}.")] = "",
+    data: Annotated[
+        str, typer.Option("--data", help=f"CID of a dataset, file or folder, or {data_options.FORMATS}.")
+    ] = "",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
     spec: Annotated[Path | None, typer.Option("--spec", help="JSON job spec; see docs/reference/training.md.")] = None,
     dataset: Annotated[str, typer.Option("--dataset", help="CID of 8x8 digits, for the tutorials' model.")] = "",
@@ -150,6 +152,7 @@ def create(
     """
     from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.campaigns.terms import default_fee, validator_stake
+    from hydra_node.jobs.job import publish_inputs
 
     _check_options(context)
     node = NodeOptions(
@@ -202,6 +205,7 @@ def create(
         async with node.host(client) as host:
             sponsor = Sponsor(host, client, output.reporter())
             number = await sponsor.open_job(job.canonical_bytes(), job.digest(), offer, terms, job.global_batch)
+            await asyncio.to_thread(publish_inputs, host.ipfs, job)
             if wait:
                 await serve_until_settled(sponsor, output, number, wallet, timeout)
             else:
@@ -323,7 +327,7 @@ async def _draft(
     if earlier := re.fullmatch(r"job:(\d+)", model):
         await asyncio.to_thread(require_job, client, int(earlier[1]), Kind.TRAINING)
         model = await find_model(client, ipfs, int(earlier[1]))
-    if re.fullmatch(r"baf[a-z2-7]{40,}", data):
+    if re.fullmatch(r"baf[a-z2-7]{40,}", data) and not local.file_cid(data):
         reject_conflicts(context, "a dataset CID", *_READ_OPTIONS, "license_name")
         cid = Cid.parse(data)
     else:

@@ -62,7 +62,7 @@ def get(
 
     root = Cid.parse(content)
     with atomic_create(path) as temp_path:
-        store = _ensure_local(NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap)), root)
+        store = ensure_local(NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap)), root)
         with progress(f"writing {path.name}") as done:
 
             def read(cid: Cid) -> bytes:
@@ -95,7 +95,7 @@ def export(
     root = Cid.parse(content)
     size = 0
     with atomic_create(file) as temp_path:
-        store = _ensure_local(NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap)), root)
+        store = ensure_local(NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap)), root)
         with temp_path.open("wb") as out, progress(f"writing {file.name}") as done:
             for piece in export_car(store, root):
                 size += out.write(piece)
@@ -130,6 +130,7 @@ def import_archive(
 
 def keep(
     content: ContentArgument,
+    publish: Annotated[bool, typer.Option("--publish", help="Also copy it to your node's Kubo daemon.")] = False,
     wallet: WalletOption = "me",
     data_dir: DataDirOption = None,
     as_json: JsonOption = False,
@@ -140,7 +141,10 @@ def keep(
     """
     from hydra_node.storage.ipld.cid import Cid
 
-    _store(NodeOptions(wallet, data_dir=data_dir)).want(Cid.parse(content))
+    store, root = _store(NodeOptions(wallet, data_dir=data_dir)), Cid.parse(content)
+    store.want(root)
+    if publish:
+        store.mark_public(root)
     text = f"queued {content}; it is fetched while your node is running: hydra-node serve --wallet {wallet}"
     Output(as_json).event("wanted", text, cid=content)
 
@@ -209,7 +213,7 @@ def check(wallet: WalletOption = "me", data_dir: DataDirOption = None, as_json: 
         raise typer.Exit(1)
 
 
-def _ensure_local(options: NodeOptions, root: Cid) -> BlockStore:
+def ensure_local(options: NodeOptions, root: Cid) -> BlockStore:
     """Return the local block store after fetching any missing blocks of `root`."""
     from hydra_node.console.dataset_source import local_ipfs
 

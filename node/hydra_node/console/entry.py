@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import errno
+import os
 import sys
 from importlib.metadata import version
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
+from typer.core import TyperGroup
 
 from hydra_node import allocator, logs
 from hydra_node.console import settings
@@ -26,6 +28,41 @@ def _print_version(wanted: bool) -> None:
 VersionOption = Annotated[
     bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version and exit.")
 ]
+
+
+def _export_ipfs_api(value: str | None) -> None:
+    if value is not None:
+        os.environ[settings.SETTINGS["ipfs_api"].variable] = value
+
+
+def _host_options(
+    _ipfs_api: Annotated[
+        str | None,
+        typer.Option(
+            "--ipfs-api",
+            metavar="MULTIADDR",
+            callback=_export_ipfs_api,
+            expose_value=False,
+            help="RPC API of a Kubo daemon to fetch from and publish to, such as /ip4/127.0.0.1/tcp/5001.",
+        ),
+    ] = None,
+) -> None:
+    """Declare the options that reach `Host.start` through the environment."""
+
+
+class Program(TyperGroup):
+    """A root command that adds `--ipfs-api` to every command that talks to peers, as shown by its `--bootstrap`."""
+
+    def __init__(self, **attributes: Any) -> None:
+        super().__init__(**attributes)
+        template = typer.Typer(add_completion=False)
+        template.command()(_host_options)
+        shared, commands = typer.main.get_command(template).params, list(self.commands.values())
+        for command in commands:
+            if isinstance(command, TyperGroup):
+                commands.extend(command.commands.values())
+            elif any(parameter.name == "bootstrap" for parameter in command.params):
+                command.params.extend(shared)
 
 
 def run(app: typer.Typer, program: str) -> None:

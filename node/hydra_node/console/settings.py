@@ -46,6 +46,12 @@ def _addresses(value: str) -> str:
     return " ".join(str(PeerAddress.parse(each)) for each in value.split())
 
 
+def _ipfs_api(value: str) -> str:
+    from hydra_node.storage.kubo.client import check_api_address
+
+    return check_api_address(value)
+
+
 def _megabytes(value: str) -> str:
     try:
         valid = 0 < float(value) < float("inf")
@@ -81,6 +87,7 @@ SETTINGS: Mapping[str, Setting] = {
     "listen": Setting("HYDRA_LISTEN", "HOST:PORT to listen on for peers; port 0 picks a free port", _host_port),
     "data_dir": Setting("HYDRA_DATA_DIR", "directory for the node's blocks and state", _path),
     "upload_limit": Setting("HYDRA_UPLOAD_LIMIT", "maximum upload rate in MB/s", _megabytes),
+    "ipfs_api": Setting("HYDRA_IPFS_API", "multiaddr of a Kubo daemon's RPC API to bridge to", _ipfs_api),
     "max_fee": Setting("HYDRA_MAX_FEE", 'maximum fee per gas, such as "30 gwei"', _gas_price),
     "web": Setting("HYDRA_WEB", "HOST:PORT of the dashboard", _host_port),
     "log": Setting("HYDRA_LOG", "log level: debug, info, warning or error", _log_level),

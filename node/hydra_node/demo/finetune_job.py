@@ -110,7 +110,7 @@ async def export(cluster: Cluster, outcome: Outcome) -> JobData:
     """Write the folders `initial` and `model` into the cluster's folder, and return the data that the job used."""
     spec = parse(json.dumps((await cluster.event(SPONSOR, "plan"))["spec"]).encode())
     await cluster.command("job", "export", str(outcome.job), "--out", str(cluster.folder / "model"))
-    async with Host.start(cluster.folder / SPONSOR) as host:
+    async with Host.start(cluster.folder / SPONSOR, ipfs_api="") as host:
         await asyncio.to_thread(host.ipfs.get, Cid.parse(spec.weights), cluster.folder / "initial", 1 << 40)
         return await asyncio.to_thread(_read_data, host.ipfs, spec, outcome)
 

@@ -209,7 +209,8 @@ class Supervisor:
         await self.stop(*self.participants)
 
     async def _launch(self, participant: Participant) -> None:
-        environment = {**os.environ, **_RESOURCE_LIMITS, **participant.env}
+        # A demo must not publish to the user's own Kubo daemon.
+        environment = {**os.environ, "HYDRA_IPFS_API": "", **_RESOURCE_LIMITS, **participant.env}
         with participant.log.open("ab") as log:
             participant.process = await asyncio.create_subprocess_exec(
                 *participant.command,

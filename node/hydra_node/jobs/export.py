@@ -103,6 +103,8 @@ def accuracy_name(spec: TrainingSpec) -> str:
 def _load_checkpoint(ipfs: IpfsClient, trained: TrainedModel, model: FlatModel) -> None:
     data = ipfs.cat(trained.checkpoint, 4 * parameter_count(trained.spec) + MODEL_EXTRA_BYTES)
     model.load(read_checkpoint(model.task, data))
+    ipfs.pin(trained.checkpoint)
+    ipfs.publish(trained.checkpoint)
 
 
 def _save(model: FlatModel, folder: Path) -> None:

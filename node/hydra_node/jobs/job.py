@@ -87,6 +87,18 @@ def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
             ipfs.pin(ipfs.put_node(tags.node(f"{tag}/{name}", cid), pin=False) if tag else cid, max_bytes=limit)
 
 
+def publish_inputs(ipfs: IpfsClient, spec: TrainingSpec) -> None:
+    """Mark an open job's dataset and initial weights as public. Blocking; raises StorageError."""
+    from hydra_node.datasets.sharded import CampaignDataset, open_dataset
+
+    data = open_dataset(ipfs, Cid.parse(spec.dataset))
+    # A later version links to the earlier ones, whose payloads may be sealed or revoked.
+    if not (isinstance(data, CampaignDataset) and data.manifest.previous):
+        ipfs.publish(data.cid)
+    if spec.weights:
+        ipfs.publish(Cid.parse(spec.weights))
+
+
 def model_files(ipfs: IpfsClient, spec: TrainingSpec) -> list[StoredFile]:
     """List the folder of a job's initial weights. Raises InvalidJobError if it is larger than the model warrants."""
     if not spec.weights:

@@ -90,6 +90,7 @@ class CheckpointManager:
     def finish(self, training: TrainState) -> str:
         """Store the final model, persist its CID and return it."""
         cid = str(self._ipfs.add(checkpoint_buffers(self._job.task, training.parameters, training.step)))
+        self._ipfs.publish(Cid.parse(cid))
         with atomic_write(self._finished) as file:
             file.write(cid.encode())
         self._rotate(training.step, cid)

@@ -191,6 +191,9 @@ class Store:
         self.held[str(cid)] = content
         return cid
 
+    def publish(self, cid: Cid) -> None:
+        assert str(cid) in self.held
+
     def unpin(self, cid: Cid) -> None:
         del self.held[str(cid)]
         if self.killing:

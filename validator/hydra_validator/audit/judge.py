@@ -351,6 +351,8 @@ class TrainingJudge(Judge):
             document = await asyncio.to_thread(settlements.read, self._ipfs, settled)
             processed = {each.peer: each.posts for each in document.trainers} | {"": settled.args["round"] + 1}
             keep = {document.model}
+            if document.model:
+                await asyncio.to_thread(store.mark_public, Cid.parse(document.model))
             if not ended:
                 retained = await asyncio.to_thread(document.retained, self._ipfs)
                 keep |= {document.checkpoint, document.carryover, *retained}

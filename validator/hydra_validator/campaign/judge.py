@@ -392,7 +392,7 @@ class CampaignJudge(Judge):
         return Check.UNKNOWN if [(entry.id, entry.contributor) for entry in entries] == expected else Check.FALSE
 
     async def _read_report(self, result: Result) -> report.Report:
-        await self._host.exchange.fetch(cid := Cid.parse(result.evidence_cid), timeout=self._stall_seconds)
+        await self._host.fetch(cid := Cid.parse(result.evidence_cid), timeout=self._stall_seconds)
         document = await asyncio.to_thread(lambda: dag.decode(self._host.store.get(cid), allow_links=False))
         found = await asyncio.to_thread(report.verify, document, result.root, result.total)
         if found.job != self.job_id or (found.challenger and self._find("ResultProposed", result=result)):

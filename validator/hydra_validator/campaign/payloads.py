@@ -76,7 +76,7 @@ async def read_chunks(
         TooLargeError: The file is too large, or has tiny or padded blocks, which could prolong the transfer.
         MalformedNodeError: It is not a UnixFS file. Like the previous error, this follows from `blocks` alone.
     """
-    reader = FetchingReader(host.store, partial(host.exchange.fetch, timeout=stall_seconds))
+    reader = FetchingReader(host.store, partial(host.fetch, timeout=stall_seconds))
     walk, max_blocks = unixfs.FileWalk(cid, limit), 2 * (limit // unixfs.CHUNK_BYTES + 1)
     allowance = limit + _BLOCK_OVERHEAD * max_blocks
     ahead: dict[Cid, asyncio.Task[None]] = {}

@@ -1,4 +1,4 @@
-"""The pinset (`pins/CID`, containing the pin mode) and the wantlist (`wanted/CID`). Other files are ignored."""
+"""The pinset (`pins/CID`, containing the pin mode), the wantlist (`wanted/CID`) and public roots (`public/CID`)."""
 
 import contextlib
 import os
@@ -25,6 +25,7 @@ class Pins:
     def __init__(self, directory: Path, tmp: Path) -> None:
         self.folder = directory / "pins"
         self.wanted_folder = directory / "wanted"
+        self.public_folder = directory / "public"
         self._tmp = tmp
         self._cache: dict[tuple[str, int, int], tuple[Cid, PinMode]] = {}
 
@@ -51,6 +52,9 @@ class Pins:
 
     def wanted(self) -> list[Cid]:
         return [cid for cid, _path in _named_by_cid(self.wanted_folder)]
+
+    def public(self) -> list[Cid]:
+        return [cid for cid, _path in _named_by_cid(self.public_folder)]
 
     def all(self) -> dict[Cid, PinMode]:
         # Every update replaces the file, so cache by inode and mtime: pinsets are large and listed often.

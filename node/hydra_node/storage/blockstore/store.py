@@ -2,6 +2,7 @@
 
     blocks/ab/abcd...   one file per block (layout.py)
     pins/, wanted/      pinset and wantlist (pins.py)
+    public/             roots that may be copied to a Kubo daemon
     tmp/                a locked directory per batch, and files staged under `lock`; orphans are removed on open
     quarantine/         corrupt blocks
     quota               optional limit on the total size of all blocks, in bytes
@@ -67,7 +68,8 @@ class BlockStore:
         self._tmp = self.directory / "tmp"
         self._pins = Pins(self.directory, self._tmp)
         try:
-            for part in (self._blocks, self._pins.folder, self._pins.wanted_folder, self._quarantine, self._tmp):
+            lists = (self._pins.folder, self._pins.wanted_folder, self._pins.public_folder)
+            for part in (self._blocks, *lists, self._quarantine, self._tmp):
                 part.mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise StorageError(
@@ -277,6 +279,15 @@ class BlockStore:
         """Return the wantlist."""
         return self._pins.wanted()
 
+    def mark_public(self, cid: Cid) -> None:
+        """Allow a stored or wanted DAG to be copied to the IPFS network for as long as it is stored. Does not pin."""
+        (self._pins.public_folder / str(cid)).touch()
+        sync_directory(self._pins.public_folder)
+
+    def public(self) -> set[Cid]:
+        """Return the public roots that are stored. Some of their descendants may be missing."""
+        return {cid for cid in self._pins.public() if self.has(cid)}
+
     def changes(self) -> tuple[int, ...]:
         """Return a token that changes when any process updates the wantlist, the quarantine or the quota."""
         changing = (self._pins.wanted_folder, self._quarantine, self.directory)
@@ -325,6 +336,9 @@ class BlockStore:
                 if path.name not in live and path.stat().st_mtime <= cutoff:
                     path.unlink()
                     removed.append(path.name)
+            for root in self._pins.public():
+                if root.digest.hex() not in live and not self.has(root):
+                    (self._pins.public_folder / str(root)).unlink()
         return removed
 
     def _pinned_digests(self) -> set[str]:

@@ -14,8 +14,8 @@ from hydra_node.storage.ipld.unixfs import (
     Put,
     export_file,
     import_stream,
-    list_directory,
     put_directory,
+    read_directory,
     read_node,
 )
 
@@ -75,13 +75,13 @@ def walk_tree(root: Cid, get: Get, target: Path) -> Iterator[tuple[Cid, Path]]:
     """Create a tree's directories at `target` and yield each file's CID and destination."""
     pending = [(root, target)]
     for cid, path in pending:
-        if len(pending) > MAX_ENTRIES:
-            raise TooLargeError(f"{root} has too many entries", expected=f"at most {MAX_ENTRIES:,}")
         if cid.codec is Codec.RAW or read_node(cid, block := get(cid)).kind in (Kind.FILE, Kind.RAW):
             yield cid, path
             continue
         path.mkdir()
-        for link in list_directory(cid, block):
+        for link in read_directory(cid, block, get):
+            if len(pending) >= MAX_ENTRIES:
+                raise TooLargeError(f"{root} has too many entries", expected=f"at most {MAX_ENTRIES:,}")
             if link.name in ("", ".", "..") or Path(link.name).name != link.name or "\0" in link.name:
                 raise MalformedNodeError(f"{cid} has an entry named {link.name[:60]!r}", expected="a plain name")
             pending.append((link.cid, path / link.name))

@@ -21,7 +21,7 @@ from hydra_node.storage.ipld.dagpb import Link
 CHUNK_BYTES = 256 * 1024
 LINKS_PER_NODE = 174
 MAX_DIRECTORY_BYTES = 256 * 1024
-"""Maximum total size of a directory's names and CIDs. Kubo shards larger directories (HAMT), which is unsupported."""
+"""Maximum total size of a directory's names and CIDs. Kubo shards larger directories (HAMT), which are only read."""
 FULL_RANGE = range(2**63)
 MAX_DEPTH = 16
 """Maximum depth of a file's DAG. 174^7 leaves already exceed any disk."""
@@ -61,6 +61,7 @@ class FsNode:
     size: int
     links: tuple[Link, ...]
     block_sizes: tuple[int, ...]
+    fanout: int = 0
 
 
 _Field = descriptor_pb2.FieldDescriptorProto
@@ -73,6 +74,7 @@ _UnixFs: Any = dagpb.message_class(
             "Data": (2, _Field.TYPE_BYTES, _Field.LABEL_OPTIONAL, ""),
             "filesize": (3, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
             "blocksizes": (4, _Field.TYPE_UINT64, _Field.LABEL_REPEATED, ""),
+            "fanout": (6, _Field.TYPE_UINT64, _Field.LABEL_OPTIONAL, ""),
         }
     },
     "Data",
@@ -195,7 +197,7 @@ def read_node(cid: Cid, block: bytes) -> FsNode:
         raise MalformedNodeError(f"{cid} is not a UnixFS node ({error})") from error
     if node.data is None or not message.HasField("Type"):
         raise MalformedNodeError(f"{cid} is not a UnixFS node")
-    fs = FsNode(kind, message.Data, message.filesize, node.links, tuple(message.blocksizes))
+    fs = FsNode(kind, message.Data, message.filesize, node.links, tuple(message.blocksizes), message.fanout)
     if kind in (Kind.FILE, Kind.RAW):
         _check_file_node(cid, fs)
     return fs
@@ -283,6 +285,28 @@ def list_directory(cid: Cid, block: bytes) -> tuple[Link, ...]:
     if len({link.name for link in node.links}) < len(node.links):
         raise MalformedNodeError(f"{cid} has duplicate entry names")
     return node.links
+
+
+def read_directory(cid: Cid, block: bytes, get: Get) -> Iterator[Link]:
+    """Yield the entries of a basic or sharded (HAMT) directory. Raises MalformedNodeError."""
+    if read_node(cid, block).kind is not Kind.SHARD:
+        yield from list_directory(cid, block)
+        return
+    pending, seen = [(cid, 0)], set[bytes]()
+    while pending:
+        shard, depth = pending.pop()
+        node = read_node(shard, get(shard))
+        # Every shard leads to an entry within a few levels, so the caller's limit on entries bounds the work.
+        if node.kind is not Kind.SHARD or not node.links or shard.digest in seen or depth > MAX_DEPTH:
+            raise MalformedNodeError(f"{cid} is not a valid sharded directory")
+        seen.add(shard.digest)
+        # A name starts with its bucket in hexadecimal. A bucket alone links to the next level.
+        width = len(f"{node.fanout - 1:X}")
+        for link in node.links:
+            if len(link.name) == width:
+                pending.append((link.cid, depth + 1))
+            else:
+                yield Link(link.cid, link.name[width:], link.total_size)
 
 
 def cid_of(data: bytes) -> Cid:

@@ -4,6 +4,7 @@ import io
 import ipaddress
 import logging
 import os
+import re
 import threading
 import time
 import warnings
@@ -19,6 +20,7 @@ import ipfshttpclient
 import requests
 from ipfshttpclient import client as ipfs_versions
 from ipfshttpclient import exceptions as ipfs_errors
+from ipfshttpclient.http_common import multiaddr_to_url_data
 
 from hydra_node.storage.disk import atomic_create
 from hydra_node.storage.errors import (
@@ -39,6 +41,7 @@ _TIMEOUT_MARGIN = 5.0
 """Seconds added to the socket timeout, so that the daemon can report its own timeout first."""
 _SEND_BYTES = 256 * 1024
 _NOT_FOUND = ("not found", "could not find", "no link named")
+_TESTED_KUBO = re.compile(r"0\.40\.\d+")
 _log = logging.getLogger(__name__)
 
 # ipfshttpclient passes a deprecated option to urllib3, and users cannot act on the warning.
@@ -84,14 +87,16 @@ class IpfsClient:
         api: A multiaddr ("/ip4/127.0.0.1/tcp/5001/http") or URL ("http://127.0.0.1:5001").
         timeout: Seconds allowed without progress, so a transfer of any size completes while data keeps arriving.
             Fetched blocks stay in the store, so repeating a call resumes it. Each method's `timeout` overrides it.
+        offline: Forbid a Kubo daemon to search its network for missing blocks.
 
     Raises:
         StorageUnavailableError: From any request, if the local node is unreachable or too slow.
         ContentNotFoundError: From any request, if the local node works but no peer provided the content.
     """
 
-    def __init__(self, api: str, *, timeout: float = DEFAULT_TIMEOUT) -> None:
+    def __init__(self, api: str, *, timeout: float = DEFAULT_TIMEOUT, offline: bool = False) -> None:
         self.api = _multiaddr(api)
+        self._offline = offline
         self.timeout = timeout
         self._local = threading.local()
         self._clients: list[Any] = []
@@ -116,7 +121,7 @@ class IpfsClient:
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle without open connections."""
-        return partial(type(self), self.api, timeout=self.timeout), ()
+        return partial(type(self), self.api, timeout=self.timeout, offline=self._offline), ()
 
     # Content
 
@@ -206,7 +211,7 @@ class IpfsClient:
 
     def _stream(self, cid: Cid, file: BinaryIO, max_bytes: int, timer: _StallTimer) -> bool:
         """Copy a file in one request. Return False if it was interrupted, corrupt or chunked differently."""
-        writer = unixfs.FileWriter(lambda _cid, _block: None)
+        writer = unixfs.FileWriter(lambda _cid, _block: None, raw_leaves=cid.version == 1, version=cid.version)
 
         def copy(client: Any, **kwargs: Any) -> None:
             with client.cat(str(cid), stream=True, **kwargs) as chunks:
@@ -271,8 +276,11 @@ class IpfsClient:
 
     # Pins
 
-    def pin(self, cid: Cid, *, max_bytes: int = 0, timeout: float | None = None) -> None:
-        """Pin content recursively, fetching any missing blocks. The embedded node stops soon after `max_bytes`."""
+    def pin(self, cid: Cid, *, max_bytes: int = 0, name: str = "", timeout: float | None = None) -> None:
+        """Pin content recursively, fetching any missing blocks.
+
+        The embedded node stops soon after `max_bytes`. Only Kubo records the pin's `name`.
+        """
         timer = _StallTimer(cid, self._seconds(timeout))
 
         def follow(client: Any, **kwargs: Any) -> None:
@@ -285,7 +293,16 @@ class IpfsClient:
             if not pinned:
                 raise StorageUnavailableError(f"pin {cid}: the storage node did not confirm the pin")
 
-        self._call(f"pin {cid}", timeout, follow, {"progress": "true", "max-bytes": str(max_bytes)}, streamed=True)
+        options = {"progress": "true", "max-bytes": str(max_bytes)} | ({"name": name} if name else {})
+        self._call(f"pin {cid}", timeout, follow, options, streamed=True)
+
+    def publish(self, cid: Cid, *, timeout: float | None = None) -> None:
+        """Mark stored content as public, so that a node with a Kubo daemon copies it there in the background."""
+
+        def send(client: Any, **kwargs: Any) -> None:
+            client._client.request("/routing/provide", (str(cid),), **kwargs)
+
+        self._call(f"publish {cid}", timeout, send)
 
     def unpin(self, cid: Cid, *, timeout: float | None = None) -> None:
         """Remove a pin, allowing garbage collection.
@@ -302,6 +319,16 @@ class IpfsClient:
             return client.pin.ls(type="recursive", **kwargs).as_json()
 
         return {Cid.parse(text) for text in self._call("pin ls", timeout, read).get("Keys", {})}
+
+    def named_pins(self, part: str, *, timeout: float | None = None) -> dict[str, str]:
+        """Return the names of Kubo's recursive pins that contain `part`, by CID. Hydra may not support those CIDs."""
+
+        def read(client: Any, **kwargs: Any) -> dict[str, str]:
+            pins = client.pin.ls(type="recursive", **kwargs).as_json().get("Keys") or {}
+            return {cid: pin.get("Name", "") for cid, pin in pins.items()}
+
+        names: dict[str, str] = self._call("pin ls", timeout, read, {"name": part})
+        return names
 
     def version(self, *, timeout: float | None = None) -> str:
         """Return the node's version. Also useful as a health check."""
@@ -328,7 +355,8 @@ class IpfsClient:
         seconds = self._seconds(timeout)
         # The daemon times out before the socket does, so that it can still send an error response.
         deadline = {} if streamed else {"timeout": f"{seconds:.3f}s"}
-        kwargs = {"timeout": seconds + _TIMEOUT_MARGIN, "opts": {**(options or {}), **deadline}}
+        offline = {"offline": "true"} if self._offline else {}
+        kwargs = {"timeout": seconds + _TIMEOUT_MARGIN, "opts": {**(options or {}), **deadline, **offline}}
         with _translate_errors(operation, self.api):
             return call(self._client(), **kwargs)
 
@@ -345,6 +373,16 @@ class IpfsClient:
             _warn_if_unsupported(str(client.version()["Version"]))
             self._version_checked = True
         return client
+
+
+def check_api_address(api: str) -> str:
+    """Return an RPC address as a multiaddr, without connecting. Raises StorageUnavailableError if it is malformed."""
+    with _translate_errors("parse", api):
+        try:
+            multiaddr_to_url_data(address := _multiaddr(api), "")
+        except ValueError as error:
+            raise ipfs_errors.AddressError(api) from error
+    return address
 
 
 def _add_bytes(content: bytes | Iterator[bytes], client: Any, **kwargs: Any) -> str:
@@ -428,7 +466,7 @@ def _warn_if_unsupported(version: str) -> None:
             ipfs_versions.assert_version(version)
         except ValueError:
             _log.warning("cannot parse storage node version %r; continuing", version)
-    if caught:
+    if caught and not _TESTED_KUBO.fullmatch(version):
         _log.warning("storage node version %s is not supported by ipfshttpclient; continuing", version)
 
 

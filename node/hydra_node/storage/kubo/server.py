@@ -158,6 +158,7 @@ class KuboRpcServer:
             "pin/rm": self._pin_rm,
             "repo/gc": self._repo_gc,
             "repo/stat": self._repo_stat,
+            "routing/provide": self._routing_provide,
             "stats/bw": self._stats_bw,
             "swarm/peers": self._swarm_peers,
         }
@@ -397,6 +398,10 @@ class KuboRpcServer:
     async def _pin(self, cid: Cid, *, recursive: bool) -> None:
         await (self._reader.fetch_dag(cid) if recursive else self._reader.get(cid))
         await to_store_thread(lambda: self._store.pin(cid, recursive=recursive))
+
+    async def _routing_provide(self, request: web.Request) -> web.StreamResponse:
+        await to_store_thread(self._store.mark_public, Cid.parse(argument(request)))
+        return web.json_response({})
 
     async def _pin_rm(self, request: web.Request) -> web.StreamResponse:
         cids = [await self._reader.resolve(path) for path in arguments(request)]

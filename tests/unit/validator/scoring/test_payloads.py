@@ -51,7 +51,7 @@ async def fetched(payload: bytes | None, reveal: Reveal) -> tuple[tuple[items.It
     if payload is not None:
         reveal = replace(reveal, cid=str(unixfs.import_file(io.BytesIO(payload), blocks.__setitem__)))
     store = SimpleNamespace(has=blocks.__contains__, get=blocks.get)
-    found = await payloads(SimpleNamespace(store=store, exchange=SimpleNamespace(fetch=pytest.fail))).load(reveal)
+    found = await payloads(SimpleNamespace(store=store, fetch=pytest.fail)).load(reveal)
     return found.items, found.fault
 
 
