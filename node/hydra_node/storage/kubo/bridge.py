@@ -209,15 +209,12 @@ class KuboBridge:
         kubo, blocks = self._local, await to_store_thread(lambda: list(self._store.walk(root)))
         if missing := await to_store_thread(self._missing, blocks):
             raise BlockNotFoundError(f"block {missing[0]} is missing")
+        # Send every block first: Kubo's pinner searches the network for a missing one, even in an offline request.
+        for cid in blocks:
+            data = await to_store_thread(self._store.get, cid)
+            await self._call(kubo, partial(kubo.put_block, replace(cid, version=1), data))
         tag = await self._call(kubo, partial(kubo.put_node, self._tag(root), pin=False))
-        pin = partial(kubo.pin, tag, name=f"{self._prefix}{root}")
-        try:
-            await self._call(kubo, pin)
-        except ContentNotFoundError:
-            for cid in blocks:
-                data = await to_store_thread(self._store.get, cid)
-                await self._call(kubo, partial(kubo.put_block, replace(cid, version=1), data))
-            await self._call(kubo, pin)
+        await self._call(kubo, partial(kubo.pin, tag, name=f"{self._prefix}{root}"))
         _log.info("published %s to Kubo", root)
 
     # Calls
