@@ -159,6 +159,8 @@ class Sponsor:
         for entry in manifest.entries:
             count += len(await asyncio.to_thread(dataset.load_entry, self.host.ipfs, manifest.schema, entry, get_keys))
         cid = await asyncio.to_thread(dataset.save, self.host.ipfs, manifest)
+        if not policy.sealed:
+            await asyncio.to_thread(self.host.store.mark_public, cid)
         fields = {"campaign": campaign, "cid": str(cid), "items": count}
         self._report("dataset", f"dataset {cid}: {pluralize(count, 'item')}", fields)
         return cid

@@ -78,7 +78,9 @@ def create(
     model: Annotated[
         str, typer.Option("--model", help="Hub name, folder, job:N, or mlp, cnn or resnet to train from scratch.")
     ] = "",
-    data: Annotated[str, typer.Option("--data", help=f"Dataset CID, or {data_options.FORMATS}.")] = "",
+    data: Annotated[
+        str, typer.Option("--data", help=f"CID of a dataset, file or folder, or {data_options.FORMATS}.")
+    ] = "",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
     spec: Annotated[Path | None, typer.Option("--spec", help="JSON job spec; see docs/reference/training.md.")] = None,
     dataset: Annotated[str, typer.Option("--dataset", help="CID of 8x8 digits, for the tutorials' model.")] = "",
@@ -159,6 +161,7 @@ def create(
     """
     from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.campaigns.terms import default_fee
+    from hydra_node.jobs.job import publish_inputs
 
     _check_options(context)
     node = NodeOptions(
@@ -221,9 +224,13 @@ def create(
         confirm(f"Escrow {format_hydra(offer.reward)} for {pluralize(terms.steps, 'step')}?", yes=yes, as_json=as_json)
         provisional.clear()
 
-    job = plan.spec
-    order = job.canonical_bytes(), job.digest(), offer, terms, job.global_batch
-    session.run(serve(lambda sponsor: sponsor.open_job(*order, key=key)))
+    async def open_job(sponsor: Sponsor) -> int:
+        job = plan.spec
+        number = await sponsor.open_job(job.canonical_bytes(), job.digest(), offer, terms, job.global_batch, key=key)
+        await asyncio.to_thread(publish_inputs, sponsor.host.ipfs, job)
+        return number
+
+    session.run(serve(open_job))
 
 
 @dataclass(frozen=True, slots=True)
@@ -336,7 +343,7 @@ async def _draft(
     if earlier := re.fullmatch(r"job:(\d+)", model):
         await asyncio.to_thread(require_job, client, int(earlier[1]), Kind.TRAINING)
         model = await find_model(client, ipfs, int(earlier[1]))
-    if re.fullmatch(r"baf[a-z2-7]{40,}", data):
+    if re.fullmatch(r"baf[a-z2-7]{40,}", data) and not local.file_cid(data):
         reject_conflicts(context, "a dataset CID", *_READ_OPTIONS, "license_name")
         cid = Cid.parse(data)
     else:

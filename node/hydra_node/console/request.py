@@ -27,7 +27,7 @@ def request_key(context: typer.Context, *inputs: str) -> str:
         *inputs: The parameters that may name a file or folder, which then counts by its contents.
     """
     request = {}
-    for parameter in context.command.params:
+    for parameter in (each for each in context.command.params if each.expose_value):
         name = str(parameter.name)
         value, default = (json.dumps(each, default=str) for each in (context.params[name], parameter.default))
         if name not in _IGNORED and value != default:

@@ -38,7 +38,8 @@ async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -
 async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> Cid:
     """Download and pin what exporting a job's weights needs: its result, spec, initial weights and checkpoint.
 
-    Idempotent, and needs no peers once it has succeeded. With a `tag`, the pins are tags below `{tag}/`.
+    Idempotent, and needs no peers once it has succeeded. The pins are tags below `{tag}/`, by default
+    `model/{job_id}/`, because a trainer in the same data directory removes its own pin of the model.
 
     Returns:
         The CID of the checkpoint.
@@ -48,13 +49,14 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
         ResultUnavailableError: No peer provided a part. Calling again resumes the download.
         StorageError: A part is larger than the spec warrants, or the local store failed.
     """
-    checkpoint = await final_checkpoint(client, ipfs, job_id)
+    checkpoint, tag = await final_checkpoint(client, ipfs, job_id), tag or f"model/{job_id}"
     document = settlements.settled_rounds(client.history, job_id)[-1].args["result"].evidence_cid
 
     def download() -> None:
         pin(ipfs, Cid.parse(document), MAX_BLOCK_BYTES, tag, document)
         spec, _ = load_spec(client, ipfs, job_id, tag=tag)
         pin(ipfs, checkpoint, checkpoint_limit(spec), tag, "model")
+        ipfs.publish(checkpoint)
         if files := model_files(ipfs, spec):
             pin(ipfs, Cid.parse(spec.weights), sum(file.size for file in files) + MODEL_EXTRA_BYTES, tag, "weights")
 
