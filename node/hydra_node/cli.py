@@ -16,6 +16,7 @@ from hydra_node.commands import (
     doctor,
     job,
     keys,
+    network,
     peers,
     serve,
     tokens,
@@ -40,6 +41,8 @@ app.command("serve")(serve.serve)
 app.command("peers")(peers.peers)
 app.command("doctor")(doctor.doctor)
 app.add_typer(devnet.app, name="devnet")
+app.command("invite")(network.invite)
+app.command("join")(network.join)
 app.command("deploy")(deploy.deploy)
 app.add_typer(config.app, name="config")
 app.add_typer(wallet.app, name="wallet")

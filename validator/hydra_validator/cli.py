@@ -120,7 +120,7 @@ def run(
         session.require_devnet(client, "--adversary")
     if wei:
         require_tokens(client, wei - client.stakes.stake_of(Role.VALIDATOR, client.address))
-        confirm(f"Stake up to {format_hydra(wei)} from {client.address}?", yes=yes, as_json=as_json)
+        confirm(f"Stake up to {format_hydra(wei, 'exact')} from {client.address}?", yes=yes, as_json=as_json)
     # scikit-learn takes seconds to import, so wallet and chain errors are reported first.
     from hydra_validator.committee.agent import JobAgent
     from hydra_validator.committee.judge import Services
@@ -308,7 +308,7 @@ def verify(
     client = session.open_chain(rpc, deployment, keystore=keystore, wallet=signer, password_file=password_file)
 
     def send_appeal(number: int) -> None:
-        fee = format_hydra(client.settlements.appeal_fee(job))
+        fee = format_hydra(client.settlements.appeal_fee(job), "up")
         confirm(f"Pay the jury {fee}, which is lost if the result stands?", yes=yes, as_json=as_json)
         actions.appeal(client, job, number)
         output.event("appealed", f"appealed round {number} of job {job}", job=job, round=number)

@@ -113,7 +113,7 @@ class Validator:
             if (tokens := client.token.balance_of(client.address)) < missing:
                 raise CannotValidateError(
                     f"the wallet {client.address} holds {format_hydra(tokens)}",
-                    expected=f"{format_hydra(missing)} to stake",
+                    expected=f"{format_hydra(missing, 'up')} to stake",
                     remedy="lower --stake or fund the wallet",
                 )
             staked = actions.stake(client, Role.VALIDATOR, missing).event("Staked")

@@ -67,7 +67,7 @@ def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samp
     if offer.reward < (needed := samples * terms.rate_per_sample + offer.validator_fee):
         raise InvalidTermsError(
             f"the reward of {format_hydra(offer.reward)} does not cover {samples} samples",
-            expected=f"at least {format_hydra(needed)}, {format_hydra(offer.validator_fee)} of it for audits",
+            expected=f"at least {format_hydra(needed, 'up')}, {format_hydra(offer.validator_fee)} of it for audits",
             remedy="increase the reward, or lower --rate",
         )
     _check(client, offer, lambda job: client.training.check_terms(job, terms))
@@ -83,6 +83,6 @@ def _check(client: ChainClient, offer: Offer, check_bounds: Callable[[JobTerms],
     if 0 < (staked := validator_stake(client)) < needed:
         raise InvalidTermsError(
             f"the validators' stake of {format_hydra(staked)} cannot back a reward of {format_hydra(offer.reward)}",
-            expected=f"at least {format_hydra(needed)} of stake",
+            expected=f"at least {format_hydra(needed, 'up')} of stake",
             remedy=f"lower the reward to {format_hydra(offer.reward * staked // needed)}, or wait for more stake",
         )

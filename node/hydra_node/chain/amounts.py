@@ -1,14 +1,17 @@
-"""Exact parsing and formatting of amounts. An amount is always an `int` of wei; 1 HYDRA is 10^18 wei."""
+"""Parsing and formatting of amounts. An amount is always an `int` of wei; 1 HYDRA is 10^18 wei."""
 
 from __future__ import annotations
 
 import re
+from typing import Literal
 
 from hydra_node.errors import HydraError
 
 DECIMALS = 18
 WEI_PER_HYDRA = 10**DECIMALS
 MAX_AMOUNT = 2**256 - 1
+Rounding = Literal["down", "up", "exact"]
+_SIGNIFICANT_DIGITS = 4
 
 _HYDRA = re.compile(r"([0-9]{1,78})(?:\.([0-9]{1,18}))?(?:\s*HYDRA)?", re.IGNORECASE | re.ASCII)
 _WEI = re.compile(r"([0-9]{1,78})\s*wei", re.IGNORECASE | re.ASCII)
@@ -75,18 +78,26 @@ def format_gas_price(wei: int) -> str:
     return f"{whole}{f'.{fraction:09d}'.rstrip('0').rstrip('.')} gwei"
 
 
-def format_hydra(wei: int) -> str:
-    """Format a signed token amount exactly and without trailing zeros, as in "1.5 HYDRA"."""
-    return f"{_decimal(wei)} HYDRA"
+def format_hydra(wei: int, rounding: Rounding = "down") -> str:
+    """Format a signed token amount for people, as in "494.33 HYDRA". `parse_hydra` reads it unless it is negative.
+
+    Args:
+        wei: The amount. At least two decimals and four significant digits are kept, so only zero is shown as zero.
+        rounding: "down" (toward zero) for what someone has or may spend, so that the amount shown is available; "up"
+            for what is required, so that the amount shown suffices; "exact" for what the user confirms or sent.
+    """
+    return f"{_decimal(wei, rounding)} HYDRA"
 
 
-def format_coin(wei: int) -> str:
-    """Format an amount of the native coin exactly, as in "0.98 ETH"."""
-    return f"{_decimal(wei)} ETH"
+def format_coin(wei: int, rounding: Rounding = "down") -> str:
+    """Format an amount of the native coin like `format_hydra`, as in "0.98 ETH"."""
+    return f"{_decimal(wei, rounding)} ETH"
 
 
-def _decimal(wei: int) -> str:
-    whole, fraction = divmod(abs(wei), WEI_PER_HYDRA)
+def _decimal(wei: int, rounding: Rounding) -> str:
+    size = abs(wei)
+    unit = 1 if rounding == "exact" else 10 ** min(DECIMALS - 2, max(0, len(str(size)) - _SIGNIFICANT_DIGITS))
+    whole, fraction = divmod(size + -size % unit if rounding == "up" else size - size % unit, WEI_PER_HYDRA)
     decimals = f".{fraction:0{DECIMALS}d}".rstrip("0").rstrip(".")
     return f"{'-' if wei < 0 else ''}{whole}{decimals}"
 

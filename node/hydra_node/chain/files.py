@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from hydra_node.errors import HydraError
+from hydra_node.filesystem import link_exclusively, sync_directory
 
 
 class FolderUnusableError(HydraError):
@@ -36,15 +37,7 @@ def write_private(path: Path, data: bytes) -> None:
 def create_private(path: Path, data: bytes) -> None:
     """Like `write_private`, but raise `FileExistsError` if the file exists. One concurrent creator succeeds."""
     with _temporary_file(path, data) as temporary:
-        try:
-            path.hardlink_to(temporary)
-        except FileExistsError:
-            raise
-        except OSError:
-            # Best effort on file systems without hard links.
-            if path.exists():
-                raise FileExistsError(path) from None
-            temporary.replace(path)
+        link_exclusively(temporary, path)
     sync_directory(path.parent)
 
 
@@ -60,14 +53,3 @@ def _temporary_file(path: Path, data: bytes) -> Iterator[Path]:
         yield temporary
     finally:
         temporary.unlink(missing_ok=True)
-
-
-def sync_directory(path: Path) -> None:
-    """Make renames and removals in `path` durable, where the platform can open a directory."""
-    if os.name == "nt":
-        return
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

@@ -209,8 +209,10 @@ def create(
     _check_size(len(found), output)
     output.note(f"capacity: {max_submissions} submissions of up to {max_items:,} items")
     pixel_scale.warn(output, items.to_arrays(policy.item_schema, found[: pixel_scale.SAMPLE_ROWS])[0])
-    fees = f"{format_hydra(fee)} of it for validators, and pay an opening fee of {format_hydra(opening_fee)}"
-    confirm(f"Escrow {format_hydra(wei)} for '{title}', {fees}?", yes=yes, as_json=as_json)
+    fees = (
+        f"{format_hydra(fee, 'up')} of it for validators, and pay an opening fee of {format_hydra(opening_fee, 'up')}"
+    )
+    confirm(f"Escrow {format_hydra(wei, 'exact')} for '{title}', {fees}?", yes=yes, as_json=as_json)
 
     async def main() -> None:
         async with options.host(client) as host:
@@ -378,7 +380,7 @@ def appeal(
     client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     require_job(client, number, Kind.CAMPAIGN)
     require_tokens(client, fee := client.settlements.appeal_fee(number))
-    confirm(f"Appeal for {format_hydra(fee)}, which you lose if the result stands?", yes=yes, as_json=as_json)
+    confirm(f"Appeal for {format_hydra(fee, 'up')}, which you lose if the result stands?", yes=yes, as_json=as_json)
     actions.appeal(client, number, client.settlements.round(number).number)
     Output(as_json).event("appealed", f"campaign {number}: appealed", campaign=number, fee_wei=fee)
 

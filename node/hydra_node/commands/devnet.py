@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.console.options import JsonOption, KeystoreOption, account_address, default_devnet, positive_amount
+from hydra_node.console.options import (
+    InvalidOptionError,
+    JsonOption,
+    KeystoreOption,
+    account_address,
+    default_devnet,
+    positive_amount,
+)
 from hydra_node.console.output import Output
 
 app = typer.Typer(no_args_is_help=True, help="Manage a local development network.")
@@ -24,6 +32,9 @@ def up(
         typer.Option("--port", min=0, max=65535, help="JSON-RPC port; 0 picks a free port. Default: 8545 if free."),
     ] = None,
     block_time: Annotated[int, typer.Option("--block-time", min=0, help="Seconds between blocks.")] = 1,
+    share: Annotated[
+        str, typer.Option("--share", help="Let other machines join at this machine's IP or IP:PORT. See `invite`.")
+    ] = "",
     directory: DirectoryOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -31,18 +42,45 @@ def up(
 
     Example: hydra-node devnet up
     """
-    from hydra_node.devnet import bootstrap_peer, chains, lifecycle, network_file
+    from hydra_node.devnet import chains, lifecycle, network_file, services
 
     kind = chains.parse_kind(chain)
     if kind is None:
         raise chains.UnknownChainError(f"cannot start external chain {chain}", expected=", ".join(chains.PROGRAMS))
     folder = directory or default_devnet()
+    public = _public_address(share) if share else ""
+    peer, gateway = services.peer(folder), services.gateway(folder)
+    before = lifecycle.status(folder)
+    if public and (before.block_time if before.running else block_time) == 0:
+        # Each block is at least a second later than its parent, so anybody could advance time with transactions.
+        raise InvalidOptionError("a devnet with --block-time 0 cannot be shared", remedy="restart it with another")
+    if not before.running:
+        gateway.down()  # left over from a chain that crashed, whose port another may take
     status = lifecycle.up(folder, kind, block_time=block_time, port=port)
-    address = bootstrap_peer.up(folder)
+    listen = os.environ.get("HYDRA_LISTEN") or "127.0.0.1:0"
+    if public:
+        shared: str | None = gateway.up(public)
+        address = peer.up(f"{public.rpartition(':')[0]}:{listen.rpartition(':')[2]}")
+    else:
+        shared, address = gateway.address(), peer.address() or peer.up(listen)
     assert status.rpc is not None
     network_file.write(folder, status.rpc, (address,))
-    text = f"chain {status.chain_id} at {status.rpc}, peer at {address}; try: hydra-node devnet status"
-    Output(as_json).event("up", text, rpc=status.rpc, chain_id=status.chain_id, peer=address, directory=str(folder))
+    then = f"shared at {shared}; for a link, run: hydra-node invite" if shared else "try: hydra-node devnet status"
+    text = f"chain {status.chain_id} at {status.rpc}, peer at {address}; {then}"
+    Output(as_json).event(
+        "up", text, rpc=status.rpc, chain_id=status.chain_id, peer=address, shared=shared, directory=str(folder)
+    )
+
+
+def _public_address(share: str) -> str:
+    """Parse `--share` into HOST:PORT. Raises InvalidAddressError, InvalidOptionError."""
+    from hydra_node.host import parse_listen
+    from hydra_node.p2p.dualstack import is_unicast_ip
+
+    host, port = (share, 0) if is_unicast_ip(share) or ":" not in share else parse_listen(share)
+    if not is_unicast_ip(host):
+        raise InvalidOptionError(f"cannot share at {share!r}", expected="the IP address at which others reach you")
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 @app.command()
@@ -51,10 +89,11 @@ def down(directory: DirectoryOption = None, as_json: JsonOption = False) -> None
 
     Example: hydra-node devnet down
     """
-    from hydra_node.devnet import bootstrap_peer, lifecycle
+    from hydra_node.devnet import lifecycle, network_file, services
 
     folder = directory or default_devnet()
-    stopped = [bootstrap_peer.down(folder), lifecycle.down(folder)]
+    stopped = [services.gateway(folder).down(), services.peer(folder).down(), lifecycle.down(folder)]
+    network_file.remove(folder)
     text = "stopped" if any(stopped) else "nothing was running"
     Output(as_json).event("down", text, stopped=any(stopped))
 
@@ -65,16 +104,17 @@ def status(directory: DirectoryOption = None, as_json: JsonOption = False) -> No
 
     Example: hydra-node devnet status
     """
-    from hydra_node.devnet import bootstrap_peer, lifecycle
+    from hydra_node.devnet import lifecycle, services
 
     now = lifecycle.status(directory or default_devnet())
     if not now.running:
         Output(as_json).event("status", "no devnet is running; start one: hydra-node devnet up", running=False)
         return
-    peer = bootstrap_peer.running_address(now.directory)
+    peer, shared = services.peer(now.directory).address(), services.gateway(now.directory).address()
     peers = [peer] if peer else []
     lines = [f"{now.kind} chain {now.chain_id} at {now.rpc}, block {now.block}, process {now.pid}"]
     lines += [f"peer at {peer}" if peer else "the bootstrap peer is not running; start it: hydra-node devnet up"]
+    lines += [f"shared at {shared}"] if shared else []
     lines += [f"  {name} {address}" for name, address in (now.contracts or {}).items()]
     Output(as_json).event(
         "status",
@@ -86,6 +126,7 @@ def status(directory: DirectoryOption = None, as_json: JsonOption = False) -> No
         block=now.block,
         pid=now.pid,
         peers=peers,
+        shared=shared,
         contracts=now.contracts,
     )
 
@@ -107,7 +148,7 @@ def fund(
     wei = positive_amount(amount)
     address = account_address(keystore, wallet)
     lifecycle.fund(directory or default_devnet(), address, wei)
-    Output(as_json).event("funded", f"{format_hydra(wei)} sent to {address}", address=address, amount_wei=wei)
+    Output(as_json).event("funded", f"{format_hydra(wei, 'exact')} sent to {address}", address=address, amount_wei=wei)
 
 
 @app.command("data")

@@ -148,7 +148,7 @@ def check_balance(client: ChainClient, wallet: str, address: str) -> str:
     if not tokens or coin < enough:
         raise UnhealthyError(
             found,
-            expected=f"some HYDRA, and at least {format_coin(enough)} for gas",
+            expected=f"some HYDRA, and at least {format_coin(enough, 'up')} for gas",
             remedy=f"on a devnet run: hydra-node devnet fund {address}; otherwise ask the network operator",
         )
     return found

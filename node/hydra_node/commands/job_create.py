@@ -195,7 +195,11 @@ def create(
         _check_acceptable(output, client, plan, offer.window)
         if dry_run:
             return
-        confirm(f"Escrow {format_hydra(offer.reward)} for {pluralize(terms.steps, 'step')}?", yes=yes, as_json=as_json)
+        confirm(
+            f"Escrow {format_hydra(offer.reward, 'exact')} for {pluralize(terms.steps, 'step')}?",
+            yes=yes,
+            as_json=as_json,
+        )
         provisional.clear()
 
     async def open_job(job: TrainingSpec) -> None:
@@ -236,7 +240,7 @@ class _Payment:
         if not (rate := self.rate or sample_rate(spec, self.reward - self.validator_fee)):
             raise InvalidOptionError(
                 "the reward leaves no pay for trainers",
-                expected=f"more than the validator fee of {format_hydra(self.validator_fee)}",
+                expected=f"more than the validator fee of {format_hydra(self.validator_fee, 'up')}",
                 remedy="raise --reward",
             )
         if self.choose_audit_rate:
@@ -394,8 +398,8 @@ def _show_plan(
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",
         "memory": f"{decimal(state_bytes(spec))} per trainer, plus PyTorch and activations",
-        "cost": f"{format_hydra(pay)} for trainers ({format_hydra(terms.rate_per_sample)} per sample) and "
-        f"{format_hydra(fees)} for audits; the rest is refunded. Opening burns another {format_hydra(opening_fee)}",
+        "cost": f"{format_hydra(pay, 'up')} for trainers ({format_hydra(terms.rate_per_sample, 'exact')} per sample) and "
+        f"{format_hydra(fees, 'up')} for audits; the rest is refunded. Opening burns another {format_hydra(opening_fee, 'up')}",
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
     }
     if pretrained and not getattr(spec.model, "frozen", 0) and needs.slow_link_seconds > 10 * needs.lan_seconds:

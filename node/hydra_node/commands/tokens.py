@@ -64,7 +64,7 @@ def stake(
     chosen = parse_role(role)
     client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     require_tokens(client, wei)
-    confirm(f"Stake {format_hydra(wei)} as {role} from {client.address}?", yes=yes, as_json=as_json)
+    confirm(f"Stake {format_hydra(wei, 'exact')} as {role} from {client.address}?", yes=yes, as_json=as_json)
     with waiting_for("the chain"):
         actions.stake(client, chosen, wei)
         staked = client.stakes.stake_of(chosen, client.address)
@@ -98,7 +98,7 @@ def unstake(
             _require_unallocated(client, chosen, wei)
             ready = int(client.stakes.request_withdraw(chosen, wei).event("WithdrawRequested").args["readyAt"])
         then = f"hydra-node unstake --role {role} --wallet {wallet}"
-        text = f"{format_hydra(wei)} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
+        text = f"{format_hydra(wei, 'exact')} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
         output.event("unstaking", text, role=role, amount_wei=wei, ready_at=ready)
         return
     with waiting_for("the chain"):
@@ -145,10 +145,10 @@ def transfer(
     receiver = account_address(keystore, to)
     client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
     require_tokens(client, wei)
-    confirm(f"Send {format_hydra(wei)} from {client.address} to {receiver}?", yes=yes, as_json=as_json)
+    confirm(f"Send {format_hydra(wei, 'exact')} from {client.address} to {receiver}?", yes=yes, as_json=as_json)
     with waiting_for("the chain"):
         client.token.transfer(receiver, wei)
-    Output(as_json).event("sent", f"{format_hydra(wei)} sent to {receiver}", address=receiver, amount_wei=wei)
+    Output(as_json).event("sent", f"{format_hydra(wei, 'exact')} sent to {receiver}", address=receiver, amount_wei=wei)
 
 
 def balance(

@@ -108,7 +108,7 @@ def stake_and_train(
         require_open(client, int(job))
     if wei:
         require_tokens(client, wei - client.stakes.stake_of(Role.TRAINER, client.address))
-        confirm(f"Stake up to {format_hydra(wei)} from {client.address}?", yes=yes, as_json=as_json)
+        confirm(f"Stake up to {format_hydra(wei, 'exact')} from {client.address}?", yes=yes, as_json=as_json)
     # Importing torch takes seconds, so wallet and chain errors are reported first.
     from hydra_node.trainer.agent import Trainer, TrainerOptions
     from hydra_node.trainer.availability import Availability, TimeRange

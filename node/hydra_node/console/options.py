@@ -137,7 +137,7 @@ def require_tokens(client: ChainClient, wei: int) -> None:
     if tokens < wei:
         raise InvalidOptionError(
             f"insufficient balance: {client.address} has {format_hydra(tokens)}",
-            expected=f"at least {format_hydra(wei)}",
+            expected=f"at least {format_hydra(wei, 'up')}",
             remedy=f"on a devnet, its operator can run: hydra-node devnet fund {client.address}",
         )
 

@@ -105,8 +105,7 @@ def endpoint(given: str) -> str:
     if not url:
         raise NoNetworkError(
             "no RPC endpoint configured",
-            remedy="to join a network: hydra-node config set rpc URL, then: hydra-node config set deployment FILE; "
-            "to start a local one: hydra-node devnet up",
+            remedy="to join a network: hydra-node join LINK; to start a local one: hydra-node devnet up",
         )
     return url
 

@@ -122,19 +122,25 @@ def require(name: str) -> Setting:
 
 def save(name: str, value: str | None) -> str | None:
     """Save a setting (None removes it), preserving comments, and return the normalized value. Raises HydraError."""
+    return update({name: value})[name]
+
+
+def update(values: Mapping[str, str | None]) -> dict[str, str | None]:
+    """Save several settings atomically, like `save`."""
     import tomlkit
 
     from hydra_node.chain.files import private_directory, write_private
 
-    setting = require(name)
-    checked = None if value is None else setting.validate(value)
+    known = {name: require(name) for name in values}
+    checked = {name: None if value is None else known[name].validate(value) for name, value in values.items()}
     load()
     path = config_file()
     document = tomlkit.parse(path.read_text(encoding="utf-8")) if path.exists() else tomlkit.document()
-    if checked is None:
-        document.pop(name, None)
-    else:
-        document[name] = checked
+    for name, value in checked.items():
+        if value is None:
+            document.pop(name, None)
+        else:
+            document[name] = value
     private_directory(path.parent)
     write_private(path, tomlkit.dumps(document).encode())
     return checked

@@ -46,7 +46,7 @@ def submit(client: ChainClient, stored: StoredSubmission, title: str, *, sponsor
             stored.account,
             "Approve the bond and fee",
             (
-                f"You allow Hydra's submission contract to spend up to {format_hydra(bond + limit)}.",
+                f"You allow Hydra's submission contract to spend up to {format_hydra(bond + limit, 'up')}.",
                 "This covers the bond and fee of your submission. The next transaction submits the data.",
             ),
             client.token.call("approve", registry.address, bond + limit),
@@ -59,9 +59,11 @@ def submit(client: ChainClient, stored: StoredSubmission, title: str, *, sponsor
         "data, and keep your node running from then on.",
     ]
     if not sponsored:
-        description.append(f"The fee is {format_hydra(fee)}, or up to {format_hydra(limit)} if others submit first.")
+        description.append(
+            f"The fee is {format_hydra(fee, 'up')}, or up to {format_hydra(limit, 'up')} if others submit first."
+        )
     if bond and not sponsored:
-        description.append(f"You deposit a bond of {format_hydra(bond)}. You get it back if you serve the data.")
+        description.append(f"You deposit a bond of {format_hydra(bond, 'up')}. You get it back if you serve the data.")
     call = registry.call("commit", stored.campaign, stored.commitment, limit)
     deadlines = dict(zip(("reveal from", "reveal until"), registry.deadlines(stored.campaign), strict=True))
     return Proposal(stored.account, "Submit your data", tuple(description), call, deadlines)

@@ -4,7 +4,6 @@ The manifest links to partitions: UnixFS directories of shards, each named after
 ends. A shard typically fits in one block, so reading a random row costs one verified block read.
 """
 
-import os
 import re
 import tempfile
 import threading
@@ -251,7 +250,9 @@ class CampaignDataset(Dataset):
         for index in ascending:
             entry = bisect_right(self._starts, index) - 1
             label = (self._labels.get(entry) or self._fetch(entry))[index - self._starts[entry]]
-            data = os.pread(self._spool.fileno(), self._width, index * self._width)
+            with self._lock:
+                self._spool.seek(index * self._width)
+                data = self._spool.read(self._width)
             yield features.from_features(self.columns, np.frombuffer(data, dtype), label)
 
     def _fetch(self, entry: int) -> list[int]:

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from statistics import mean
 from typing import Any
 
+from hydra_node.chain.amounts import format_hydra
+
 Report = Mapping[str, Any]
 
 HONEST_ACCEPTED = 0.90
@@ -143,7 +145,7 @@ def _copied_commitment(name: str) -> Callable[[Report], Result]:
     def check(report: Report) -> Result:
         facts = report["validators"][name]
         passed = facts["commits"] > 0 and facts["reveals"] == 0 and facts["paid_wei"] == 0
-        return passed, f"commits {facts['commits']}, reveals {facts['reveals']}, paid {facts['paid_wei']} wei"
+        return passed, f"commits {facts['commits']}, reveals {facts['reveals']}, paid {format_hydra(facts['paid_wei'])}"
 
     return check
 
@@ -152,7 +154,7 @@ def _validators_paid(report: Report) -> Result:
     honest = [name for name, participant in _of_kind(report, "validator") if not participant["adversary"]]
     facts = [report["validators"][name] for name in honest]
     passed = bool(facts) and all(f["reveals"] > 0 and f["paid_wei"] > 0 and f["slashed_wei"] == 0 for f in facts)
-    return passed, ", ".join(f"{name} {f['paid_wei']} wei" for name, f in zip(honest, facts, strict=True))
+    return passed, ", ".join(f"{name} {format_hydra(f['paid_wei'])}" for name, f in zip(honest, facts, strict=True))
 
 
 def _dataset(report: Report) -> Result:
@@ -218,7 +220,7 @@ def _caught(name: str) -> Callable[[Report], Result]:
     def check(report: Report) -> Result:
         facts = report["trainers"][name]
         passed = facts["banned"] and facts["slashed_wei"] > 0 and facts["samples_verified"] < facts["samples"]
-        detail = f"banned {facts['banned']}, slashed {facts['slashed_wei']} wei, "
+        detail = f"banned {facts['banned']}, slashed {format_hydra(facts['slashed_wei'])}, "
         return passed, detail + f"{facts['samples_verified']} of {facts['samples']} samples paid"
 
     return check
@@ -234,14 +236,15 @@ def _claims_match(report: Report) -> Result:
     rate, trainers = report["training"]["rate_per_sample_wei"], report["trainers"]
     wrong = [name for name, facts in trainers.items() if facts["paid_wei"] != facts["samples_verified"] * rate]
     samples = sum(facts["samples_verified"] for facts in trainers.values())
-    return samples > 0 and not wrong, f"wrong: {wrong}" if wrong else f"{samples} samples at {rate} wei"
+    return samples > 0 and not wrong, f"wrong: {wrong}" if wrong else f"{samples} samples at {format_hydra(rate)}"
 
 
 def _all_claimed(report: Report) -> Result:
     claims = report["claims"]
     open_jobs = {job: c["published_wei"] - c["claimed_wei"] for job, c in claims.items()}
     passed = len(claims) >= 2 and not any(open_jobs.values())
-    return passed, f"{sum(c['claimed_wei'] for c in claims.values())} wei claimed, open {sum(open_jobs.values())} wei"
+    claimed = sum(claim["claimed_wei"] for claim in claims.values())
+    return passed, f"{format_hydra(claimed)} claimed, open {format_hydra(sum(open_jobs.values()))}"
 
 
 def _accuracy(report: Report) -> Result:
@@ -258,7 +261,8 @@ def _accuracy_loss(report: Report) -> Result:
 def _refunded(report: Report) -> Result:
     jobs = [account for name, account in report["books"]["accounts"].items() if name.startswith("escrow of job")]
     passed = len(jobs) >= 2 and all(job["remaining"] == 0 for job in jobs)
-    return passed, f"{sum(j['refunded'] for j in jobs)} wei refunded, {sum(j['remaining'] for j in jobs)} wei left"
+    refunded, left = (sum(job[key] for job in jobs) for key in ("refunded", "remaining"))
+    return passed, f"{format_hydra(refunded)} refunded, {format_hydra(left)} left"
 
 
 def _balanced(report: Report) -> Result:

@@ -26,7 +26,7 @@ from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.demo import facts, workspace
 from hydra_node.demo.participants import PARTICIPANTS, SPONSOR, TERMS, Participants, Role
 from hydra_node.demo.scenario import digits_scenario
-from hydra_node.devnet import bootstrap_peer, brownie, chains, network_file
+from hydra_node.devnet import brownie, chains, network_file, services
 from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError, Supervisor
 from hydra_node.devnet.time_warp import TimeWarp
 from hydra_node.errors import HydraError
@@ -221,7 +221,7 @@ class Demo:
         if "serve" in self.options.without:
             return ()
         command = _python(NODE, "serve", "--data-dir", str(self._folder("serve")), "--json")
-        peer = await self.supervisor.start("serve", command, bootstrap_peer.isolated_env(self._folder("serve")))
+        peer = await self.supervisor.start("serve", command, services.isolated_env(self._folder("serve")))
         serving = await peer.wait_for(_is("serving"), "its address", 60)
         await self.resources.enter_async_context(facts.archiving(client.history, serving["api"]))
         return (str(serving["address"]),)

@@ -1,4 +1,4 @@
-"""Terminal output of the demo: a live participant table, then the report."""
+"""Terminal output of the demo: a live participant table, then a summary of the report."""
 
 from __future__ import annotations
 
@@ -17,6 +17,9 @@ from hydra_node.demo.participants import PARTICIPANTS
 from hydra_node.devnet.supervisor import Event
 
 _SHOWN = ("step", "loss", "share", "accepted", "items", "submission", "campaign", "job", "round", "verified", "total")
+SUMMARY_COLUMNS = 100
+_MAX_FAILURES = 4
+"""Failed checks that are listed, so that the summary and the next prompt fit in 24 lines."""
 
 
 class Screen:
@@ -62,41 +65,38 @@ class Screen:
 
 
 def print_report(console: Console, report: dict[str, Any], path: Path) -> None:
-    """Print the report as tables, ending with the checks so that failures stay on screen."""
-    for title, columns in _TABLES.items():
-        rows = report.get(title, {})
-        if rows:
-            console.print(_participant_table(title, columns, rows))
+    """Print a summary of one screen, ending with the failed checks and the verdict."""
+    lines = [_ROW.format("participant", "role", "result", "paid", "slashed")]
+    for section, result in _RESULTS.items():
+        for name, facts in report.get(section, {}).items():
+            paid, slashed = (
+                format_hydra(wei) if (wei := facts.get(key)) else "-" for key in ("paid_wei", "slashed_wei")
+            )
+            lines.append(_ROW.format(name, section.removesuffix("s"), result.format(**facts), paid, slashed))
+    lines.append("")
     model = report.get("model", {})
     if "test_accuracy" in model:
-        console.print(
-            f"test accuracy {model['test_accuracy']:.4f}, single-process baseline "
-            f"{model.get('single_process_accuracy', float('nan')):.4f}, {model['steps']} steps"
+        baseline = model.get("single_process_accuracy", float("nan"))
+        lines.append(
+            f"test accuracy {model['test_accuracy']:.1%} after {model['steps']} steps; in one process {baseline:.1%}"
         )
-    checks = Table("check", "", "details", title="checks")
-    for check in report["checks"]:
-        mark = "[green]passed[/]" if check["passed"] else "[bold red]FAILED[/]"
-        checks.add_row(escape(check["name"]), mark, escape(check["detail"]))
-    console.print(checks)
-    failed = sum(1 for check in report["checks"] if not check["passed"])
-    verdict = "every check passed" if not failed else f"{pluralize(failed, 'check')} FAILED"
+    failed = [f"FAILED: {check['name']}: {check['detail']}" for check in report["checks"] if not check["passed"]]
+    lines += [*failed[:_MAX_FAILURES], f"all {len(report['checks'])} checks, with details: {path}"]
+    verdict = f"{pluralize(len(failed), 'check')} FAILED" if failed else "every check passed"
     balanced = "balanced" if report.get("books", {}).get("balanced") else "NOT balanced"
-    console.print(f"{verdict}; accounts are {balanced}; {report.get('wall_s', 0):.0f} s; report: {path}")
+    lines.append(f"{verdict}; accounts are {balanced}; {report.get('wall_s', 0):.0f} s")
+    for line in lines:
+        text = Text(line.replace("\n", " "), style="bold red" if "FAILED" in line else "")
+        text.truncate(SUMMARY_COLUMNS, overflow="ellipsis")
+        console.print(text, soft_wrap=True)
 
 
-_TABLES = {
-    "contributors": ("items", "accepted", "paid_wei"),
-    "validators": ("commits", "reveals", "paid_wei", "slashed_wei"),
-    "trainers": ("samples_verified", "steps", "restarts", "paid_wei", "slashed_wei"),
+_ROW = "{:<12} {:<12} {:<28} {:>13} {:>10}"
+_RESULTS = {
+    "contributors": "{accepted} of {items} items accepted",
+    "validators": "{reveals} of {commits} votes revealed",
+    "trainers": "{samples_verified} of {samples} samples paid",
 }
-
-
-def _participant_table(title: str, columns: tuple[str, ...], rows: dict[str, dict[str, Any]]) -> Table:
-    table = Table("", *(column.removesuffix("_wei") for column in columns), title=title)
-    for name, facts in rows.items():
-        cells = [format_hydra(facts[c]) if c.endswith("_wei") else str(facts[c]) for c in columns]
-        table.add_row(name, *cells)
-    return table
 
 
 def summarize_event(event: Event) -> str:

@@ -36,7 +36,8 @@ def started_at(pid: int) -> str | None:
         fields = stat.rpartition(")")[2].split()
         return None if fields[0] == "Z" else fields[19]  # state; start time in ticks since the machine booted
     with contextlib.suppress(psutil.Error):
-        return str(psutil.Process(pid).create_time())
+        process = psutil.Process(pid)
+        return None if process.status() == psutil.STATUS_ZOMBIE else str(process.create_time())
     return None
 
 

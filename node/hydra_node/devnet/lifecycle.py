@@ -1,7 +1,8 @@
 """A development chain that runs as a daemon: `hydra-node devnet up | down | status`.
 
 One directory holds `chain.json` (process record), `chain.log`, `data/` (chain database), `deployment.json` (contract
-addresses) and `deployer/` (the deployer's nonces).
+addresses), `deployer/` (the deployer's nonces) and `mnemonic`. The mnemonic is generated for each devnet: with the
+well-known one, anybody who can send a transaction would own all its funds.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.files import private_directory, write_private
-from hydra_node.devnet.chains import DEV_MNEMONIC, ChainFailedError, ChainSpec, LocalChain, PortTakenError, launch
+from hydra_node.devnet.chains import ChainFailedError, ChainSpec, LocalChain, PortTakenError, launch
 from hydra_node.devnet.daemon import started_at, terminate_process
 from hydra_node.errors import HydraError
 
@@ -44,7 +45,7 @@ class DevnetDownError(HydraError):
 
 
 class DevnetCorruptError(HydraError):
-    """The devnet's process record is unreadable."""
+    """The devnet's process record or mnemonic is unreadable."""
 
 
 class ChainRecord(BaseModel):
@@ -73,6 +74,7 @@ class Status:
     block: int | None = None
     timestamp: int | None = None
     contracts: dict[str, str] | None = None
+    block_time: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,9 +126,10 @@ def up(
                 raise DevnetRunningError(
                     f"the devnet is already running at {record.rpc}", remedy="stop it first: hydra-node devnet down"
                 )
+            _mnemonic(devnet)
             _deploy_if_missing(devnet, record, parameters)
             return status(directory)
-        spec = ChainSpec(kind, block_time=block_time, chain_id=chain_id, port=port or 0, data=devnet.data)
+        spec = ChainSpec(kind, block_time, chain_id, port or 0, devnet.data, _mnemonic(devnet))
         chain = launch(spec, devnet.log) if port is not None else _launch_on_default_port(spec, devnet.log)
         try:
             record = _record(spec, chain)
@@ -169,6 +172,7 @@ def status(directory: Path) -> Status:
         block=int(head["number"], 16),
         timestamp=int(head["timestamp"], 16),
         contracts=contracts,
+        block_time=record.block_time,
     )
 
 
@@ -194,11 +198,20 @@ def _launch_on_default_port(spec: ChainSpec, log: Path) -> LocalChain:
         return launch(spec, log)
 
 
+def _mnemonic(devnet: Devnet) -> str:
+    from hydra_node.devnet.embedded.accounts import stored_mnemonic
+
+    path = devnet.directory / "mnemonic"
+    if devnet.data.exists() and not path.exists():
+        raise DevnetCorruptError(f"{path} is missing", remedy=f"stop the devnet and delete {devnet.directory}")
+    return stored_mnemonic(path)
+
+
 def _deployer(devnet: Devnet, record: ChainRecord) -> Sender:
     from hydra_node.chain.tx.sender import Sender
     from hydra_node.chain.wallet.keystore import Wallet
 
-    key = LocalChain(record.rpc, record.chain_id, mnemonic=DEV_MNEMONIC).deployer_key()
+    key = LocalChain(record.rpc, record.chain_id, mnemonic=_mnemonic(devnet)).deployer_key()
     return Sender(_rpc(record), Wallet.from_key(key), private_directory(devnet.deployer))
 
 

@@ -35,7 +35,7 @@ def stake_up_to(client: ChainClient, amount: int) -> int:
     if balance < missing:
         raise RegistrationError(
             f"the wallet {client.address} holds {format_hydra(balance)}",
-            expected=f"{format_hydra(missing)} to stake",
+            expected=f"{format_hydra(missing, 'up')} to stake",
             remedy="lower --stake or fund the wallet",
         )
     actions.stake(client, Role.TRAINER, missing)
@@ -80,7 +80,7 @@ def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
     if (funds := job.reward - job.validator_fee) < (pay := samples * terms.rate_per_sample):
         raise RegistrationError(
             f"job {job_id} has {format_hydra(funds)} for trainers",
-            expected=f"{format_hydra(pay)} for its {samples:,} samples",
+            expected=f"{format_hydra(pay, 'up')} for its {samples:,} samples",
             remedy="join another job",
         )
     if terms.min_trainers > MAX_FIRST_VIEW:
@@ -97,7 +97,7 @@ def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per
     if (pay := int(3600 * samples_per_s * terms.rate_per_sample)) < min_pay:
         raise RegistrationError(
             f"it pays this machine {format_hydra(pay)} per hour",
-            expected=f"at least {format_hydra(min_pay)} (--min-pay)",
+            expected=f"at least {format_hydra(min_pay, 'up')} (--min-pay)",
             remedy=remedy,
         )
     needed = min(terms.steps, terms.round_steps) * batch / terms.min_trainers / samples_per_s
@@ -147,8 +147,8 @@ def require_stake(client: ChainClient, job_id: int, planned: int = 0) -> None:
     if (stake := max(planned, staked)) < minimum:
         raise RegistrationError(
             f"an unallocated trainer stake of {format_hydra(stake)} is too small",
-            expected=f"at least {format_hydra(minimum)} for job {job_id}",
-            remedy="run: " + client.command(f"stake '{format_hydra(minimum - staked)}' --role trainer"),
+            expected=f"at least {format_hydra(minimum, 'up')} for job {job_id}",
+            remedy="run: " + client.command(f"stake '{format_hydra(minimum - staked, 'up')}' --role trainer"),
         )
 
 

@@ -21,6 +21,7 @@ from multiformats import multibase
 from nacl.exceptions import CryptoError
 from nacl.signing import VerifyKey
 
+from hydra_node.filesystem import link_exclusively
 from hydra_node.p2p.errors import IdentityFileUnusableError, InvalidPeerIdError
 
 PeerId = NewType("PeerId", str)
@@ -191,9 +192,8 @@ def _create_exclusively(path: Path, content: bytes) -> None:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-        # Unlike a rename, a hard link fails if the target exists.
-        os.link(temp_path, path)
+        link_exclusively(temp_path, path)
     except FileExistsError:
         return
     finally:
-        temp_path.unlink()
+        temp_path.unlink(missing_ok=True)

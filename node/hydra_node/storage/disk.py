@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
+from hydra_node.filesystem import sync_directory
 from hydra_node.storage.errors import UnreadableFileError
 
 FSYNC_WORKERS = 8
@@ -97,17 +98,6 @@ def remove(path: Path) -> None:
 def sync_file(path: Path) -> None:
     with path.open("rb+") as file:
         os.fsync(file.fileno())
-
-
-def sync_directory(path: Path) -> None:
-    """Flush a directory's entries (creations, renames and removals) to disk."""
-    if os.name == "nt":
-        return  # Windows cannot fsync a directory
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def sync_each(sync: Callable[[Path], None], paths: Collection[Path]) -> None:

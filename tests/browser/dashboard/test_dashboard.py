@@ -53,7 +53,7 @@ class Scene:
 def relay_once(world: World, campaign: int) -> tuple[str, ...]:
     """Return the options for a relayer that can afford one submission."""
     budget = TERMS.bond + max_submission_fee(world.client("relayer"), campaign)
-    return "--relayer", "relayer", "--relay-budget", format_hydra(budget)
+    return "--relayer", "relayer", "--relay-budget", format_hydra(budget, "exact")
 
 
 @pytest.fixture(scope="module")

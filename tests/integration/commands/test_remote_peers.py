@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -11,7 +12,9 @@ from pathlib import Path
 import pytest
 
 from benchmarks.networks import NamespacesUnavailableError, Switch
-from tests.support.commands import run_in
+from tests.support.chain.committee import form_committee
+from tests.support.commands import client_of, run_in, started, stored_digits, until
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -46,3 +49,31 @@ def test_fetch_from_remote_peer_and_remember_its_address(network: Switch, tmp_pa
             serving.terminate()
     assert (first.returncode, again.returncode) == (0, 0), first.stderr + again.stderr
     assert (tmp_path / "first").read_text() + (tmp_path / "again").read_text() == "lightshade"
+
+
+@pytest.mark.parametrize("system", ["linux", "without_linux"])
+def test_second_machine_trains_after_two_commands(
+    network: Switch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, system: str
+) -> None:
+    first, second = tmp_path / "first", tmp_path / "second"
+    job = ("job", "create", "--reward", "20 HYDRA", "--steps", "4", "--round-steps", "2", "--min-trainers", "1")
+    with network.joined(0):
+        try:
+            up = run_in(first, "devnet", "up", "--share", network.address(0))
+            assert up.returncode == 0, up.stderr
+            for name in ("me", "vera"):
+                assert run_in(first, "wallet", "new", name).returncode == 0
+                assert run_in(first, "devnet", "fund", name).returncode == 0
+            link = run_in(first, "invite").stdout.strip()
+            with started(first, *job, "--dataset", stored_digits(first / "nodes" / "me", scale=16)) as sponsor:
+                form_committee(client_of(first, "vera"), until(sponsor.stdout, "job_created")[-1]["job"])
+                if system == "without_linux":
+                    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests/support" / system), prepend=os.pathsep)
+                with network.joined(1):
+                    joined = run_in(second, "join", link, "--yes")
+                    assert joined.returncode == 0, joined.stderr
+                    with started(second, "stake-and-train", "--stake", "100 HYDRA") as trainer:
+                        until(trainer.stdout, "posted")
+        finally:
+            monkeypatch.undo()
+            run_in(first, "devnet", "down")

@@ -21,7 +21,7 @@ from tests.support.commands import PASSWORD, TITLE, Command, run_in, save, start
 from tests.support.paths import ROOT
 
 DOCS = ROOT / "docs"
-MAX_SUBMIT_COMMANDS, MAX_TRAIN_COMMANDS = 10, 5
+MAX_SUBMIT_COMMANDS, MAX_TRAIN_COMMANDS = 4, 2
 pytestmark = pytest.mark.slow
 
 
@@ -69,19 +69,13 @@ def assert_prints(lines: Iterator[str], *wanted: str) -> None:
 
 
 @pytest.fixture
-def newcomer(hydra: Command, home: Path, tmp_path: Path) -> tuple[Path, int]:
+def newcomer(hydra: Command, tmp_path: Path) -> tuple[Path, int]:
     """Join the network as documented. Return the new HYDRA_HOME and the number of commands used."""
-    status = json.loads(hydra("devnet", "status", "--json").stdout)
-    (tmp_path / "deployment.json").write_bytes((home / "devnet" / "deployment.json").read_bytes())
-    given = {"rpc": status["rpc"], "deployment": str(tmp_path / "deployment.json"), "bootstrap": status["peers"][0]}
+    assert hydra("devnet", "up", "--share", "127.0.0.1").returncode == 0
     commands = documented_commands("tutorials/quickstart.md", "Join an existing network")
-    assert [command[:2] for command in commands] == [["config", "set"]] * 3 + [["wallet", "new"]]
-    for *words, name, _example in commands[:-1]:
-        done = run_in(tmp_path, *words, name, given[name])
-        assert (done.returncode, done.stdout) == (0, f"{name} set to {given[name]}\n"), done.stderr
-    made = re.fullmatch(r"me: (0x\w{40})\n", run_in(tmp_path, *commands[-1]).stdout)
-    assert made is not None
-    assert hydra("devnet", "fund", made[1]).returncode == 0
+    assert commands == [["join", "hydra://join/LINK"]]
+    done = run_in(tmp_path, "join", hydra("invite").stdout.strip(), "--yes")
+    assert "has 1000 HYDRA" in done.stdout, done.stderr
     return tmp_path, len(commands)
 
 

@@ -7,7 +7,19 @@ from hydra_node.chain.amounts import MAX_AMOUNT, WEI_PER_HYDRA, InvalidAmountErr
 
 @given(st.integers(min_value=0, max_value=MAX_AMOUNT))
 def test_format_and_parse_round_trip(wei: int) -> None:
-    assert parse_hydra(format_hydra(wei)) == wei
+    assert parse_hydra(format_hydra(wei, "exact")) == wei
+
+
+@given(st.integers(min_value=0, max_value=2**96))
+def test_a_shown_balance_can_be_spent_and_a_shown_minimum_suffices(wei: int) -> None:
+    assert wei * 999 // 1000 <= parse_hydra(format_hydra(wei)) <= wei
+    assert wei <= parse_hydra(format_hydra(wei, "up")) <= wei * 1001 // 1000
+
+
+def test_amounts_are_rounded_for_people() -> None:
+    assert format_hydra(494336583449408907460) == "494.33 HYDRA"
+    assert format_hydra(494336583449408907460, "up") == "494.34 HYDRA"
+    assert format_hydra(1234567 * 10**9) == "0.001234 HYDRA"
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
+from hydra_node.demo.participants import PARTICIPANTS
 from hydra_node.demo.runner import program_name
 from hydra_node.demo.screen import print_report, summarize_event
 
@@ -32,6 +33,24 @@ def test_last_line_counts_failed_checks(failed: int, words: str) -> None:
     with console.capture() as told:
         print_report(console, {"checks": checks}, Path("report.json"))
     assert told.get().splitlines()[-1].startswith(words)
+
+
+@pytest.mark.parametrize("passed", [True, False])
+def test_summary_fits_one_screen(passed: bool) -> None:
+    counts = dict.fromkeys(("items", "accepted", "commits", "reveals", "samples", "samples_verified"), 25869)
+    facts = {**counts, "paid_wei": 494336583449408907460, "slashed_wei": 10**20}
+    report: dict = {
+        kind: {role.name: facts for role in getattr(PARTICIPANTS, kind)}
+        for kind in ("contributors", "validators", "trainers")
+    }
+    report["model"] = {"test_accuracy": 0.96, "single_process_accuracy": 0.97, "steps": 180}
+    report["checks"] = [{"name": "a check", "passed": passed, "detail": "long\n" * 50}] * 26
+    console = Console(width=200)
+    with console.capture() as told:
+        print_report(console, report, Path("report.json"))
+    lines = told.get().splitlines()
+    assert len(lines) < 24 and max(map(len, lines)) <= 100
+    assert told.get().count("494.33 HYDRA") == 12 and ("FAILED: a check" in told.get()) != passed
 
 
 @pytest.mark.parametrize(

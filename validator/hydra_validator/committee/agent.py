@@ -163,7 +163,9 @@ class JobAgent:
         """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""
         required = await self._read(self._client.committees.required_stake, self._me)
         account = await self._watch.call(self._client.stakes.account_of, Role.VALIDATOR, self._me)
-        needs = f"the job needs {format_hydra(required)} of this validator's stake of {format_hydra(account.active)}"
+        needs = (
+            f"the job needs {format_hydra(required, 'up')} of this validator's stake of {format_hydra(account.active)}"
+        )
         if required > account.active:
             raise UnsuitableJobError(needs, remedy="lower the reward, or stake more")
         self._policy.check_fee(fee, required, self._job.duration)
@@ -289,7 +291,7 @@ class JobAgent:
         reserve = fee if self._checks[proposed.args["voteId"]] is Check.FALSE else 0
         if fee > self._policy.remaining_budget(self._history, self._me, stake, self._watch.now, reserve):
             remedy = f"raise --appeal-budget, or run: hydra-validator verify {self._job_id} --appeal"
-            self._announce("appeal_skipped", f"an appeal costs {format_hydra(fee)}; {remedy}", proposed)
+            self._announce("appeal_skipped", f"an appeal costs {format_hydra(fee, 'up')}; {remedy}", proposed)
         elif self._stage() == proposed:
             await self._watch.call(actions.appeal, self._client, self._job_id, proposed.args["round"])
             await self._watch.call(self._history.refresh)

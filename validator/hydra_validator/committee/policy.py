@@ -33,7 +33,7 @@ class Policy:
         if fee < (price := int(rent + self.hourly_fee * compute_seconds / 3600)):
             raise UnsuitableJobError(
                 f"this validator's share of the fee is {format_hydra(fee)}",
-                expected=f"at least {format_hydra(price)}",
+                expected=f"at least {format_hydra(price, 'up')}",
                 remedy="raise --validator-fee",
             )
 

@@ -16,6 +16,7 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.datasets import merkle
 from hydra_node.datasets.items import MAX_CLASSES
@@ -170,7 +171,8 @@ def verify(document: object, root: bytes, total: int) -> Report:
     for entry, amount in zip(report.submissions, earned, strict=True):
         if int(entry.amount) != amount:
             raise InvalidReportError(
-                f"submission {entry.id} is given {entry.amount} wei", expected=f"{amount} wei by its score"
+                f"submission {entry.id} is given {format_hydra(int(entry.amount), 'exact')}",
+                expected=f"{format_hydra(amount, 'exact')} by its score",
             )
     paid = {leaf.account: int(leaf.cumulative) for leaf in report.leaves}
     tree = RewardTree(
@@ -182,7 +184,9 @@ def verify(document: object, root: bytes, total: int) -> Report:
     if tree.root != root:
         raise InvalidReportError(f"the report leads to the root {tree.root.hex()}", expected=root.hex())
     if tree.total != total or int(report.total) != total:
-        raise InvalidReportError(f"the report's amounts sum to {tree.total} wei", expected=f"{total} wei")
+        raise InvalidReportError(
+            f"the report's amounts sum to {format_hydra(tree.total, 'exact')}", expected=format_hydra(total, "exact")
+        )
     return report
 
 

@@ -31,8 +31,8 @@ _PANICS = {
 }
 
 _TEMPLATES = {
-    "ERC20InsufficientBalance": "{sender} has {balance:hydra} and {needed:hydra} are needed",
-    "ERC20InsufficientAllowance": "{spender} may spend {allowance:hydra} and {needed:hydra} are needed: approve first",
+    "ERC20InsufficientBalance": "{sender} has {balance:hydra} and {needed:needed} are needed",
+    "ERC20InsufficientAllowance": "{spender} may spend {allowance:hydra} and {needed:needed} are needed: approve first",
     "ERC20InvalidReceiver": "{receiver} cannot receive tokens",
     "ERC20ExceededCap": "the supply cannot grow to {increasedSupply:hydra}, over its cap of {cap:hydra}",
     "ERC2612ExpiredSignature": "the permit expired at {deadline}",
@@ -40,12 +40,12 @@ _TEMPLATES = {
     "AccessControlUnauthorizedAccount": "{account} may not do this",
     "AlreadyVoted": "{validator} has already acted in this phase",
     "BallotMismatch": "the ballot does not match the commitment of {validator}",
-    "BelowMinimumStake": "a stake of {active:hydra} is under the minimum of {minimum:hydra}",
+    "BelowMinimumStake": "a stake of {active:hydra} is under the minimum of {minimum:needed}",
     "CampaignFull": "the campaign has reached its limit of {limit} submissions",
     "CommitClosed": "campaign {jobId} is not accepting submissions",
     "CommitmentMismatch": "the revealed values do not match the commitment",
     "EnforcedPause": "the guardian has paused new stakes and jobs",
-    "InsufficientStake": "the unallocated {role} stake is {unallocated:hydra} and {requested:hydra} are needed",
+    "InsufficientStake": "the unallocated {role} stake is {unallocated:hydra} and {requested:needed} are needed",
     "InvalidProof": "the proof does not match the published rewards",
     "NoPeerBound": "{wallet} has not bound a peer identity",
     "NotAppealable": "round {round} of job {jobId} is final, under appeal or without a result",
@@ -56,7 +56,7 @@ _TEMPLATES = {
     "OutOfRange": "{name} is {value}; this deployment allows {min} to {max}",
     "OutsideRevealWindow": "reveals are accepted from {commitEnd:time} to {revealEnd:time}",
     "SignatureExpired": "the signature expired at {deadline:time}",
-    "ValidatorSetFull": "the set is full, and {matured:hydra} of matured stake do not exceed {smallest:hydra}",
+    "ValidatorSetFull": "the set is full, and {matured:hydra} of matured stake do not exceed {smallest:needed}",
     "StillThawing": "the {role} stake can be withdrawn from {readyAt:time}",
 }
 
@@ -108,6 +108,13 @@ def _format_reason(name: str, args: Mapping[str, Any]) -> str:
         return str(args["message"])[:300]
     if name == "Panic":
         return _PANICS.get(args["code"], f"the contract panicked (code {args['code']:#x})")
+    if name == "OutOfRange" and args["name"].lower().endswith(("bond", "fee", "reward", "stake")):
+        value, low, high = (
+            format_hydra(args["value"], "exact"),
+            format_hydra(args["min"], "up"),
+            format_hydra(args["max"]),
+        )
+        args = {**args, "value": value, "min": low, "max": high}
     try:
         return _TEMPLATES[name].format_map({key: _TemplateArg(value) for key, value in args.items()})
     except KeyError:
@@ -142,14 +149,14 @@ def _find_hex(data: Any) -> bytes | None:
 
 
 class _TemplateArg:
-    """A template argument. The format specs `hydra` and `time` render wei and timestamps."""
+    """A template argument. The format specs `hydra` and `needed` round wei down and up; `time` renders timestamps."""
 
     def __init__(self, value: Any) -> None:
         self._value = value
 
     def __format__(self, spec: str) -> str:
-        if spec == "hydra":
-            return format_hydra(self._value)
+        if spec in ("hydra", "needed"):
+            return format_hydra(self._value, "up" if spec == "needed" else "down")
         return _date(self._value) if spec == "time" else _plain(self._value)
 
 

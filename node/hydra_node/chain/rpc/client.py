@@ -20,6 +20,7 @@ class Rpc:
         timeout: Maximum seconds that one attempt waits for the endpoint.
 
     Attributes:
+        name: The URLs without credentials, paths and queries.
         w3: The `Web3` instance. Its requests raise the same errors as `request`. Blocks and receipts contain only the
             fields that Hydra reads; `request` returns them in full.
 
@@ -33,6 +34,7 @@ class Rpc:
         from hydra_node.chain.rpc.provider import FailoverProvider, create_web3
 
         self._provider = FailoverProvider(url, chain_id, retry_timeout, timeout)
+        self.name = self._provider.name
         self._expected = chain_id
         self._chain_id: int | None = None
         self.w3 = create_web3(self._provider)

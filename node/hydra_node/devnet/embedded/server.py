@@ -30,12 +30,16 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 class RpcServer:
     """Dispatches requests: coroutine handlers run on the event loop, synchronous ones in worker threads."""
 
-    def __init__(self, methods: dict[str, Callable[..., Any]]) -> None:
+    def __init__(
+        self, methods: dict[str, Callable[..., Any]], *, max_batch: int = MAX_BATCH, max_body: int = MAX_BODY_BYTES
+    ) -> None:
         self._methods = methods
+        self._max_batch = max_batch
+        self._max_body = max_body
         self._workers = ThreadPoolExecutor(max_workers=_WORKERS, thread_name_prefix="rpc")
 
     def application(self) -> web.Application:
-        app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[_loopback_origins_only])
+        app = web.Application(client_max_size=self._max_body, middlewares=[_loopback_origins_only])
         app.router.add_post("/", self._post)
         app.on_cleanup.append(self._close)
         return app
@@ -49,8 +53,8 @@ class RpcServer:
         if not isinstance(request, list):
             response = await self._handle_one(request)
             return None if response is None else _encode(response)
-        if not 1 <= len(request) <= MAX_BATCH:
-            return _encode(_failure(None, INVALID_REQUEST, f"a batch must contain 1 to {MAX_BATCH} requests"))
+        if not 1 <= len(request) <= self._max_batch:
+            return _encode(_failure(None, INVALID_REQUEST, f"a batch must contain 1 to {self._max_batch} requests"))
         responses = [response for item in request if (response := await self._handle_one(item)) is not None]
         return _encode(responses) if responses else None
 
@@ -73,6 +77,8 @@ class RpcServer:
             result = await self._call(request["method"], parameters)
         except RpcError as error:
             response = _failure(request_id, error.code, error.message, error.data)
+        except web.HTTPException:
+            raise
         except Exception as error:
             log.exception("request %s failed", request["method"])
             response = _failure(request_id, INTERNAL_ERROR, f"internal error: {type(error).__name__}: {error}")

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from enum import StrEnum
 from pathlib import Path
 
-from hydra_node.storage.disk import sync_directory, write
+from hydra_node.filesystem import sync_directory
+from hydra_node.storage.disk import write
 from hydra_node.storage.errors import InvalidCidError, NotPinnedError
 from hydra_node.storage.ipld.cid import Cid
 

@@ -20,11 +20,12 @@ from pathlib import Path
 
 from filelock import FileLock, Timeout
 
+from hydra_node.filesystem import sync_directory
 from hydra_node.storage.blockstore.batch import Batch, check_quota, remove_abandoned
 from hydra_node.storage.blockstore.layout import block_path, blocks_in, shards
 from hydra_node.storage.blockstore.pins import PinMode, Pins
 from hydra_node.storage.blockstore.usage import Usage, UsageMeter
-from hydra_node.storage.disk import atomic_write, move, read, sync_directory, sync_each, sync_file, write
+from hydra_node.storage.disk import atomic_write, move, read, sync_each, sync_file, write
 from hydra_node.storage.errors import (
     BlockNotFoundError,
     CorruptBlockError,

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import structs
 
 from hydra_node.errors import HydraError
-from hydra_node.storage.disk import sync_directory
+from hydra_node.filesystem import sync_directory
 from hydra_node.training.config.spec import MAX_ROUND_STEPS
 from hydra_node.training.journal.unconfirmed import UnconfirmedContributions
 from hydra_node.training.journal.wal import WriteAheadLog, recover

@@ -43,6 +43,12 @@ def test_roles_amounts_and_times_are_formatted() -> None:
     assert str(short).endswith("the unallocated validator stake is 1 HYDRA and 2 HYDRA are needed")
 
 
+def test_bounds_on_amounts_are_in_hydra() -> None:
+    fee = decode_revert("X.y", data_of("OutOfRange", "validatorFee", 10**15, 10**18 + 1, 10**20))
+    assert fee.reason == "validatorFee is 0.001 HYDRA; this deployment allows 1.001 HYDRA to 100 HYDRA"
+    assert "HYDRA" not in decode_revert("X.y", data_of("OutOfRange", "window", 0, 1, 2)).reason
+
+
 def test_error_strings_and_panics_are_decoded() -> None:
     text = bytes.fromhex("08c379a0") + encode(["string"], ["too late"])
     assert decode_revert("X.y", text).error_args == {"message": "too late"}

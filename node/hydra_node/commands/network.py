@@ -1,0 +1,156 @@
+"""`hydra-node invite` and `join`: pass a network's settings to another machine."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from hydra_node.chain.amounts import format_coin, format_hydra
+from hydra_node.console import session, settings
+from hydra_node.console.confirm import confirm
+from hydra_node.console.options import (
+    BootstrapOption,
+    DeploymentOption,
+    InvalidOptionError,
+    JsonOption,
+    KeystoreOption,
+    PasswordFileOption,
+    RpcOption,
+    WalletOption,
+    YesOption,
+    default_devnet,
+    home,
+    keystore_dir,
+)
+from hydra_node.console.output import Output
+from hydra_node.errors import HydraError
+
+if TYPE_CHECKING:
+    from hydra_node.chain.rpc.client import Rpc
+
+
+class AlreadyConfiguredError(HydraError):
+    """This machine is set up for another network."""
+
+
+def invite(
+    public_rpc: Annotated[
+        str, typer.Option("--public-rpc", help="JSON-RPC URL to put in the link, with any API key that it contains.")
+    ] = "",
+    rpc: RpcOption = "",
+    deployment: DeploymentOption = None,
+    bootstrap: BootstrapOption = [],
+    as_json: JsonOption = False,
+) -> None:
+    """Print a link with which others can join this network.
+
+    The link holds the contract addresses and bootstrap peers. Your RPC URL is included only if it is a bare IP address
+    and port, which cannot contain an API key.
+
+    Example: hydra-node invite
+    """
+    from hydra_node.console.join_link import JoinLink, shareable_url
+    from hydra_node.devnet import services
+
+    client = session.open_chain(rpc, deployment)
+    url = public_rpc or (shareable_url(rpc) if rpc else services.gateway(default_devnet()).address())
+    if url is None:
+        raise InvalidOptionError(
+            "this devnet is not shared", remedy="run, with this machine's address: hydra-node devnet up --share IP"
+        )
+    link = JoinLink(url, client.deployment, tuple(session.bootstrap(list(bootstrap)))).encode()
+    JoinLink.parse(link)
+    if not url:
+        typer.echo("your RPC URL is left out: others must join with --rpc URL, unless you pass --public-rpc", err=True)
+    Output(as_json).event("invite", link, link=link)
+
+
+def join(
+    link: Annotated[str, typer.Argument(help="The link that `hydra-node invite` printed.")],
+    rpc: Annotated[str, typer.Option("--rpc", help="Your own JSON-RPC URL, to use instead of the link's.")] = "",
+    replace: Annotated[bool, typer.Option("--replace", help="Replace the settings of another network.")] = False,
+    wallet: WalletOption = "me",
+    keystore: KeystoreOption = None,
+    password_file: PasswordFileOption = None,
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Join a network from a link.
+
+    Verifies the contracts, saves the settings, creates a wallet if there is none and, on a devnet, requests test funds.
+
+    Example: hydra-node join hydra://join/LINK
+    """
+    from hydra_node.chain.contracts.client import CONNECT_TIMEOUT, ChainClient
+    from hydra_node.chain.contracts.verification import verify
+    from hydra_node.chain.finality import LOCAL_CHAINS
+    from hydra_node.chain.rpc.client import Rpc
+    from hydra_node.chain.wallet.keystore import WalletStore
+    from hydra_node.chain.wallet.password import read_password
+    from hydra_node.console.join_link import JoinLink
+
+    output, offered = Output(as_json), JoinLink.parse(link)
+    deployment, chain_id = offered.deployment, offered.deployment.chain_id
+    if not (url := rpc or offered.rpc):
+        raise InvalidOptionError("the link has no RPC endpoint", remedy=f"pass --rpc URL, for chain {chain_id}")
+    # Named by its content, so that no link can overwrite the file of another network.
+    file = home().absolute() / "networks" / f"{hashlib.sha256(deployment.model_dump_json().encode()).hexdigest()}.json"
+    wanted = {"rpc": url, "deployment": str(file), "bootstrap": " ".join(offered.peers) or None}
+    _check_settings(wanted, replace=replace)
+    store = WalletStore(keystore_dir(keystore))
+    address = next((entry.address for entry in store.list() if entry.name == wallet), None)
+    if address is None:
+        store.check_free(wallet)
+    if not rpc and chain_id not in LOCAL_CHAINS:
+        output.note("warning: a dishonest endpoint can make you sign away real funds; pass your own with --rpc")
+    chain = Rpc(url, chain_id=chain_id, retry_timeout=CONNECT_TIMEOUT)
+    using = f"{'your existing' if address else 'a new'} wallet {wallet!r}"
+    confirm(f"Join chain {chain_id} through {chain.name} with {using}?", yes=yes, as_json=as_json)
+    verify(chain, deployment)
+    address = address or store.new(wallet, read_password(password_file, confirm=True)).address
+    deployment.save(file)
+    settings.update(wanted)
+    chain = Rpc(url, chain_id=chain_id)
+    if chain_id in LOCAL_CHAINS:
+        _request_funds(chain, address, output)
+    tokens = ChainClient(chain, deployment).token.balance_of(address)
+    gas = int(chain.request("eth_getBalance", address, "latest"), 16)
+    text = (
+        f"joined chain {chain_id}; {wallet} ({address}) has {format_hydra(tokens)}, and {format_coin(gas)} for gas\n"
+        f'to train: hydra-node stake-and-train --stake "100 HYDRA" --wallet {wallet}'
+    )
+    output.event("joined", text, chain_id=chain_id, wallet=wallet, address=address, tokens_wei=tokens, gas_wei=gas)
+
+
+def _check_settings(wanted: Mapping[str, str | None], *, replace: bool) -> None:
+    """Raise AlreadyConfiguredError if the settings would have no effect, or displace others without `replace`."""
+    saved = settings.load()
+    for name, value in wanted.items():
+        variable = settings.SETTINGS[name].variable
+        if (os.environ.get(variable) or None) not in (None, value, saved.get(name)):
+            raise AlreadyConfiguredError(f"{variable} would override the link", remedy="unset it")
+    if replace:
+        return
+    if differing := [name for name, value in wanted.items() if saved.get(name, value) != value]:
+        raise AlreadyConfiguredError(
+            f"{settings.config_file()} has other settings for {', '.join(differing)}",
+            remedy="pass --replace to overwrite them, or use another HYDRA_HOME",
+        )
+    if "rpc" not in saved and session.read_devnet():
+        raise AlreadyConfiguredError(
+            "commands here use the local devnet", remedy="pass --replace to use the link's network instead"
+        )
+
+
+def _request_funds(chain: Rpc, address: str, output: Output) -> None:
+    from hydra_node.chain.rpc.errors import RpcError
+    from hydra_node.devnet import faucet
+
+    try:
+        chain.request(faucet.METHOD, address)
+    except RpcError as error:
+        output.note(f"warning: no funds from the faucet: {' '.join(error.message.split())[:300]}")

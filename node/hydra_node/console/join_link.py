@@ -1,0 +1,82 @@
+"""The link that `hydra-node invite` prints and `hydra-node join` reads: base64url of a MessagePack array."""
+
+from __future__ import annotations
+
+import base64
+import re
+from dataclasses import dataclass
+from typing import Annotated, Self
+from urllib.parse import urlsplit
+
+import msgspec
+
+from hydra_node.chain.abi import artifacts
+from hydra_node.chain.deployment import Deployment
+from hydra_node.errors import HydraError
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.dualstack import is_unicast_ip
+
+PREFIX = "hydra://join/"
+MAX_PEERS = 8
+MAX_LENGTH = 4096
+# One URL of printable ASCII. Commas would separate endpoints, and parsers disagree about backslashes.
+_URL = r"\A(https?://[!-+\--\[\]-~]{1,500})?\Z"
+_Wire = tuple[
+    Annotated[str, msgspec.Meta(pattern=_URL)],
+    Annotated[int, msgspec.Meta(ge=1, le=2**53)],
+    Annotated[int, msgspec.Meta(ge=0, le=2**53)],
+    list[bytes],
+    Annotated[list[str], msgspec.Meta(max_length=MAX_PEERS)],
+]
+
+
+class InvalidLinkError(HydraError):
+    """The text is not a valid join link."""
+
+
+@dataclass(frozen=True, slots=True)
+class JoinLink:
+    """A network's deployment, bootstrap peers and RPC URL, which is empty if those who join must bring their own."""
+
+    rpc: str
+    deployment: Deployment
+    peers: tuple[str, ...]
+
+    def encode(self) -> str:
+        """Return the link. Raises InvalidLinkError if the URL is invalid."""
+        if not re.match(_URL, self.rpc):
+            raise InvalidLinkError("invalid RPC URL for a link", expected="one HTTP or HTTPS URL")
+        addresses = [bytes.fromhex(self.deployment.addresses.get(name, "")[2:]) for name in artifacts.names()]
+        fields = (self.rpc, self.deployment.chain_id, self.deployment.block, addresses, self.peers[:MAX_PEERS])
+        return PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(fields)).decode().rstrip("=")
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse an untrusted link. Raises InvalidLinkError, whose message does not quote it."""
+        try:
+            if len(text) > MAX_LENGTH or not text.startswith(PREFIX):
+                raise ValueError("wrong prefix or length")
+            packed = base64.urlsafe_b64decode(text.removeprefix(PREFIX).strip() + "==")
+            rpc, chain_id, block, addresses, peers = msgspec.msgpack.decode(packed, type=_Wire)
+            named = {name: f"0x{each.hex()}" for name, each in zip(artifacts.names(), addresses, strict=True) if each}
+            deployment = Deployment(chain_id=chain_id, block=block, addresses=named)
+            return cls(rpc, deployment, tuple(str(PeerAddress.parse(each)) for each in peers))
+        except (ValueError, msgspec.DecodeError, HydraError):
+            raise InvalidLinkError(
+                "the link is incomplete or invalid",
+                expected=f"{PREFIX}... as printed by hydra-node invite",
+                remedy="copy all of it, and use the same release as its sender",
+            ) from None
+
+
+def shareable_url(urls: str) -> str:
+    """Return the first of the comma-separated URLs that is only a remote IP address and port, or "".
+
+    Providers put API keys in the user name, path, query and even the host name.
+    """
+    for url in map(str.strip, urls.split(",")):
+        if re.fullmatch(r"https?://([0-9.]+|\[[0-9a-f:]+\])(:[0-9]+)?/?", url):
+            host = urlsplit(url).hostname or ""
+            if is_unicast_ip(host) and host != "::1" and not host.startswith("127."):
+                return url
+    return ""

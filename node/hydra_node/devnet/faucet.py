@@ -1,0 +1,42 @@
+"""The rate limits of a shared devnet's faucet, as pure functions. Times are in Unix seconds."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from hydra_node.chain.amounts import WEI_PER_HYDRA
+from hydra_node.errors import HydraError
+
+METHOD = "hydra_requestFunds"
+"""The JSON-RPC method. It takes an account."""
+TOKENS = 1000 * WEI_PER_HYDRA
+PERIOD_SECONDS = 24 * 3600
+MAX_PER_HOST = 3
+MAX_TOTAL = 100
+
+
+class FaucetLimitError(HydraError):
+    """The faucet has reached a limit for the period."""
+
+
+class Grant(msgspec.Struct, frozen=True):
+    """A payment to `account`, requested from the IP address `host`."""
+
+    account: str
+    host: str
+    at: float
+
+
+def admit(earlier: Sequence[Grant], wanted: Grant) -> list[Grant] | None:
+    """Return the period's grants including `wanted`, or None if its account has one. Raises FaucetLimitError."""
+    recent = [grant for grant in earlier if wanted.at - grant.at < PERIOD_SECONDS]
+    if any(grant.account == wanted.account for grant in recent):
+        return None
+    remedy = f"ask the operator to run: hydra-node devnet fund {wanted.account}"
+    if sum(grant.host == wanted.host for grant in recent) >= MAX_PER_HOST:
+        raise FaucetLimitError(f"the faucet funds {MAX_PER_HOST} accounts a day for each machine", remedy=remedy)
+    if len(recent) >= MAX_TOTAL:
+        raise FaucetLimitError(f"the faucet funds {MAX_TOTAL} accounts a day", remedy=remedy)
+    return [*recent, wanted]

@@ -1,0 +1,112 @@
+"""A shared devnet on each chain backend: what its gateway refuses, and `invite` and `join`."""
+
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import requests
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.verification import verify
+from hydra_node.chain.deployment import InvalidDeploymentError
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.console.join_link import JoinLink
+from hydra_node.devnet import faucet, gateway
+from hydra_node.devnet.chains import DEV_MNEMONIC, GAS_LIMIT, PROGRAMS
+from hydra_node.devnet.embedded.accounts import dev_accounts
+from tests.support.commands import run_in
+
+pytestmark = pytest.mark.slow
+UNSAFE = [
+    "evm_mine",
+    "evm_increaseTime",
+    "evm_setNextBlockTimestamp",
+    "evm_setTime",
+    "evm_snapshot",
+    "evm_revert",
+    "miner_stop",
+    "anvil_setBalance",
+    "anvil_impersonateAccount",
+    "hardhat_mine",
+    "evm_setAccountBalance",
+    "eth_accounts",
+    "eth_sendTransaction",
+    "eth_sendUnsignedTransaction",
+    "eth_sign",
+    "personal_unlockAccount",
+    "debug_traceTransaction",
+    "EVM_MINE",
+]
+
+
+@pytest.fixture(scope="module", params=PROGRAMS)
+def link(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[JoinLink]:
+    home = tmp_path_factory.mktemp("operator")
+    try:
+        up = run_in(home, "devnet", "up", "--chain", request.param, "--port", "0", "--share", "127.0.0.1", timeout=180)
+        if "is not installed" in up.stderr:
+            pytest.skip(up.stderr)
+        assert up.returncode == 0, up.stderr
+        yield JoinLink.parse(run_in(home, "invite").stdout)
+    finally:
+        run_in(home, "devnet", "down")
+
+
+def call(method: str, *params: object) -> dict[str, object]:
+    return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+
+
+def test_unsafe_methods_are_refused_alone_and_in_batches(link: JoinLink) -> None:
+    for method in UNSAFE:
+        assert requests.post(link.rpc, json=call(method)).json()["error"]["code"] == -32601
+        allowed, refused = requests.post(link.rpc, json=[call("eth_chainId"), call(method)]).json()
+        assert (allowed["result"], refused["error"]["code"]) == (hex(1337), -32601)
+
+
+def test_requests_are_bounded(link: JoinLink) -> None:
+    rpc = Rpc(link.rpc)
+    assert "error" in requests.post(link.rpc, json=[call("eth_chainId")] * (gateway.MAX_BATCH + 1)).json()
+    assert requests.post(link.rpc, data=b" " * (gateway.MAX_BODY_BYTES + 1)).status_code == 413
+    assert requests.post(link.rpc, json=call("eth_chainId"), headers={"Origin": "https://a.example"}).status_code == 403
+    for last in ("latest", hex(10**6)):
+        with pytest.raises(RpcError, match="invalid params"):
+            rpc.request("eth_getLogs", {"fromBlock": "0x0", "toBlock": last})
+    returns_gas = {"data": "0x5a60005260206000f3", "gas": hex(2**50)}
+    assert 0 < int(rpc.request("eth_call", returns_gas, "latest"), 16) <= GAS_LIMIT
+    with pytest.raises(RpcError, match="invalid params"):
+        rpc.request("eth_call", returns_gas, "latest", {"state": "override"})
+
+
+def test_well_known_keys_own_nothing(link: JoinLink) -> None:
+    client = ChainClient(Rpc(link.rpc), link.deployment)
+    for account in dev_accounts(DEV_MNEMONIC, 10):
+        assert client.token.balance_of(account.address) == client.rpc.w3.eth.get_balance(account.address) == 0
+
+
+def test_a_false_deployment_is_rejected(link: JoinLink, tmp_path: Path) -> None:
+    true = link.deployment.addresses
+    for addresses in ({**true, "StakeManager": true["JobEscrow"]}, {"HydraToken": true["HydraToken"]}):
+        false = link.deployment.model_copy(update={"addresses": addresses})
+        with pytest.raises(InvalidDeploymentError, match="StakeManager"):
+            verify(Rpc(link.rpc), false)
+    assert run_in(tmp_path, "join", replace(link, deployment=false).encode(), "--yes").returncode == 2
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_join_funds_once_and_overwrites_nothing_unasked(link: JoinLink, tmp_path: Path) -> None:
+    join, config = ("join", link.encode(), "--yes", "--json"), tmp_path / "config.toml"
+    first = json.loads(run_in(tmp_path, *join).stdout)
+    assert (first["tokens_wei"], first["gas_wei"]) == (faucet.TOKENS, 10**18)
+    config.write_text(own := config.read_text().replace(link.rpc, link.rpc.replace("//", "//me:SECRET@")))
+    assert JoinLink.parse(run_in(tmp_path, "invite").stdout) == replace(link, rpc="")
+    assert "--replace" in run_in(tmp_path, *join).stderr and config.read_text() == own
+    assert json.loads(run_in(tmp_path, *join, "--replace").stdout) == first
+    assert "100 HYDRA now staked" in run_in(tmp_path, "stake", "100 HYDRA", "--role", "trainer", "--yes").stdout
+    for _ in range(faucet.MAX_PER_HOST - 1):
+        Rpc(link.rpc).request(faucet.METHOD, Wallet.create().address)
+    with pytest.raises(RpcError, match="for each machine"):
+        Rpc(link.rpc).request(faucet.METHOD, Wallet.create().address)

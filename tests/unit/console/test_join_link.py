@@ -1,0 +1,64 @@
+"""Join links are untrusted input, and leak no credentials."""
+
+import base64
+import contextlib
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from hydra_node.chain.abi import artifacts
+from hydra_node.chain.deployment import Deployment
+from hydra_node.console.join_link import PREFIX, InvalidLinkError, JoinLink, shareable_url
+
+PEER = "/ip4/203.0.113.7/tcp/4001/p2p/12D3KooWMoKXJoSKsJkdcU5FhkfXdvK1QdvswF2QW91B7foR8FJY"
+ADDRESSES = {name: f"0x{number + 1:040x}" for number, name in enumerate(artifacts.names())}
+LINK = JoinLink("http://192.168.1.5:8546", Deployment(chain_id=1337, block=3, addresses=ADDRESSES), (PEER,))
+
+
+def test_round_trip_and_truncation() -> None:
+    text = LINK.encode()
+    assert JoinLink.parse(text) == LINK
+    for length in range(len(text)):
+        with pytest.raises(InvalidLinkError):
+            JoinLink.parse(text[:length])
+
+
+@given(st.integers(0, len(LINK.encode())), st.text(max_size=4))
+def test_damage_raises_only_the_named_error(place: int, inserted: str) -> None:
+    text = LINK.encode()
+    with contextlib.suppress(InvalidLinkError):
+        JoinLink.parse(text[:place] + inserted + text[place + len(inserted) :])
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        *[
+            (0, url)
+            for url in ("file:///etc/passwd", "http://a,http://b", "http://a\n", "http://\x1b[2J", "http://a\\@b")
+        ],
+        *[(1, 0), (2, -1), (3, [b"short"] * len(ADDRESSES)), (3, []), (4, [PEER] * 9), (4, [f"{PEER} {PEER}"])],
+    ],
+)
+def test_hostile_fields_are_rejected(field: int, value: object) -> None:
+    fields = msgspec.msgpack.decode(base64.urlsafe_b64decode(LINK.encode().removeprefix(PREFIX) + "=="))
+    fields[field] = value
+    with pytest.raises(InvalidLinkError):
+        JoinLink.parse(PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(fields)).decode())
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "https://KEY.rpc.example",
+        "http://u:KEY@10.0.0.1",
+        "http://10.0.0.1/KEY",
+        "http://10.0.0.1?KEY",
+        "http://127.0.0.1",
+    ],
+)
+def test_only_bare_remote_addresses_are_shareable(url: str) -> None:
+    assert shareable_url(url) == ""
+    assert shareable_url(f"{url}, http://10.0.0.2:8545") == "http://10.0.0.2:8545"
