@@ -100,8 +100,8 @@ def submit(
                 sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
                 question = (
                     f"Submit {pluralize(prepared.item_count, 'item')}{sealed} under {licence} to '{policy.title}', "
-                    f"bond {format_hydra(bond, 'up')}, fee {format_hydra(fee, 'up')} (up to {format_hydra(most, 'up')} if others "
-                    f"commit first)? You agree: {policy.consent}"
+                    f"bond {format_hydra(bond, 'up')}, fee {format_hydra(fee, 'up')} "
+                    f"(up to {format_hydra(most, 'up')} if others commit first)? You agree: {policy.consent}"
                 )
                 require_tokens(client, bond + fee)
                 with session.default_signals():

@@ -50,11 +50,11 @@ def up(
     folder = directory or default_devnet()
     public = _public_address(share) if share else ""
     peer, gateway = services.peer(folder), services.gateway(folder)
-    before = lifecycle.status(folder)
-    if public and (before.block_time if before.running else block_time) == 0:
+    running = lifecycle.running_record(lifecycle.Devnet(folder))
+    if public and (running.block_time if running else block_time) == 0:
         # Each block is at least a second later than its parent, so anybody could advance time with transactions.
         raise InvalidOptionError("a devnet with --block-time 0 cannot be shared", remedy="restart it with another")
-    if not before.running:
+    if running is None:
         gateway.down()  # left over from a chain that crashed, whose port another may take
     status = lifecycle.up(folder, kind, block_time=block_time, port=port)
     listen = os.environ.get("HYDRA_LISTEN") or "127.0.0.1:0"

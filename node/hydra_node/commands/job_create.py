@@ -398,8 +398,10 @@ def _show_plan(
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",
         "memory": f"{decimal(state_bytes(spec))} per trainer, plus PyTorch and activations",
-        "cost": f"{format_hydra(pay, 'up')} for trainers ({format_hydra(terms.rate_per_sample, 'exact')} per sample) and "
-        f"{format_hydra(fees, 'up')} for audits; the rest is refunded. Opening burns another {format_hydra(opening_fee, 'up')}",
+        "cost": f"{format_hydra(pay, 'up')} for trainers "
+        f"({format_hydra(terms.rate_per_sample, 'exact')} per sample) and "
+        f"{format_hydra(fees, 'up')} for audits; the rest is refunded. "
+        f"Opening burns another {format_hydra(opening_fee, 'up')}",
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
     }
     if pretrained and not getattr(spec.model, "frozen", 0) and needs.slow_link_seconds > 10 * needs.lan_seconds:

@@ -74,7 +74,6 @@ class Status:
     block: int | None = None
     timestamp: int | None = None
     contracts: dict[str, str] | None = None
-    block_time: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +119,7 @@ def up(
     """
     devnet = Devnet(directory)
     with _locked(devnet):
-        record = _running_record(devnet)
+        record = running_record(devnet)
         if record is not None:
             if port and not record.rpc.endswith(f":{port}"):
                 raise DevnetRunningError(
@@ -148,7 +147,7 @@ def down(directory: Path) -> bool:
     if not devnet.record.exists():
         return False
     with _locked(devnet):
-        record = _running_record(devnet)
+        record = running_record(devnet)
         if record is not None:
             terminate_process(record.pid, record.started)
         devnet.record.unlink(missing_ok=True)
@@ -158,7 +157,7 @@ def down(directory: Path) -> bool:
 def status(directory: Path) -> Status:
     devnet = Devnet(directory)
     contracts = Deployment.load(devnet.deployment).addresses if devnet.deployment.exists() else None
-    record = _running_record(devnet)
+    record = running_record(devnet)
     if record is None:
         return Status(False, directory, contracts=contracts)
     head = _rpc(record).request("eth_getBlockByNumber", "latest", False)
@@ -172,7 +171,6 @@ def status(directory: Path) -> Status:
         block=int(head["number"], 16),
         timestamp=int(head["timestamp"], 16),
         contracts=contracts,
-        block_time=record.block_time,
     )
 
 
@@ -182,7 +180,7 @@ def fund(directory: Path, account: str, tokens: int) -> None:
     from hydra_node.chain.contracts.deploy import fund as send
 
     devnet = Devnet(directory)
-    record = _running_record(devnet)
+    record = running_record(devnet)
     if record is None:
         raise DevnetDownError(
             "no devnet is running here",
@@ -247,7 +245,7 @@ def _record(spec: ChainSpec, chain: LocalChain) -> ChainRecord:
     )
 
 
-def _running_record(devnet: Devnet) -> ChainRecord | None:
+def running_record(devnet: Devnet) -> ChainRecord | None:
     """Return the record if the process it describes is still running."""
     try:
         record = ChainRecord.model_validate_json(devnet.record.read_bytes())

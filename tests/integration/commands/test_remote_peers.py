@@ -73,7 +73,7 @@ def test_second_machine_trains_after_two_commands(
                     joined = run_in(second, "join", link, "--yes")
                     assert joined.returncode == 0, joined.stderr
                     with started(second, "stake-and-train", "--stake", "100 HYDRA") as trainer:
-                        until(trainer.stdout, "posted")
+                        until(trainer.stdout, "record_posted")
         finally:
             monkeypatch.undo()
             run_in(first, "devnet", "down")

@@ -21,26 +21,12 @@ from hydra_node.devnet.embedded.accounts import dev_accounts
 from tests.support.commands import run_in
 
 pytestmark = pytest.mark.slow
-UNSAFE = [
-    "evm_mine",
-    "evm_increaseTime",
-    "evm_setNextBlockTimestamp",
-    "evm_setTime",
-    "evm_snapshot",
-    "evm_revert",
-    "miner_stop",
-    "anvil_setBalance",
+UNSAFE = (
+    *("evm_mine", "EVM_MINE", "hardhat_mine", "miner_stop", "evm_snapshot", "evm_revert", "debug_traceTransaction"),
+    *("evm_increaseTime", "evm_setNextBlockTimestamp", "evm_setTime", "anvil_setBalance", "evm_setAccountBalance"),
+    *("eth_accounts", "eth_sendTransaction", "eth_sendUnsignedTransaction", "eth_sign", "personal_unlockAccount"),
     "anvil_impersonateAccount",
-    "hardhat_mine",
-    "evm_setAccountBalance",
-    "eth_accounts",
-    "eth_sendTransaction",
-    "eth_sendUnsignedTransaction",
-    "eth_sign",
-    "personal_unlockAccount",
-    "debug_traceTransaction",
-    "EVM_MINE",
-]
+)
 
 
 @pytest.fixture(scope="module", params=PROGRAMS)
