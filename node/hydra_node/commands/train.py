@@ -116,7 +116,7 @@ def stake_and_train(
         require_open(client, int(job))
     if wei:
         require_tokens(client, wei - client.stakes.stake_of(Role.TRAINER, client.address))
-        confirm(f"Stake up to {format_hydra(wei)} from {client.address}?", yes=yes, as_json=as_json)
+        confirm(f"Stake up to {format_hydra(wei, 'exact')} from {client.address}?", yes=yes, as_json=as_json)
     output, folder = Output(as_json), node.folder / "training"
     if not follow and (running := [each.pid for each in processes(node.folder).values() if each.trains]):
         add_request(folder, 0 if job == "auto" else int(job), wei)
