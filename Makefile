@@ -33,7 +33,7 @@ OTHERS := $(OTHERS_VENV)/.installed
 .PHONY: help install install-dev demo demo-finetune clean test lint test-python test-unit test-integration test-contracts \
 	verify test-long long-python long-contracts schedules test-contracts-anvil test-contracts-embedded test-forge \
 	planted-bugs coverage slither test-outbox fuzz-peers simulate-dht test-attacks test-chaos test-cheats recovery chaos soak \
-	portable release mutants fuzz-contracts contracts gas docs bench
+	portable release mutants fuzz-contracts contracts vendor gas docs bench
 
 help:
 	@echo "make demo-finetune   fine-tune a pretrained model as a paid job (MODEL=name DATA=path ARGS=options)"
@@ -46,6 +46,7 @@ help:
 	@echo "make install-dev     also install the test tools, Ganache and brownie"
 	@echo "make docs            build the documentation into build/site"
 	@echo "make contracts       compile the contracts and regenerate artifacts and bindings"
+	@echo "make vendor          rebuild the dashboard's bundled libraries from package-lock.json"
 	@echo "make gas             regenerate docs/reference/gas.md"
 	@echo "make bench           run all benchmarks and write build/benchmarks.md (an hour)"
 	@echo "make release         build dist/ with an SBOM and test the wheel in a clean environment"
@@ -287,6 +288,9 @@ fuzz-contracts: $(NODE)
 contracts: $(NODE)
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" node scripts/compile.js
 	$(PY) -m scripts.generate_bindings
+
+vendor: $(NODE)
+	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" node scripts/vendor.js
 
 gas: $(BROWNIE) $(NODE)
 	$(PY) scripts/brownie_home.py

@@ -8,6 +8,7 @@ from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
+from hydra_node.curves import Curves
 from hydra_node.errors import HydraError
 from hydra_node.storage.errors import InvalidCidError, MalformedNodeError
 from hydra_node.storage.ipld.cid import Cid
@@ -83,6 +84,7 @@ class SettlementDocument(msgspec.Struct, frozen=True):
         model: CID of the parameters, once all steps are verified or the job ends.
         ejected: Lowercase wallets that may take no further part, but are not slashed for that.
         rollback: The reason for a rollback.
+        curves: The metrics that trainers reported for the verified steps. The values are not audited.
     """
 
     leaves: list[Any]
@@ -93,6 +95,7 @@ class SettlementDocument(msgspec.Struct, frozen=True):
     model: str = ""
     ejected: tuple[str, ...] = ()
     rollback: str = ""
+    curves: Curves = Curves()
 
     def statement(self, account: str) -> TrainerStatement:
         return next((each for each in self.trainers if each.account == account.lower()), TrainerStatement(account))

@@ -31,6 +31,7 @@ from tests.support.validator.validators import OFFER, PASSWORD, TERMS, World, di
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 FLAGS = ["--no-sandbox", "--disable-gpu", "--disable-background-networking"]
 SCREENSHOTS = ROOT / "build" / "screenshots"
+AXE = ROOT / "node_modules" / "axe-core" / "axe.min.js"
 TITLE = "digits <img src=x onerror=alert(1)>"
 START_SECONDS = 60.0
 T = TypeVar("T")
@@ -146,14 +147,14 @@ async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
 
 
 @contextlib.contextmanager
-def dashboard(world: World, bootstrap: str, *options: str) -> Iterator[str]:
+def dashboard(world: World, bootstrap: str, *options: str, home: str = "relayer") -> Iterator[str]:
     """Run `hydra-node dashboard` in a subprocess and yield its URL."""
     command = [
         *(sys.executable, "-m", "hydra_node", "dashboard", "--web", "127.0.0.1:0", "--json"),
         *("--demo", str(world.folder), *options),
     ]
     network_file.write(world.folder, world.chain.rpc_url, (bootstrap,))
-    environment = {**os.environ, "HYDRA_HOME": str(world.folder / "relayer"), "HYDRA_PASSWORD": PASSWORD}
+    environment = {**os.environ, "HYDRA_HOME": str(world.folder / home), "HYDRA_PASSWORD": PASSWORD}
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None

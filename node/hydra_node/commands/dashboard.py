@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ipaddress
 import os
 import secrets
@@ -52,6 +53,9 @@ def dashboard(
     demo: Annotated[
         Path | None, typer.Option("--demo", help="Watch a running demo, given the directory that it prints.")
     ] = None,
+    unlock: Annotated[
+        str, typer.Option(help="Wallet whose jobs the page may cancel and whose rewards it may claim.")
+    ] = "",
     relayer: Annotated[str, typer.Option(help="Wallet that pays contributors' fees, bonds and gas.")] = "",
     relay_budget: Annotated[str, typer.Option(help="Limit on the relayer's total fees and bonds.")] = "100 HYDRA",
     password_file: PasswordFileOption = None,
@@ -66,13 +70,14 @@ def dashboard(
 ) -> None:
     """Serve the web dashboard.
 
-    Shows live network activity and lets you submit data with a browser wallet. The dashboard runs its own node to store
-    and serve your submissions. Do not share the printed URL: it contains an access token.
+    Shows every job and campaign on the chain, and lets you download models, cancel jobs, claim rewards and submit data.
+    Do not share the printed URL: it contains an access token.
 
     Example: hydra-node dashboard
     """
     from hydra_node.campaigns.keys import KeyExchange
     from hydra_node.chain.amounts import parse_hydra
+    from hydra_node.dashboard.exports import Exporter
     from hydra_node.dashboard.relayer import Relayer
     from hydra_node.dashboard.server import Dashboard
     from hydra_node.dashboard.submissions import Submissions
@@ -93,6 +98,9 @@ def dashboard(
         nodes, keystores = demo, sorted(demo.glob("*/keystore"))
     client = session.open_chain(rpc, deployment, keystore=keystore, wallet=relayer, password_file=password_file)
     payer = Relayer(client, parse_hydra(relay_budget)) if relayer else None
+    signer = client if unlock and unlock == relayer else None
+    if unlock and signer is None:
+        signer = session.open_chain(rpc, deployment, keystore=keystore, wallet=unlock, password_file=password_file)
     options = NodeOptions(
         "dashboard", data_dir=data_dir, bootstrap=tuple(bootstrap), listen=listen, upload_limit=upload_limit
     )
@@ -100,10 +108,12 @@ def dashboard(
     async def main() -> None:
         async with (
             options.host(client) as host,
-            Watcher(client, host.ipfs, nodes, keystores) as watcher,
+            Watcher(client, host.ipfs, nodes, keystores, signer.address if signer else "") as watcher,
+            contextlib.aclosing(Exporter(client, host.ipfs, host.directory / "export")) as exporter,
         ):
             submissions = Submissions(host, client, KeyExchange(host, client).ring)
-            async with Dashboard(watcher, submissions, secret, payer).running(address, port) as chosen:
+            server = Dashboard(watcher, submissions, exporter, secret, payer, signer=signer)
+            async with server.running(address, port) as chosen:
                 shown = f"[{address}]" if ":" in address else address
                 url = f"http://{shown}:{chosen}/" + ("" if password else f"login?secret={secret}")
                 text = f"press Ctrl-C to stop; the dashboard is at {url}"

@@ -1,12 +1,17 @@
-"""A cache of documents by CID."""
+"""A cache of values that are read from the block store in the background."""
 
 from __future__ import annotations
 
+import logging
 import math
 import threading
 import time
-from collections import OrderedDict
+from collections.abc import Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
+
+from cachetools import LRUCache
 
 from hydra_node.campaigns.policy import MAX_POLICY_BYTES
 from hydra_node.errors import HydraError
@@ -18,17 +23,28 @@ FETCH_TIMEOUT = 10.0
 RETRY_DELAY = 15.0
 """Delay before retrying a failed fetch."""
 MAX_ENTRIES = 256
+MAX_PENDING = 64
+T = TypeVar("T")
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Loaded(Generic[T]):
+    """A value, or why it is missing. Both are empty during the first attempt."""
+
+    value: T | None = None
+    error: str = ""
 
 
 class DocumentCache:
-    """A thread-safe, non-blocking LRU cache that fetches missing documents in the background."""
+    """A thread-safe, non-blocking LRU cache that fetches missing values in the background."""
 
     def __init__(self, ipfs: IpfsClient) -> None:
         self._ipfs = ipfs
-        self._workers = ThreadPoolExecutor(max_workers=2, thread_name_prefix="documents")
+        self._workers = ThreadPoolExecutor(max_workers=4, thread_name_prefix="documents")
         self._lock = threading.Lock()
-        self._cache: OrderedDict[str, Node] = OrderedDict()
-        self._not_before: dict[str, float] = {}
+        self._cache: LRUCache[Hashable, tuple[Loaded[Any], float]] = LRUCache(MAX_ENTRIES)  # with the time to retry
+        self._pending: set[Hashable] = set()
 
     def close(self) -> None:
         """Cancel queued fetches."""
@@ -36,28 +52,33 @@ class DocumentCache:
 
     def get(self, cid: str) -> Node | None:
         """Return a DAG-CBOR node or a file's bytes. On a cache miss, start a fetch and return None."""
-        with self._lock:
-            if cid in self._cache:
-                self._cache.move_to_end(cid)
-                return self._cache[cid]
-            if self._not_before.get(cid, 0.0) <= time.monotonic():
-                self._not_before[cid] = math.inf  # Fetch in flight.
-                self._workers.submit(self._fetch, cid)
-        return None
+        return self.load(_read, cid).value
 
-    def _fetch(self, cid: str) -> None:
-        try:
-            parsed = Cid.parse(cid)
-            if parsed.codec is Codec.DAG_CBOR:
-                document = self._ipfs.get_node(parsed, timeout=FETCH_TIMEOUT)
-            else:
-                document = self._ipfs.cat(parsed, MAX_POLICY_BYTES, timeout=FETCH_TIMEOUT)
-        except HydraError:
-            # The pages show a missing or invalid document as unavailable.
-            self._not_before[cid] = time.monotonic() + RETRY_DELAY
-            return
+    def load(self, read: Callable[..., T], *args: Hashable) -> Loaded[T]:
+        """Return the cached result of `read(ipfs, *args)`. On a cache miss, start that call."""
+        key = (read, args)
         with self._lock:
-            self._cache[cid] = document
-            del self._not_before[cid]
-            while len(self._cache) > MAX_ENTRIES:
-                self._cache.popitem(last=False)
+            known, retry_at = self._cache.get(key) or (Loaded(), 0.0)
+            if retry_at <= time.monotonic() and key not in self._pending and len(self._pending) < MAX_PENDING:
+                self._pending.add(key)
+                self._workers.submit(self._fetch, read, args)
+        return known
+
+    def _fetch(self, read: Callable[..., T], args: tuple[Hashable, ...]) -> None:
+        try:
+            loaded = Loaded(read(self._ipfs, *args))
+        except HydraError as error:
+            loaded = Loaded(error=str(error)[:300])
+        except Exception:
+            _log.exception("unexpected failure of %s", read.__name__)
+            loaded = Loaded(error="an unexpected error occurred; see the dashboard's log")
+        with self._lock:
+            self._cache[read, args] = loaded, time.monotonic() + RETRY_DELAY if loaded.error else math.inf
+            self._pending.remove((read, args))
+
+
+def _read(ipfs: IpfsClient, cid: str) -> Node:
+    parsed = Cid.parse(cid)
+    if parsed.codec is Codec.DAG_CBOR:
+        return ipfs.get_node(parsed, timeout=FETCH_TIMEOUT)
+    return ipfs.cat(parsed, MAX_POLICY_BYTES, timeout=FETCH_TIMEOUT)

@@ -14,10 +14,12 @@ from typing import Any, Final
 import msgspec
 from aiohttp import hdrs, web
 
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.dashboard import proposals
 from hydra_node.dashboard.access_control import AccessControl, add_headers
+from hydra_node.dashboard.exports import Exporter
 from hydra_node.dashboard.metrics import CONTENT_TYPE, render_metrics
-from hydra_node.dashboard.pages import PAGES
+from hydra_node.dashboard.pages import PAGES, examples, job
 from hydra_node.dashboard.pages.data import policy_of
 from hydra_node.dashboard.relayer import Relayer, RelayRefusedError
 from hydra_node.dashboard.snapshot import Snapshot
@@ -42,9 +44,20 @@ class InvalidRequestError(HydraError):
 
 
 class Dashboard:
-    """The dashboard web application."""
+    """The dashboard web application. If there is a `signer`, the page can cancel, refund and claim with it."""
 
-    def __init__(self, watcher: Watcher, submissions: Submissions, secret: str, relayer: Relayer | None = None) -> None:
+    def __init__(
+        self,
+        watcher: Watcher,
+        submissions: Submissions,
+        exporter: Exporter,
+        secret: str,
+        relayer: Relayer | None = None,
+        *,
+        signer: ChainClient | None = None,
+    ) -> None:
+        self._exporter = exporter
+        self._signer = signer
         self._relayer = relayer
         self._watcher = watcher
         self._submissions = submissions
@@ -77,12 +90,15 @@ class Dashboard:
                 web.get("/", self._index),
                 web.get("/login", self._login_page),
                 web.post("/login", self._login),
-                web.get("/static/{name}", self._static),
+                web.get("/static/{name:.+}", self._static),
                 web.get("/events", self._events),
                 web.get("/metrics", self._metrics),
                 web.post("/submissions", self._upload),
                 web.post("/submissions/{key}/{action:submit|reveal|claim|withdraw}", self._propose),
-                web.post("/claims/{job:[0-9]{1,18}}", self._propose_claim),
+                web.post("/jobs/{job:[0-9]{1,18}}/{action:cancel|refund|claim}", self._propose_for_job),
+                web.post("/jobs/{job:[0-9]{1,18}}/model", self._export),
+                web.get("/jobs/{job:[0-9]{1,18}}/model.zip", self._download),
+                web.get("/examples/{submission:[0-9]{1,30}}/{item:[0-9]{1,6}}.png", self._thumbnail),
             ]
         )
         return app
@@ -113,7 +129,7 @@ class Dashboard:
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
         """Stream each page's data whenever it changes, as a server-sent event named after the page."""
-        account = _account(request)
+        account, viewed = _account(request), (_number(request, "job"), _number(request, "submission"))
         if self._streams >= MAX_STREAMS:
             raise web.HTTPServiceUnavailable(text="Too many pages are open.")
         response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: "text/event-stream"})
@@ -122,7 +138,7 @@ class Dashboard:
         self._streams += 1
         try:
             while True:
-                shown = await self._render(account)
+                shown = await self._render(account, *viewed)
                 for name, data in shown.items():
                     if sent.get(name) != data:
                         await response.write(b"event: %s\ndata: %s\n\n" % (name.encode(), data))
@@ -135,22 +151,43 @@ class Dashboard:
         finally:
             self._streams -= 1
 
-    async def _render(self, account: str) -> Mapping[str, bytes]:
+    async def _render(self, account: str, number: int, submission: int) -> Mapping[str, bytes]:
         try:
             snapshot = await self._watcher.poll(account)
-            return await asyncio.to_thread(self._encode, snapshot)
+            return await asyncio.to_thread(self._encode, snapshot, number, submission)
         except HydraError as error:
             return {"trouble": msgspec.json.encode({"text": str(error)})}
 
-    def _encode(self, snapshot: Snapshot) -> dict[str, bytes]:
+    def _encode(self, snapshot: Snapshot, number: int, submission: int) -> dict[str, bytes]:
         pages: dict[str, Any] = {"chain": {"id": snapshot.chain_id, "now": snapshot.now}}
         pages |= {name: page(snapshot) for name, page in PAGES.items()}
         pages["mine"] = self._submissions.page(snapshot)
+        if number:
+            pages["job"] = (found := job.page(snapshot, number)) and found | {"export": self._exporter.status(number)}
+            pages["examples"] = examples.page(snapshot, submission)
         return {name: msgspec.json.encode(page) for name, page in pages.items()}
 
     async def _metrics(self, _request: web.Request) -> web.StreamResponse:
         body = await asyncio.to_thread(render_metrics, await self._watcher.poll())
         return web.Response(body=body, headers={hdrs.CONTENT_TYPE: CONTENT_TYPE})
+
+    # Models and examples
+
+    async def _export(self, request: web.Request) -> web.StreamResponse:
+        self._exporter.start(int(request.match_info["job"]), evaluate="evaluate" in request.query)
+        return web.json_response({})
+
+    async def _download(self, request: web.Request) -> web.StreamResponse:
+        path = self._exporter.archive(int(request.match_info["job"]))
+        return web.FileResponse(path, headers={hdrs.CONTENT_DISPOSITION: f'attachment; filename="{path.name}"'})
+
+    async def _thumbnail(self, request: web.Request) -> web.StreamResponse:
+        snapshot, item = await self._watcher.poll(), int(request.match_info["item"])
+        found = await asyncio.to_thread(examples.preview, snapshot, int(request.match_info["submission"]))
+        example = (found.examples.value or {}).get(item) if found else None
+        if example is None or not example.image:
+            raise web.HTTPNotFound(text="Image not found.")
+        return web.Response(body=example.image, content_type="image/png")
 
     # Browser wallet endpoints
 
@@ -173,7 +210,7 @@ class Dashboard:
         )
 
     async def _propose(self, request: web.Request) -> web.StreamResponse:
-        """Return a submission's next transaction and its description, or with `?relay` have the relayer send it."""
+        """Return a submission's next transaction and its description, or with `?send` have the relayer send it."""
         stored = self._submissions.get(request.match_info["key"])
         client, action = self._watcher.client, request.match_info["action"]
         snapshot = await self._watcher.poll(stored.account)
@@ -191,7 +228,7 @@ class Dashboard:
             policy = policy_of(snapshot, stored.campaign)
             title = policy.title if policy else "untitled"
             proposal = await asyncio.to_thread(proposals.submit, client, stored, title, sponsored=sponsored)
-        if "relay" in request.query:
+        if "send" in request.query:
             if relayer is None:
                 raise RelayRefusedError("this dashboard has no relayer")
             await asyncio.to_thread(relayer.send, stored, status.number, proposal.call, await request.read())
@@ -203,9 +240,23 @@ class Dashboard:
             )
         return web.json_response(await asyncio.to_thread(proposals.simulate, client, proposal))
 
-    async def _propose_claim(self, request: web.Request) -> web.StreamResponse:
-        proposal = await self._claim(int(request.match_info["job"]), _account(request, required=True))
-        return web.json_response(await asyncio.to_thread(proposals.simulate, self._watcher.client, proposal))
+    async def _propose_for_job(self, request: web.Request) -> web.StreamResponse:
+        """Return a job's transaction and its description, or with `?send` have the unlocked wallet send it."""
+        number, action = int(request.match_info["job"]), request.match_info["action"]
+        client, account = self._watcher.client, _account(request, required=True)
+        if action == "claim":
+            proposal = await self._claim(number, account)
+        else:
+            propose = proposals.cancel if action == "cancel" else proposals.refund
+            proposal = await asyncio.to_thread(propose, client, account, number)
+        signer = self._signer if self._signer and self._signer.address == account else None
+        if "send" not in request.query:
+            simulated = await asyncio.to_thread(proposals.simulate, client, proposal)
+            return web.json_response(simulated | {"unlocked": signer is not None})
+        if signer is None:
+            raise InvalidRequestError(f"the dashboard cannot sign for {account}", remedy="start it with --unlock")
+        await asyncio.to_thread(signer.send, proposal.call)
+        return web.json_response({})
 
     async def _claim(self, job: int, account: str) -> proposals.Proposal:
         client, tree = self._watcher.client, self._watcher.rewards(job)
@@ -236,6 +287,12 @@ async def _receive(request: web.Request, path: Path) -> None:
         raise web.HTTPRequestEntityTooLarge(MAX_PAYLOAD_BYTES, size, text=text)
 
 
+def _number(request: web.Request, name: str) -> int:
+    """Return a query parameter that is an ID, or 0."""
+    given = request.query.get(name, "")
+    return int(given) if re.fullmatch("[0-9]{1,30}", given) else 0
+
+
 def _account(request: web.Request, *, required: bool = False) -> str:
     """Return the checksummed `account` parameter, or "" if absent. Raises InvalidRequestError, InvalidAccountError."""
     from hydra_node.chain.addresses import parse_address
@@ -260,4 +317,6 @@ async def _handle_errors(request: web.Request, handler: Any) -> web.StreamRespon
 
 def _static_files() -> dict[str, bytes]:
     folder = files("hydra_node.dashboard") / "static"
-    return {entry.name: entry.read_bytes() for entry in folder.iterdir() if Path(entry.name).suffix in _TYPES}
+    entries = {entry.name: entry for entry in folder.iterdir()}
+    entries |= {f"vendor/{entry.name}": entry for entry in (folder / "vendor").iterdir()}
+    return {name: entry.read_bytes() for name, entry in entries.items() if Path(name).suffix in _TYPES}

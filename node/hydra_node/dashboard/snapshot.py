@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from hydra_node.chain.contracts.projection import Projection
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import RewardTree
+from hydra_node.dashboard.documents import Loaded
 from hydra_node.dashboard.nodes import RunningNode
 from hydra_node.dashboard.progress import Progress
 from hydra_node.storage.ipld.dag import Node
@@ -26,7 +28,8 @@ class Snapshot:
     """Chain and node state at chain time `now`.
 
     `wallets` maps local addresses to wallet names; `account` is the browser wallet's address. On a cache miss,
-    `document` and `rewards` return None and start a background fetch.
+    `document` and `rewards` return None and start a background fetch; `load` is `DocumentCache.load`. `unlocked` is the
+    address for which the dashboard itself signs.
     """
 
     chain_id: int
@@ -35,8 +38,10 @@ class Snapshot:
     projection: Projection
     document: Callable[[str], Node | None]
     rewards: Callable[[int], RewardTree | None]
+    load: Callable[..., Loaded[Any]]
     wallets: Mapping[str, str] = field(default_factory=dict)
     account: str = ""
+    unlocked: str = ""
     balances: Mapping[str, Balances] = field(default_factory=dict)
     nodes: Sequence[RunningNode] = ()
     progress: Sequence[Progress] = ()
@@ -47,3 +52,6 @@ class Snapshot:
 
     def is_mine(self, account: str) -> bool:
         return account == self.account or account in self.wallets
+
+    def can_sign(self, account: str) -> bool:
+        return account in {self.account, self.unlocked}

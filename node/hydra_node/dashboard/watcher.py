@@ -30,7 +30,12 @@ NODE_POLL_INTERVAL = 4.0
 class Watcher:
     """A source of snapshots. `folder` contains the local nodes and `keystores` the local wallets."""
 
-    def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path, keystores: Sequence[Path]) -> None:
+    def __init__(
+        self, client: ChainClient, ipfs: IpfsClient, folder: Path, keystores: Sequence[Path], unlocked: str = ""
+    ) -> None:
+        self._unlocked = unlocked
+        # Unavailable documents of other jobs must not delay the job that is being viewed.
+        self._details = DocumentCache(ipfs)
         self.client = client
         self._documents = DocumentCache(ipfs)
         self._folder = folder
@@ -53,6 +58,7 @@ class Watcher:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._documents.close()
+        self._details.close()
         await self._session.close()
 
     async def poll(self, account: str = "") -> Snapshot:
@@ -65,7 +71,7 @@ class Watcher:
             progress = await asyncio.to_thread(self._progress.read, self._folders)
             await asyncio.to_thread(self._refresh)
             wallets = await asyncio.to_thread(self._wallets)
-            accounts = [*wallets][:MAX_ACCOUNTS] + ([account] if account else [])
+            accounts = [*wallets][:MAX_ACCOUNTS] + [each for each in (account, self._unlocked) if each]
             return Snapshot(
                 chain_id=self.client.rpc.chain_id,
                 now=await asyncio.to_thread(chain_time, self.client.rpc),
@@ -73,6 +79,8 @@ class Watcher:
                 projection=self._projection,
                 document=self._documents.get,
                 rewards=self.rewards,
+                load=self._details.load,
+                unlocked=self._unlocked,
                 wallets=wallets,
                 account=account,
                 balances={each: await asyncio.to_thread(self._get_balances, each) for each in accounts},

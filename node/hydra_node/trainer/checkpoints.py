@@ -7,6 +7,7 @@ from pathlib import Path
 
 import msgspec
 
+from hydra_node.curves import Evaluation
 from hydra_node.errors import HydraError
 from hydra_node.jobs.job import Job
 from hydra_node.storage.disk import atomic_write
@@ -61,6 +62,7 @@ class CheckpointManager:
         validation = self._job.validation.head(max(1, spec.round_steps * spec.global_batch // 8))
         if len(validation):
             quality = await workload.evaluate(parameters, validation)
+            workload.evaluation = Evaluation.of(step, quality.loss, quality.accuracy)
             self.metrics = {
                 "validation_loss": round(quality.loss, 5),
                 "validation_accuracy": round(quality.accuracy, 5),

@@ -15,8 +15,8 @@ from hydra_node.chain.contracts.actions import max_submission_fee
 from hydra_node.chain.wallet.keystore import Wallet
 from tests.support.browser import (
     ANNOUNCE,
+    AXE,
     FLAGS,
-    ROOT,
     SCREENSHOTS,
     TITLE,
     Background,
@@ -163,6 +163,17 @@ def test_submit_score_and_claim_with_and_without_tokens(scene: Scene) -> None:
     assert paid + sponsored_pay > 900 * HYDRA and min(paid, sponsored_pay) > 0
     assert (len(empty.signed), len(wallet.signed)) == (1, 5), "one message; approve, submit, reveal, claim, withdraw"
 
+    page.locator("#campaigns").get_by_role("link", name=TITLE).click()
+    page.get_by_role("link", name="Examples of").first.click()
+    expect(page.locator("#job-examples img")).to_have_count(24, timeout=TIMEOUT_MS)
+    expect(page.locator("#job-examples")).to_contain_text("of 64.")
+    page.evaluate("Promise.all([...document.images].map((image) => image.decode()))")
+    page.evaluate(AXE.read_text(encoding="utf-8"))
+    for width in (360, 1200):
+        page.set_viewport_size({"width": width, "height": 800})
+        page.screenshot(path=SCREENSHOTS / f"examples-{width}.png", full_page=True)
+        assert accessibility_issues(page) == []
+
 
 def accessibility_issues(page: Page) -> list[str]:
     """Return serious axe violations and horizontal overflow."""
@@ -174,7 +185,7 @@ def accessibility_issues(page: Page) -> list[str]:
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_pages_are_accessible_on_mobile_and_desktop(scene: Scene, scheme: str) -> None:
-    axe = (ROOT / "node_modules" / "axe-core" / "axe.min.js").read_text(encoding="utf-8")
+    axe = AXE.read_text(encoding="utf-8")
     page = scene.open(color_scheme=scheme)
     page.locator("#happened li").first.wait_for()
     page.evaluate(axe)
@@ -192,6 +203,9 @@ def test_pages_are_accessible_on_mobile_and_desktop(scene: Scene, scheme: str) -
     for width in (360, 1200):
         page.set_viewport_size({"width": width, "height": 800})
         assert ("login", width, accessibility_issues(page)) == ("login", width, [])
+    page.get_by_label("Password").fill(scene.url.partition("secret=")[2])
+    page.get_by_role("button", name="Sign in").click()
+    expect(page.get_by_role("heading", name="Overview")).to_be_visible()
 
 
 def test_keyboard_navigation(scene: Scene) -> None:

@@ -41,7 +41,7 @@ async def fetch(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fetch]:
     """A client for a running dashboard: (method, path, headers, body) -> (status, headers, text)."""
     monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 0.01)
     monkeypatch.setattr(server, "MAX_PAYLOAD_BYTES", 100_000)
-    dashboard = server.Dashboard(NoChain(), None, SECRET)  # type: ignore[arg-type]
+    dashboard = server.Dashboard(NoChain(), None, None, SECRET)  # type: ignore[arg-type]
     async with dashboard.running("127.0.0.1", 0) as port:
 
         async def send(method: str, path: str, headers: dict[str, str] | None = None, body: Any = None) -> Response:
@@ -77,7 +77,7 @@ async def test_bearer_token_authentication(fetch: Fetch) -> None:
 
 async def test_disconnecting_does_not_bypass_the_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 3600)
-    async with server.Dashboard(NoChain(), None, SECRET).running("127.0.0.1", 0) as port, asyncio.timeout(30):
+    async with server.Dashboard(NoChain(), None, None, SECRET).running("127.0.0.1", 0) as port, asyncio.timeout(30):
         correct = partial(raw, port, "GET", "/metrics", {"Authorization": f"Bearer {SECRET}"})
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer guess\r\n\r\n")
@@ -93,7 +93,9 @@ async def test_disconnecting_does_not_bypass_the_rate_limit(monkeypatch: pytest.
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:1"])
 async def test_cross_origin_request_is_rejected(fetch: Fetch, origin: str) -> None:
     cookie = await session(fetch)
-    status, headers, text = await fetch("POST", "/claims/1?account=0x" + "1" * 40, cookie | {"Origin": origin})
+    status, headers, text = await fetch(
+        "POST", "/jobs/1/cancel?send&account=0x" + "1" * 40, cookie | {"Origin": origin}
+    )
     assert (status, text) == (403, "Cross-origin request rejected.")
     assert "default-src 'none'" in headers["Content-Security-Policy"]
     assert "Access-Control-Allow-Origin" not in headers

@@ -18,6 +18,7 @@ from hydra_node.chain.enums import Kind, Review, Role, Stage, State, SubmissionS
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.dashboard.documents import Loaded
 from hydra_node.dashboard.metrics import render_metrics
 from hydra_node.dashboard.nodes import NodeFolder, RunningNode
 from hydra_node.dashboard.pages import PAGES, activity, data, money, overview, swarm
@@ -77,6 +78,7 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
         "projection": held,
         "document": lambda _: None,
         "rewards": lambda _: tree,
+        "load": lambda *_: Loaded(),
         "wallets": {ADA: "ada"},
         "balances": {ADA: Balances(5 * HYDRA, HYDRA)},
     }
@@ -107,7 +109,9 @@ def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
     ],
 )
 def test_job_phase(changed: dict[str, Any], stage: Stage, posted: int, label: str) -> None:
-    history: Any = History(event("TrainingRegistry", "RecordPosted", jobId=1, lastStep=posted))
+    history: Any = History(
+        *snapshot().history.all(), event("TrainingRegistry", "RecordPosted", jobId=1, lastStep=posted)
+    )
     held = Projection({1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: Round(1, stage, 1, 300)})
     assert str(phases.phase_of(history, held, 100, 1)) == label
     seen = snapshot(history=history, projection=held, now=100)
@@ -155,7 +159,7 @@ def test_escrow_parts_add_up(ended_at: int, expected: list[int]) -> None:
 
 def test_activity_templates_match_the_contracts() -> None:
     entries = [entry for path in ARTIFACTS.glob("*.json") for entry in json.loads(path.read_text()).get("abi", [])]
-    for name, template in activity._TEMPLATES.items():
+    for name, template in (activity._TEMPLATES | activity._ROUTINE).items():
         (inputs,) = [entry["inputs"] for entry in entries if entry["type"] == "event" and entry["name"] == name]
         used = {"jobId" if key in {"job", "reward"} else key for _, key, _, _ in Formatter().parse(template) if key}
         assert used <= {each["name"] for each in inputs}, name

@@ -18,6 +18,7 @@ from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.collective.tensor.vectors import DTYPE, Vector
+from hydra_node.curves import StepMetrics
 from hydra_node.training.config.spec import MAX_ROUND_STEPS, TrainingSpec, parameter_count, vector_format
 from hydra_node.training.journal import journal
 from hydra_validator.audit.carryover import Carryover, Source
@@ -61,6 +62,7 @@ class PostedStep(NamedTuple):
     result: Source
     contribution: Source | None
     certificate: Certificate
+    metrics: StepMetrics
 
 
 class Segment(NamedTuple):
@@ -201,7 +203,9 @@ class Evidence:
             if not isinstance(made := certified.record, StepRecord) or made.step != entry.step:
                 raise journal.InvalidJournalError(f"the entry of step {entry.step} holds another record")
             own, digest = source(contributions, sent) if entry.sent else None, hashlib.sha256(entry.record).digest()
-            entries[digest] = PostedStep(made, entry.pre_digest, source(results, index), own, certified.certificate)
+            entries[digest] = PostedStep(
+                made, entry.pre_digest, source(results, index), own, certified.certificate, entry.metrics
+            )
             sent += entry.sent
         return Segment(post, entries, document.unconfirmed, views)
 

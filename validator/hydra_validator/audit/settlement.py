@@ -12,6 +12,7 @@ import msgspec
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.collective.tensor import vectors
+from hydra_node.curves import Curves
 from hydra_node.settlements import SettlementDocument, TrainerStatement
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid, Codec
@@ -178,6 +179,7 @@ class Settlement:
             model=model,
             ejected=self.ejected,
             rollback=found.rollback,
+            curves=self._curves(),
         )
         block = dag.encode(msgspec.msgpack.decode(msgspec.msgpack.encode(document)))
         cid, rollback = str(Cid.of(Codec.DAG_CBOR, block)), bool(found.rollback) and not self.last
@@ -188,6 +190,17 @@ class Settlement:
     def _compensation(self) -> int:
         # Stake is slashed only when a result is final, so the escrow advances the compensation for one round.
         return min(int(self._carry.compensated), self._facts.slashed)
+
+    def _curves(self) -> Curves:
+        """Add what trainers without an offence reported for the newly verified steps."""
+        new, cheats = {step.digest for step in self.found.new}, {each.peer for each in self.statements if each.offence}
+        reports = (
+            (segment.post.peer, entry.record.step, entry.metrics)
+            for segment in self.found.evidence.segments
+            for digest, entry in segment.entries.items()
+            if digest in new and segment.post.peer not in cheats
+        )
+        return self.previous.curves.extend(reports, self.found.spec.steps)
 
     def _carry_over(self, auditor: Auditor, add: Callable[[Iterable[memoryview]], str]) -> tuple[str, str]:
         carry, new = self._carry, self.found.new

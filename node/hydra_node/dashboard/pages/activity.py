@@ -32,6 +32,14 @@ _TEMPLATES = {
     "Slashed": "{operator} was slashed {amount} as {role}",
     "Claimed": "{account} was paid {amount}",
 }
+_ROUTINE = {
+    "RecordPosted": "{trainer} posted steps {firstStep} to {lastStep}",
+    "Attested": "{validator} attested posted steps",
+    "TrainerLeft": "{trainer} left",
+    "FeePaid": "A fee of {amount} went to {account}",
+}
+"""Events that only a job's own page lists."""
+MAX_TRANSACTIONS = 200
 _ACCOUNTS = {"sponsor", "validator", "contributor", "trainer", "challenger", "operator", "account"}
 
 
@@ -41,8 +49,31 @@ def recent_activity(snapshot: Snapshot, limit: int) -> list[dict[str, Any]]:
     return [{"at": event.timestamp, "text": _describe(snapshot, event)} for event in islice(events, limit)]
 
 
+def transactions(snapshot: Snapshot, number: int) -> list[dict[str, Any]]:
+    """Return a job's latest transactions, newest first, each with the descriptions of its first events."""
+    found: dict[bytes, dict[str, Any]] = {}
+    updates = snapshot.history.find("JobUpdated", jobId=number)
+    canceled = next((event for event in updates if event.args["job"].cancelled_at), None)
+    for event in reversed(snapshot.history.all()):
+        if event.args.get("jobId") == number and (
+            event.name in _TEMPLATES or event.name in _ROUTINE or event is canceled
+        ):
+            if event.tx_hash not in found and len(found) == MAX_TRANSACTIONS:
+                break
+            row = found.setdefault(
+                event.tx_hash, {"at": event.timestamp, "hash": f"0x{event.tx_hash.hex()}", "texts": []}
+            )
+            row["texts"] = [
+                "The sponsor canceled" if event is canceled else _describe(snapshot, event),
+                *row["texts"][:7],
+            ]
+    return list(found.values())
+
+
 def tokens(wei: int) -> str:
     """Format an amount in HYDRA with at most two decimals."""
+    if 0 < wei < WEI_PER_HYDRA // 100:
+        return "under 0.01 HYDRA"
     hundredths = round(wei * 100 / WEI_PER_HYDRA)
     return f"{hundredths / 100:,.2f}".rstrip("0").rstrip(".") + " HYDRA"
 
@@ -56,4 +87,4 @@ def _describe(snapshot: Snapshot, event: Event) -> str:
     if "jobId" in args:
         opened = opening(snapshot.history, args["jobId"]).args
         fields |= {"job": display_name(opened["kind"], args["jobId"]), "reward": tokens(opened["terms"].reward)}
-    return _TEMPLATES[event.name].format_map(fields)
+    return (_TEMPLATES | _ROUTINE)[event.name].format_map(fields)

@@ -42,8 +42,7 @@ def accepts_data(snapshot: Snapshot, number: int) -> bool:
 
 def _campaign(snapshot: Snapshot, number: int) -> dict[str, Any]:
     job, campaign = snapshot.projection.jobs[number], snapshot.projection.campaigns[number]
-    policy, scores = policy_of(snapshot, number), scores_of(snapshot, number)
-    submissions = [(key, each) for key, each in snapshot.projection.submissions.items() if each.job_id == number]
+    policy = policy_of(snapshot, number)
     return {
         "number": number,
         **phase_of(snapshot, number),
@@ -57,9 +56,16 @@ def _campaign(snapshot: Snapshot, number: int) -> dict[str, Any]:
         "shape": list(policy.item_schema.shape) if policy else None,
         "classes": policy.item_schema.classes if policy else None,
         "sealed": policy is not None and policy.sealed,
-        "count": len(submissions),
-        "submissions": [_submission(snapshot, key, each, scores) for key, each in submissions[:MAX_SUBMISSIONS]],
+        "count": sum(each.job_id == number for each in snapshot.projection.submissions.values()),
     }
+
+
+def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
+    """Return the sections of a campaign's page."""
+    scores = scores_of(snapshot, number)
+    submissions = [(key, each) for key, each in snapshot.projection.submissions.items() if each.job_id == number]
+    rows = [_submission(snapshot, key, each, scores) for key, each in submissions[:MAX_SUBMISSIONS]]
+    return _campaign(snapshot, number) | {"submissions": rows}
 
 
 def scores_of(snapshot: Snapshot, number: int) -> Scores | None:

@@ -7,14 +7,14 @@ from typing import Any
 from hydra_node.chain.enums import Role
 from hydra_node.dashboard.snapshot import Balances, Snapshot
 
-MAX_PAYMENTS = 30
+MAX_JOBS, MAX_PAYMENTS = 50, 30
 
 
 def page(snapshot: Snapshot) -> dict[str, Any]:
     """Return the accounts, and the jobs and payments newest first."""
     return {
         "accounts": [_account(snapshot, account, balances) for account, balances in snapshot.balances.items()],
-        "jobs": [_escrow(snapshot, number) for number in sorted(snapshot.projection.jobs, reverse=True)],
+        "jobs": [escrow(snapshot, number) for number in sorted(snapshot.projection.jobs, reverse=True)[:MAX_JOBS]],
         "payments": [
             {
                 "at": event.timestamp,
@@ -29,7 +29,7 @@ def page(snapshot: Snapshot) -> dict[str, Any]:
     }
 
 
-def _escrow(snapshot: Snapshot, number: int) -> dict[str, Any]:
+def escrow(snapshot: Snapshot, number: int) -> dict[str, Any]:
     """Split a job's funds, which include slashed stake that was awarded as compensation."""
     job, result = snapshot.projection.jobs[number], snapshot.projection.rewards.get(number)
     funds, awarded = (job.reward + result.compensation, result.total) if result else (job.reward, 0)
@@ -55,7 +55,7 @@ def _account(snapshot: Snapshot, account: str, balances: Balances) -> dict[str, 
     return {
         "name": snapshot.wallets.get(account, "your browser's wallet"),
         "account": account,
-        "in_browser": account == snapshot.account,
+        "can_sign": snapshot.can_sign(account),
         "tokens_wei": str(balances.tokens),
         "gas_wei": str(balances.gas),
         "stakes": {role: str(stake.active) for role, stake in stakes.items() if stake.active},
@@ -64,12 +64,13 @@ def _account(snapshot: Snapshot, account: str, balances: Balances) -> dict[str, 
         "claims": [
             {"job": job, "amount_wei": str(amount)}
             for job in snapshot.projection.rewards
-            if (amount := _due(snapshot, job, account) - claimed.get(job, 0)) > 0
+            if (amount := claimable(snapshot, job, account)) > 0
         ],
     }
 
 
-def _due(snapshot: Snapshot, job: int, account: str) -> int:
+def claimable(snapshot: Snapshot, job: int, account: str) -> int:
+    """Return the wei that an account can claim from a job, as far as its rewards are known."""
     tree = snapshot.rewards(job)
     reward = tree.reward_of(account) if tree else None
-    return reward.cumulative if reward else 0
+    return reward.cumulative - snapshot.projection.claimed.get((job, account), 0) if reward else 0

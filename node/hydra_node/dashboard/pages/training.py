@@ -1,67 +1,174 @@
-"""The Training page: learning curves, trainers and audit results."""
+"""The list of training jobs, and one job's progress, curves, configuration and audits."""
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Any
 
+from hydra_node import settlements
+from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.events.logs import Event
+from hydra_node.curves import SCALE, Curves, StepMetrics
+from hydra_node.dashboard.documents import FETCH_TIMEOUT, Loaded
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.progress import Progress
 from hydra_node.dashboard.snapshot import Snapshot
+from hydra_node.jobs.attestations import Attestations
+from hydra_node.settlements import SettlementDocument
+from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.config.spec import InvalidSpecError, TrainingSpec, describe_model, parse_published
+from hydra_node.training.journal.journal import read_segment
 
-MAX_JOBS = 20
+MAX_JOBS, MAX_TRAINERS = 50, 200
+MAX_REPORTERS, MAX_POSTS, MAX_POST_BYTES = 3, 16, 8 << 20
+"""Bounds on the unsettled posts that are read for a curve: trainers, posts of each, and bytes of each post."""
+_NO_RESULT = SettlementDocument([])
 
 
 def page(snapshot: Snapshot) -> dict[str, Any]:
-    """Return the latest training jobs, newest first."""
-    numbers = sorted(snapshot.projection.trainings, reverse=True)
-    return {"jobs": [_job(snapshot, number) for number in numbers[:MAX_JOBS]]}
+    """Return the latest training jobs, and then older ones that local wallets sponsor."""
+    jobs, numbers = snapshot.projection.jobs, sorted(snapshot.projection.trainings, reverse=True)
+    own = [number for number in numbers[MAX_JOBS:] if snapshot.is_mine(jobs[number].sponsor)]
+    return {"jobs": [_row(snapshot, number) for number in numbers[:MAX_JOBS] + own[:MAX_JOBS]]}
 
 
-def _job(snapshot: Snapshot, number: int) -> dict[str, Any]:
-    job, terms = snapshot.projection.jobs[number], snapshot.projection.trainings[number]
-    settled = snapshot.history.find("RoundSettled", jobId=number)
+def _row(snapshot: Snapshot, number: int) -> dict[str, Any]:
+    job, spec = snapshot.projection.jobs[number], _spec(snapshot, number)
     return {
         "number": number,
         **phase_of(snapshot, number),
+        "title": spec and describe_model(spec),
+        "sponsor": snapshot.name(job.sponsor),
         "reward_wei": str(job.reward),
-        "rate_wei": str(terms.rate_per_sample),
-        "stake_wei": str(terms.stake),
-        "steps": terms.steps,
-        "trainers": _trainers(snapshot, number),
-        "rounds": [
-            {"round": event.args["round"], "at": event.timestamp, "total_wei": str(event.args["result"].total)}
-            for event in settled
-        ],
-        "seen_here": [_progress(each) for each in snapshot.progress if each.job == number],
     }
 
 
-def _trainers(snapshot: Snapshot, number: int) -> list[dict[str, Any]]:
-    banned = {
-        event.args["trainer"]: event.args["slashed"] for event in snapshot.history.find("TrainerBanned", jobId=number)
+def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
+    """Return the sections of a training job's page."""
+    terms, spec, history = snapshot.projection.trainings[number], _spec(snapshot, number), snapshot.history
+    result = snapshot.projection.rewards.get(number)
+    loaded = snapshot.load(settlements.fetch, number, result, FETCH_TIMEOUT) if result else Loaded(_NO_RESULT)
+    final = audited = loaded.value or _NO_RESULT
+    if (current := snapshot.projection.rounds.get(number)) and current.appeal_end:
+        proposed = history.find("ResultProposed", jobId=number)[-1].args["result"]
+        audited = snapshot.load(settlements.fetch, number, proposed, FETCH_TIMEOUT).value or final
+    events = [event for event in history.all() if event.args.get("jobId") == number]
+    settled = min(max(0, final.steps), terms.steps)
+    posts, attested = _current_posts(events)
+    return {
+        "title": spec and describe_model(spec),
+        "progress": _progress(snapshot, number, posts, settled, attested),
+        # Without the result, it is unknown which posts are still needed.
+        "curves": _curves(snapshot, final.curves, posts if loaded.value or loaded.error else [], settled, terms.steps),
+        "seen_here": [_local(each) for each in snapshot.progress if each.job == number],
+        "audits": {
+            "final": audited is final,
+            "error": loaded.error,
+            "rollback": audited.rollback[:300],
+            "trainers": _trainers(snapshot, number, audited),
+        },
+        "model": final.model[:128],
+        "configuration": {
+            "rate_wei": str(terms.rate_per_sample),
+            "stake_wei": str(terms.stake),
+            # A seed exceeds JavaScript's integers.
+            "spec": spec and spec.model_dump(mode="json", exclude={"gradient_sketch"}) | {"seed": str(spec.seed)},
+        },
     }
-    tree = snapshot.rewards(number)
+
+
+def _spec(snapshot: Snapshot, number: int) -> TrainingSpec | None:
+    terms = opening(snapshot.history, number).args["terms"]
+    document = snapshot.document(terms.spec_cid)
+    try:
+        return parse_published(document, terms.spec_hash) if isinstance(document, bytes) else None
+    except InvalidSpecError:
+        return None
+
+
+def _current_posts(events: list[Event]) -> tuple[list[Event], int]:
+    """Return the posts since the latest rollback, except those of banned trainers, and their attested steps."""
+    rollbacks = (each.block for each in events if each.name == "RoundSettled" and each.args["result"].rollback)
+    since, tally = max(rollbacks, default=-1), Attestations(events)
+    banned = {event.args["trainer"] for event in events if event.name == "TrainerBanned"}
+    posts = {index: post for index, post in enumerate(tally.posts) if post.block > since and post.args["lastStep"]}
+    attested = max((posts[index].args["lastStep"] + 1 for index in posts.keys() & tally.attested), default=0)
+    return [post for post in posts.values() if post.args["trainer"] not in banned], attested
+
+
+def _progress(snapshot: Snapshot, number: int, posts: list[Event], settled: int, attested: int) -> dict[str, Any]:
+    """Count the steps, and extrapolate the end of training from the times of the latest posts."""
+    job, steps = snapshot.projection.jobs[number], snapshot.projection.trainings[number].steps
+    anchors = snapshot.history.find("ViewRecorded", jobId=number, number=0)
+    marks = [(min(post.args["firstStep"] for post in posts), anchors[-1].timestamp)] if posts and anchors else []
+    for post in posts:
+        if not marks or post.args["lastStep"] >= marks[-1][0]:
+            marks.append((post.args["lastStep"] + 1, post.timestamp))
+    verified, marks = max(settled, attested), marks[-10:]
+    posted, end_at, stalled_at = max([verified, *(step for step, _ in marks)]), None, None
+    if len(marks) > 1 and posted < steps and not job.ended_at and snapshot.now < job.work_end:
+        (first, start), (last, latest) = marks[0], marks[-1]
+        if snapshot.now > latest + max(60, 3 * (latest - start) / (len(marks) - 1)):
+            stalled_at = latest
+        else:
+            end_at = min(job.work_end, latest + (latest - start) * (steps - last) // (last - first))
+    return {"steps": steps, "verified": verified, "posted": posted, "end_at": end_at, "stalled_at": stalled_at}
+
+
+def _curves(snapshot: Snapshot, curves: Curves, posts: list[Event], settled: int, steps: int) -> dict[str, Any]:
+    """Extend the final result's curves with unsettled posts, spread evenly over the earliest trainers' work."""
+    unsettled: dict[str, list[Event]] = {}
+    for post in posts:
+        if post.args["lastStep"] >= settled:
+            unsettled.setdefault(post.args["trainer"], []).append(post)
+    reports, missing = list[tuple[str, int, StepMetrics]](), 0
+    for trainer, own in islice(unsettled.items(), MAX_REPORTERS):
+        # A power of two keeps most of the cached choice as posts arrive.
+        stride = 1 << ((len(own) - 1) // MAX_POSTS).bit_length()
+        for post in [*own[:-1:stride], own[-1]]:
+            loaded = snapshot.load(read_metrics, post.args["cid"], post.args["digest"])
+            missing += bool(loaded.error)
+            reports += [(trainer, step, each) for step, each in loaded.value or () if step >= settled]
+    curves = curves.extend(reports, steps)
+    series = {name: [(p.step, p.value / SCALE) for p in getattr(curves, name)] for name in Curves.__struct_fields__}
+    return {"settled": settled, "missing": missing, **series}
+
+
+def read_metrics(ipfs: IpfsClient, cid: str, digest: bytes) -> list[tuple[int, StepMetrics]]:
+    """Return the metrics of a posted segment by step. Blocking; raises StorageError or InvalidJournalError."""
+    segment = read_segment(ipfs.cat(Cid.parse(cid), MAX_POST_BYTES, timeout=FETCH_TIMEOUT), digest)
+    return [(entry.step, entry.metrics) for entry in segment.entries]
+
+
+def _trainers(snapshot: Snapshot, number: int, document: SettlementDocument) -> list[dict[str, Any]]:
+    history, rewards = snapshot.history, document.rewards()
+    banned = {event.args["trainer"]: event.args["slashed"] for event in history.find("TrainerBanned", jobId=number)}
+    joined = dict.fromkeys(each.args["trainer"] for each in history.find("TrainerJoined", jobId=number))
+    statements = {each.account: each for each in document.trainers}
     trainers = []
-    for account in dict.fromkeys(each.args["trainer"] for each in snapshot.history.find("TrainerJoined", jobId=number)):
-        reward = tree.reward_of(account) if tree else None
+    for account in sorted(joined, key=lambda each: each.lower() not in statements)[:MAX_TRAINERS]:
+        statement = statements.get(account.lower(), settlements.TrainerStatement(account))
+        unpaid = [(statement.unpaid.get(key), reason) for key, (reason, _) in settlements.REASONS.items()]
         trainers.append(
             {
                 "name": snapshot.name(account),
                 "account": account,
-                "mine": snapshot.is_mine(account),
-                "earned_wei": str(reward.cumulative) if reward else "0",
+                "samples": statement.samples,
+                "samples_paid": statement.samples_paid,
+                "verdicts": [(name[:40], count) for name, count in islice(statement.verdicts.items(), 16)],
+                "unpaid": [each for each in unpaid if each[0]],
+                "offence": statement.offence[:300],
+                "earned_wei": str(rewards.get(account.lower(), 0)),
                 "slashed_wei": str(banned[account]) if account in banned else None,
             }
         )
     return trainers
 
 
-def _progress(progress: Progress) -> dict[str, Any]:
-    steps = progress.steps
+def _local(progress: Progress) -> dict[str, Any]:
     return {
         "node": progress.node,
-        "steps": [step.step for step in steps],
-        "loss": [step.loss for step in steps],
-        "accuracy": [step.accuracy for step in steps],
-        "samples_per_s": [step.samples_per_s for step in steps],
+        "loss": [(step.step + 1, step.loss) for step in progress.steps],
+        "samples_per_s": [(step.step + 1, step.samples_per_s) for step in progress.steps],
     }

@@ -1,25 +1,19 @@
 // DOM helpers. Strings always become text nodes and are never parsed as HTML, which prevents XSS.
 
-const SVG = "http://www.w3.org/2000/svg";
+const MAX_TEXT = 2000;
 
 /** Create an HTML element. Function-valued attributes become event listeners. */
 export function h(tag, attributes = {}, ...children) {
-  return populate(document.createElement(tag), attributes, children);
-}
-
-/** Create an SVG element. */
-export function s(tag, attributes = {}, ...children) {
-  return populate(document.createElementNS(SVG, tag), attributes, children);
-}
-
-function populate(element, attributes, children) {
+  const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
     if (typeof value === "function") element.addEventListener(name, value);
     else if (value !== null && value !== undefined && value !== false) element.setAttribute(name, value === true ? "" : value);
   }
-  element.append(...children.flat(9).filter((child) => child !== null && child !== undefined && child !== false));
+  element.append(...children.flat(9).filter((child) => child !== null && child !== undefined && child !== false).map(clip));
   return element;
 }
+
+const clip = (child) => (typeof child === "string" && child.length > MAX_TEXT ? `${child.slice(0, MAX_TEXT)}…` : child);
 
 export const at = (id) => document.getElementById(id);
 

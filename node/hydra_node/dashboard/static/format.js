@@ -1,18 +1,14 @@
 // Formatting of amounts, times, sizes and accounts.
 
 import { h } from "./dom.js";
+import { formatEther } from "./vendor/viem.js";
 
-const DECIMALS = 18;
-
-/** Format a decimal string of wei with at most four decimals. The tooltip shows the exact amount. */
+/** Format wei with two decimals, or three significant digits below 1. The tooltip shows the exact amount. */
 export function amount(wei, unit = "HYDRA") {
-  const digits = wei.padStart(DECIMALS + 1, "0");
-  const whole = digits.slice(0, -DECIMALS);
-  const fraction = digits.slice(-DECIMALS).replace(/0+$/, "");
-  const exact = `${whole}${fraction ? `.${fraction}` : ""} ${unit}`;
-  const short = Number(`${whole}.${fraction || 0}`);
-  const rounded = short > 0 && short < 0.0001 ? "< 0.0001" : short.toLocaleString(undefined, { maximumFractionDigits: 4 });
-  return h("span", { title: exact }, `${rounded} ${unit}`);
+  const exact = formatEther(BigInt(wei));
+  const value = Number(exact);
+  const digits = value < 1 ? { maximumSignificantDigits: 3 } : { maximumFractionDigits: 2, notation: value < 1e12 ? "standard" : "scientific" };
+  return h("span", { title: `${exact} ${unit}` }, `${value.toLocaleString(undefined, digits)} ${unit}`);
 }
 
 export const count = (number) => number.toLocaleString();

@@ -1,18 +1,19 @@
-// Single-page app: the URL fragment selects one of five views, and server-sent events update them.
+// Single-page app: the URL fragment selects a view, and server-sent events update them.
 
 import { at, h } from "./dom.js";
 import { tick } from "./format.js";
 import { setCampaigns } from "./give.js";
+import { clear, examples, job } from "./job.js";
 import * as pages from "./pages.js";
-import { open, sign } from "./signing.js";
-import { connect, reconnect, wallet, wallets } from "./wallet.js";
+import { act, open, sign } from "./signing.js";
+import { connect, explain, reconnect, wallet, wallets } from "./wallet.js";
 
 const views = [...document.querySelectorAll(".page")];
 const status = at("status");
-const newest = {};
 const NO_WALLET =
   "This browser has no Ethereum wallet. Install one as an extension, or submit from the command line: hydra-node data submit --help";
 let events;
+let viewed = { job: "", submission: "" };
 
 const draw = {
   chain: ({ id, now }) => {
@@ -28,7 +29,9 @@ const draw = {
     pages.data(page);
     setCampaigns(page.campaigns);
   },
-  money: (page) => pages.money(page, (job) => sign(`/claims/${job}?account=${wallet.account}`)),
+  money: (page) => pages.money(page, (number, account) => act(number, "claim", account)),
+  job,
+  examples,
   mine: (page) => pages.mine(page, (key, action) => sign(`/submissions/${key}/${action}`)),
 };
 
@@ -39,12 +42,9 @@ function showError(text) {
 
 function listen() {
   events?.close();
-  events = new EventSource(`/events?account=${wallet.account}`);
+  events = new EventSource(`/events?${new URLSearchParams({ account: wallet.account, ...viewed })}`);
   for (const name of Object.keys(draw)) {
-    events.addEventListener(name, ({ data }) => {
-      newest[name] = JSON.parse(data);
-      draw[name](newest[name]);
-    });
+    events.addEventListener(name, ({ data }) => draw[name](JSON.parse(data)));
   }
   events.onerror = () => {
     const closed = events.readyState === EventSource.CLOSED;
@@ -53,7 +53,7 @@ function listen() {
 }
 
 function navigate() {
-  const wanted = location.hash.slice(1) || "overview";
+  const [wanted, number = "", submission = ""] = (location.hash.slice(1) || "overview").split("/");
   const view = views.find((each) => each.id === wanted);
   if (!view) return;
   for (const each of views) each.hidden = each !== view;
@@ -61,8 +61,12 @@ function navigate() {
     if (link.hash === `#${wanted}`) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
-  document.title = `${view.querySelector("h1").textContent} · Hydra`;
-  scrollTo(0, 0);
+  document.title = `${number ? `Job ${number}` : view.querySelector("h1").textContent} · Hydra`;
+  const before = viewed;
+  viewed = { job: number, submission };
+  if (number !== before.job) clear();
+  if (number !== before.job || submission !== before.submission) listen();
+  if (!submission) scrollTo(0, 0);
 }
 
 function changed() {
@@ -77,7 +81,7 @@ async function selectWallet(chosen) {
     await connect(chosen, changed);
     at("dialog").close();
   } catch (error) {
-    at("dialog-status").textContent = error.message;
+    at("dialog-status").textContent = explain(error);
   }
 }
 
@@ -91,7 +95,6 @@ at("wallet").addEventListener("click", () => {
 const choice = (each) => h("p", {}, h("button", { type: "button", click: () => selectWallet(each) }, each.name));
 
 addEventListener("hashchange", navigate);
-matchMedia("(max-width: 40rem)").addEventListener("change", () => Object.entries(newest).forEach(([name, page]) => draw[name](page)));
-navigate();
 listen();
+navigate();
 reconnect(changed);

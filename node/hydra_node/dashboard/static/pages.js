@@ -4,9 +4,9 @@ import { facts, h, show, table } from "./dom.js";
 import { account, amount, count, size, until, when } from "./format.js";
 import { plot } from "./plot.js";
 
-const nothing = (text) => h("p", { class: "quiet" }, text);
-const phase = (each) => h("span", { class: "tag" }, each.phase, each.until ? [", ", until(each.until)] : "");
-const named = (each) => (each.kind === "campaign" ? `Campaign ${each.number}` : `Training job ${each.number}`);
+export const nothing = (text) => h("p", { class: "quiet" }, text);
+export const phase = (each) => h("span", { class: "tag" }, each.phase, each.until ? [", ", until(each.until)] : "");
+export const named = (each) => (each.kind === "campaign" ? `Campaign ${each.number}` : `Training job ${each.number}`);
 
 export function overview(page) {
   const { campaigns, jobs, items, validators, trainers, paid_wei: paid } = page.numbers;
@@ -21,7 +21,7 @@ export function overview(page) {
     number("paid out", amount(paid)),
   );
   const going = page.going_on.map((each) => {
-    const link = h("a", { href: each.kind === "campaign" ? "#data" : "#training" }, named(each));
+    const link = h("a", { href: `#job/${each.number}` }, named(each));
     return h("li", {}, link, " ", phase(each), " ", amount(each.reward_wei));
   });
   show("going-on", going.length ? h("ul", { class: "list" }, going) : nothing("No active campaigns or jobs."));
@@ -31,9 +31,9 @@ export function overview(page) {
 
 export function swarm(page) {
   const { shares } = page;
-  const lines = shares?.peers.map((peer) => ({ name: peer.name, values: peer.samples }));
+  const lines = shares?.peers.map((peer) => ({ name: peer.name, points: shares.steps.map((step, index) => [step, peer.samples[index]]) }));
   const title = `Local batch size by trainer, job ${shares?.job}`;
-  const figure = shares && plot({ id: "shares-table", title, x: shares.steps, xName: "step", lines });
+  const figure = shares && plot({ id: "shares-table", title, lines });
   show("shares", figure && h("div", { class: "panel" }, figure));
   const columns = [
     ["Node", (node) => [h("strong", {}, node.name), h("br"), h("code", { class: "quiet", title: node.peer }, tail(node.peer))]],
@@ -52,37 +52,15 @@ const tail = (id) => `…${id.slice(-8)}`;
 const place = (peer) => [h("code", {}, tail(peer.peer)), ` at ${peer.address.split("/")[2] ?? "an unknown address"}`];
 
 export function training(page) {
-  show("jobs", page.jobs.length ? page.jobs.map(job) : nothing("No training jobs yet. To create one, see: hydra-node job create --help"));
-}
-
-function job(each) {
-  const title = `Training job ${each.number}`;
-  const curves = each.seen_here.flatMap((seen) => {
-    const curve = (name, values) => {
-      const title = `${name}, reported by ${seen.node}`;
-      return plot({ id: `${name.split(" ")[0]}-${each.number}-${seen.node}`, title, x: seen.steps, xName: "step", lines: [{ name, values }], half: true });
-    };
-    return [curve("Loss", seen.loss), curve("Validation accuracy", seen.accuracy), curve("Throughput (samples/s, all trainers)", seen.samples_per_s)];
-  });
-  const trainers = [
-    ["Trainer", (who) => account(who.name, who.account)],
-    ["Verified earnings", (who) => amount(who.earned_wei), "number"],
-    ["Slashed", (who) => who.slashed_wei && h("span", { class: "bad" }, amount(who.slashed_wei)), "number"],
+  const columns = [
+    ["Job", (each) => h("a", { href: `#job/${each.number}` }, named(each))],
+    ["Model", (each) => each.title],
+    ["Status", phase],
+    ["Sponsor", (each) => each.sponsor],
+    ["Reward", (each) => amount(each.reward_wei), "number"],
   ];
-  return h(
-    "section",
-    { class: "panel" },
-    h("h2", {}, title, " ", phase(each)),
-    facts(
-      ["steps", count(each.steps)],
-      ["reward", amount(each.reward_wei)],
-      ["reward per verified sample", amount(each.rate_wei)],
-      ["stake per trainer", amount(each.stake_wei)],
-      ["rounds audited and settled", count(each.rounds.length)],
-    ),
-    h("div", { class: "columns" }, curves),
-    each.trainers.length ? table(`Trainers of job ${each.number}`, trainers, each.trainers) : nothing("No trainers yet. Join with: hydra-node stake-and-train"),
-  );
+  const jobs = () => h("div", { class: "panel" }, table("Training jobs", columns, page.jobs));
+  show("jobs", page.jobs.length ? jobs() : nothing("No training jobs yet. To create one, see: hydra-node job create --help"));
 }
 
 export function data(page) {
@@ -90,30 +68,24 @@ export function data(page) {
 }
 
 function campaign(each) {
-  const rows = [
-    ["Submission", (row) => String(row.number)],
-    ["From", (row) => account(row.contributor, row.account)],
-    ["Items", (row) => (row.items ? count(row.items) : ""), "number"],
-    ["Accepted", (row) => (row.accepted === undefined ? "" : count(row.accepted)), "number"],
-    ["Reward", (row) => row.reward_wei && amount(row.reward_wei), "number"],
-    ["Notes", (row) => row.why || (row.state === "revealed" ? "" : row.state)],
-  ];
-  const asked = each.shape && `${each.shape.join(" × ")} values${each.classes > 1 ? ` and one of ${count(each.classes)} labels` : ""}`;
   return h(
     "section",
     { class: "panel" },
-    h("h2", {}, each.title ?? `Campaign ${each.number}`, " ", phase(each)),
-    facts(
-      ["campaign", String(each.number)],
-      ["reward", amount(each.reward_wei)],
-      ["item format", asked],
-      ["license", each.licences.join(" or ")],
-      ["bond", amount(each.bond_wei)],
-      ["readable by", each.shape && (each.sealed ? "validators, and the sponsor (paid items only)" : "anyone, once revealed")],
-    ),
+    h("h2", {}, h("a", { href: `#job/${each.number}` }, each.title ?? `Campaign ${each.number}`), " ", phase(each)),
+    campaignFacts(each),
     each.title === null && nothing("The campaign's policy is unavailable: no peer is providing it."),
-    each.submissions.length ? table(`Submissions to campaign ${each.number}`, rows, each.submissions) : nothing("No submissions yet."),
-    each.count > each.submissions.length && nothing(`and ${count(each.count - each.submissions.length)} more`),
+  );
+}
+
+export function campaignFacts(each) {
+  const asked = each.shape && `${each.shape.join(" × ")} values${each.classes > 1 ? ` and one of ${count(each.classes)} labels` : ""}`;
+  return facts(
+    ["campaign", String(each.number)],
+    ["reward", amount(each.reward_wei)],
+    ["item format", asked],
+    ["license", each.licences.join(" or ")],
+    ["bond", amount(each.bond_wei)],
+    ["readable by", each.shape && (each.sealed ? "validators, and the sponsor (paid items only)" : "anyone, once revealed")],
   );
 }
 
@@ -144,25 +116,24 @@ function stakes(each) {
 }
 
 function owed(each, due, claim) {
-  const way = each.in_browser
-    ? h("button", { id: `claim-${due.job}`, type: "button", click: () => claim(due.job) }, "Claim")
+  const way = each.can_sign
+    ? h("button", { id: `claim-${due.job}-${each.account}`, type: "button", click: () => claim(due.job, each.account) }, "Claim")
     : h("code", { class: "quiet" }, `hydra-node claim --wallet ${each.name}`);
   return h("div", {}, amount(due.amount_wei), ` from job ${due.job} `, way);
 }
 
 function escrow(each) {
+  const title = h("h3", {}, h("a", { href: `#job/${each.number}` }, named(each)), ": ", amount(each.deposited_wei));
+  return h("section", { class: "panel" }, title, escrowBar(each));
+}
+
+export function escrowBar(each) {
   const parts = [["paid", each.paid_wei], ["reserved for rewards", each.reserved_wei], ["unallocated", each.left_wei], ["refunded", each.refunded_wei], ["validator fee", each.fee_wei]];
   const part = (place) => `part-${place + 1}`;
   const bar = h("div", { class: "bar", "aria-hidden": "true" }, parts.map((_, place) => h("span", { class: part(place) })));
   // Set widths from script, because the Content Security Policy forbids inline styles.
   parts.forEach(([, wei], place) => { bar.children[place].style.width = `${(Number(wei) / (Number(each.deposited_wei) || 1)) * 100}%`; });
-  return h(
-    "section",
-    { class: "panel" },
-    h("h3", {}, named(each), ": ", amount(each.deposited_wei)),
-    bar,
-    facts(...parts.map(([name, wei], place) => [[h("i", { class: part(place) }), name], amount(wei)])),
-  );
+  return [bar, facts(...parts.map(([name, wei], place) => [[h("i", { class: part(place) }), name], amount(wei)]))];
 }
 
 export function mine(page, act) {

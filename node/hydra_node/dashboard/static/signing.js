@@ -2,7 +2,7 @@
 
 import { at, facts, h, show } from "./dom.js";
 import { amount, when } from "./format.js";
-import { waitForReceipt, send, signTypedData, wallet } from "./wallet.js";
+import { explain, send, signTypedData, waitForReceipt } from "./wallet.js";
 
 const dialog = at("dialog");
 let go = () => {};
@@ -29,6 +29,9 @@ export function open(title, body, verb, action) {
   if (!dialog.open) dialog.showModal();
 }
 
+/** Cancel, refund or claim as `account`. */
+export const act = (job, action, account) => sign(`/jobs/${job}/${action}?account=${account}`);
+
 /** Guide the user through signing the transaction proposed by `path` and any follow-up transactions. */
 export async function sign(path) {
   let proposal;
@@ -47,23 +50,21 @@ export async function sign(path) {
       ["contract call", h("code", {}, proposal.contract)],
     ),
   ];
-  open(proposal.title, body, proposal.transaction || proposal.authorization ? "Open the wallet" : "Send", () => execute(proposal, path));
+  open(proposal.title, body, (proposal.transaction && !proposal.unlocked) || proposal.authorization ? "Open the wallet" : "Send", () => execute(proposal, path));
 }
 
 async function execute(proposal, path) {
   const status = at("dialog-status");
   at("dialog-go").disabled = true;
   try {
-    const { transaction, authorization } = proposal;
-    const signer = transaction?.from ?? authorization?.message.contributor ?? wallet.account;
-    if (wallet.account.toLowerCase() !== signer.toLowerCase()) throw new Error("A different account is selected in your wallet.");
+    const { transaction, authorization, unlocked } = proposal;
     status.textContent = "Confirm in your wallet …";
-    const hash = transaction && (await send(transaction, proposal.chain_id));
-    const signature = authorization && (await signTypedData(authorization));
+    const hash = transaction && !unlocked && (await send(proposal));
+    const signature = authorization && (await signTypedData(authorization.message.contributor, authorization));
     status.textContent = "Waiting for the next block …";
-    await (hash ? waitForReceipt(hash) : post(`${path}?relay`, signature));
+    await (hash ? waitForReceipt(hash) : post(`${path}${path.includes("?") ? "&" : "?"}send`, signature));
   } catch (error) {
-    status.textContent = error.code === 4001 ? "You declined; nothing was sent." : error.message;
+    status.textContent = explain(error);
     at("dialog-go").disabled = false;
     return;
   }

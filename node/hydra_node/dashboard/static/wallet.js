@@ -1,30 +1,26 @@
-// Browser wallet discovery through EIP-6963, falling back to the injected EIP-1193 provider.
+// Browser wallets through viem, discovered by EIP-6963 with the injected EIP-1193 provider as a fallback.
 
-const found = new Map();
+import * as viem from "./vendor/viem.js";
+
+const store = viem.createStore();
 const STORAGE_KEY = "hydra-wallet";
-const RECEIPT_TIMEOUT_MS = 180_000;
-const POLL_MS = 700;
 const UNKNOWN_CHAIN = 4902;
 
-/** The connected wallet: its EIP-1193 provider and signing account. */
-export const wallet = { provider: null, account: "" };
-
-addEventListener("eip6963:announceProvider", ({ detail: { info, provider } }) => {
-  found.set(info.uuid, { name: info.name, id: info.rdns, provider });
-});
-dispatchEvent(new Event("eip6963:requestProvider"));
+/** The connected wallet: its viem client and signing account. */
+export const wallet = { client: null, account: "" };
 
 /** Return the available wallets. */
 export function wallets() {
-  if (found.size) return [...found.values()];
-  return window.ethereum ? [{ name: "Browser wallet", id: "injected", provider: window.ethereum }] : [];
+  const found = store.getProviders().map(({ info, provider }) => ({ name: info.name, id: info.rdns, provider }));
+  return found.length || !window.ethereum ? found : [{ name: "Browser wallet", id: "injected", provider: window.ethereum }];
 }
 
 /** Request a wallet's account. `changed` is called on connection and whenever the account changes. */
-export async function connect(chosen, changed, method = "eth_requestAccounts") {
-  const [account = ""] = await chosen.provider.request({ method });
+export async function connect(chosen, changed, addresses = viem.requestAddresses) {
+  const client = viem.createClient({ transport: viem.custom(chosen.provider, { retryCount: 0 }), pollingInterval: 1000 });
+  const [account = ""] = await addresses(client);
   if (!account) return;
-  Object.assign(wallet, { provider: chosen.provider, account });
+  Object.assign(wallet, { client, account });
   localStorage.setItem(STORAGE_KEY, chosen.id);
   chosen.provider.on?.("accountsChanged", ([next = ""]) => {
     wallet.account = next;
@@ -36,43 +32,37 @@ export async function connect(chosen, changed, method = "eth_requestAccounts") {
 /** Reconnect to the last used wallet without prompting. */
 export async function reconnect(changed) {
   const last = wallets().find((each) => each.id === localStorage.getItem(STORAGE_KEY));
-  if (last) await connect(last, changed, "eth_accounts");
+  if (last) await connect(last, changed, viem.getAddresses);
 }
 
-async function switchChain(chainId) {
-  const { provider } = wallet;
-  const wanted = `0x${chainId.toString(16)}`;
-  if (Number(await provider.request({ method: "eth_chainId" })) !== chainId) {
-    await provider.request({ method: "wallet_switchEthereumChain", params: [{ chainId: wanted }] }).catch((error) => {
-      if (error.code !== UNKNOWN_CHAIN) throw error;
-      throw new Error(`Chain ${chainId} is not configured in your wallet. Add it there; the default devnet RPC URL is http://127.0.0.1:8545.`);
-    });
-  }
+async function prepare(account, id) {
+  if (!wallet.account || !viem.isAddressEqual(wallet.account, account)) throw new Error("A different account is selected in your wallet.");
+  if ((await viem.getChainId(wallet.client)) === id) return;
+  await viem.switchChain(wallet.client, { id }).catch((error) => {
+    if (error.code !== UNKNOWN_CHAIN) throw error;
+    throw new Error(`Chain ${id} is not configured in your wallet. Add it there; the default devnet RPC URL is http://127.0.0.1:8545.`);
+  });
 }
 
-/** Prompt the wallet to sign and send a transaction, and return its hash. */
-export async function send(transaction, chainId) {
-  await switchChain(chainId);
-  return wallet.provider.request({ method: "eth_sendTransaction", params: [transaction] });
+/** Prompt the wallet to sign and send a proposal's transaction, and return its hash. */
+export async function send({ transaction: { from, to, data }, gas, chain_id: id }) {
+  await prepare(from, id);
+  return viem.sendTransaction(wallet.client, { account: from, to, data, gas: BigInt(gas), chain: { id } });
 }
 
 /** Prompt the wallet to sign an EIP-712 message, and return the signature's bytes. */
-export async function signTypedData(typed) {
-  await switchChain(typed.domain.chainId);
-  const signature = await wallet.provider.request({ method: "eth_signTypedData_v4", params: [wallet.account, JSON.stringify(typed)] });
-  return Uint8Array.from(signature.slice(2).match(/../g), (pair) => parseInt(pair, 16));
+export async function signTypedData(account, typed) {
+  await prepare(account, typed.domain.chainId);
+  return viem.hexToBytes(await viem.signTypedData(wallet.client, { account, ...typed }));
 }
 
-/** Wait for a transaction receipt. Throws on revert or timeout. */
+/** Wait for a transaction, even if the wallet speeds it up. Throws if it reverts, is canceled or times out. */
 export async function waitForReceipt(hash) {
-  const deadline = Date.now() + RECEIPT_TIMEOUT_MS;
-  while (Date.now() < deadline) {
-    const receipt = await wallet.provider.request({ method: "eth_getTransactionReceipt", params: [hash] });
-    if (receipt) {
-      if (Number(receipt.status) !== 1) throw new Error("The transaction reverted. Only the gas fee was spent.");
-      return;
-    }
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
-  throw new Error("The transaction is still pending. Check its status in your wallet.");
+  let replaced = false;
+  const receipt = await viem.waitForTransactionReceipt(wallet.client, { hash, onReplaced: ({ reason }) => (replaced = reason !== "repriced") });
+  if (replaced) throw new Error("The transaction was replaced in your wallet.");
+  if (receipt.status !== "success") throw new Error("The transaction reverted. Only the gas fee was spent.");
 }
+
+/** Describe a wallet's error in one sentence. */
+export const explain = (error) => (error.walk?.((each) => each.code === 4001) ? "You declined; nothing was sent." : (error.shortMessage ?? error.message));

@@ -19,6 +19,7 @@ from hydra_node.collective.protocol.record import Ranges, ViewRecord
 from hydra_node.collective.protocol.workload import CommittedStep, Contribution
 from hydra_node.collective.tensor.packing import quantize, rounding_key
 from hydra_node.collective.tensor.vectors import from_bytes
+from hydra_node.curves import Evaluation, StepMetrics, to_fixed
 from hydra_node.errors import HydraError
 from hydra_node.training.config.spec import vector_format
 from hydra_node.training.data.sampler import Sampler
@@ -124,7 +125,8 @@ class TrainingWorkload:
     """`Workload` that trains a task on `samples`. Use it as a context manager, since it owns a worker thread.
 
     Gradient computation, optimizer steps and journal writes run in that thread to keep the event loop responsive.
-    `computed` counts the samples of its contributions, whether committed or not.
+    `computed` counts the samples of its contributions, whether committed or not. The caller may set `evaluation`,
+    which is journaled with the following steps.
     """
 
     def __init__(
@@ -153,6 +155,7 @@ class TrainingWorkload:
         self._self_audit = SelfAudit(self._model)
         self.training = TrainState.start(spec, self._model)
         self.computed = 0
+        self.evaluation: Evaluation | None = None
         self._digest = b""
         self._losses: dict[int, float] = {}
         self._timings: dict[int, Timing] = {}
@@ -309,6 +312,7 @@ class TrainingWorkload:
                 result=self._format.pack(committed.vector),
                 pre_digest=before,
                 post_digest=after,
+                metrics=StepMetrics(to_fixed(self._losses.get(record.step)), self.evaluation),
             )
             # A restarted trainer may replay a step that includes a contribution of its previous process.
             complete = bool(committed.contribution) or self._me not in record.contributors

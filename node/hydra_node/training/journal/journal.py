@@ -17,6 +17,7 @@ from typing import Annotated, Literal, NamedTuple, Self
 import msgspec
 from msgspec import structs
 
+from hydra_node.curves import StepMetrics
 from hydra_node.errors import HydraError
 from hydra_node.storage.disk import sync_directory
 from hydra_node.training.config.spec import MAX_ROUND_STEPS
@@ -52,6 +53,7 @@ class JournalEntry(msgspec.Struct, frozen=True, tag="step"):
     result: memoryview
     pre_digest: bytes
     post_digest: bytes
+    metrics: StepMetrics = StepMetrics()
 
 
 class JournalView(msgspec.Struct, frozen=True, tag="view"):
@@ -87,6 +89,7 @@ class SegmentEntry(msgspec.Struct, frozen=True):
     sent: bool
     pre_digest: _Digest
     post_digest: bytes
+    metrics: StepMetrics = StepMetrics()
 
 
 class UnconfirmedClaim(msgspec.Struct, frozen=True):
@@ -437,9 +440,8 @@ def vectors_per_file(width: int) -> int:
 
 
 def to_segment_entry(entry: JournalEntry) -> SegmentEntry:
-    return SegmentEntry(
-        entry.step, entry.record, entry.certificate, bool(entry.contribution), entry.pre_digest, entry.post_digest
-    )
+    sent, digests = bool(entry.contribution), (entry.pre_digest, entry.post_digest)
+    return SegmentEntry(entry.step, entry.record, entry.certificate, sent, *digests, entry.metrics)
 
 
 def read_segment(document: bytes, digest: bytes) -> SegmentDocument:

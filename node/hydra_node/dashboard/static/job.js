@@ -1,0 +1,247 @@
+// The page of one training job or campaign.
+
+import { at, facts, h, show, table } from "./dom.js";
+import { account, amount, count, size, until, when } from "./format.js";
+import { campaignFacts, escrowBar, named, nothing, phase } from "./pages.js";
+import { plot, short } from "./plot.js";
+import { act, open, post } from "./signing.js";
+
+const VERDICTS = {
+  verified: "recomputed and correct",
+  undrawn: "not drawn for an audit",
+  inconclusive: "between the two tolerances",
+  unauditable: "could not be recomputed",
+  contradicted: "recomputed and false",
+  diverged: "computed from a wrong state",
+  unposted: "never posted",
+  forfeited: "after an offence",
+  capped: "after too many inconclusive audits",
+  "false sum": "signed a false sum",
+};
+const REASONS = {
+  "out-of-distribution": "Unlike the sponsor's reference data.",
+  "label-mismatch": "Closer to another class than to its label.",
+  "reply-mismatch": "The reply does not fit the prompt.",
+  "not-fluent": "Not natural language.",
+  "exact-duplicate": "Identical to an earlier item.",
+  "near-duplicate": "Too similar to an earlier item.",
+  derived: "Blended or edited from other items.",
+  "offensive-text": "Classified as hate speech.",
+  "poor-submission": "Most of its submission was rejected.",
+  "too-few-items": "Too few items of its submission passed.",
+  "over-the-limit": "Beyond the limit per contributor.",
+};
+const SHOWN_TRANSACTIONS = 6;
+
+const lookUp = (texts, key) => (Object.hasOwn(texts, key) ? texts[key] : "");
+const panel = (title, ...body) => h("section", { class: "panel" }, h("h2", {}, title), body);
+const button = (id, text, click, kind) => h("button", { id, type: "button", class: kind, click }, text);
+const percent = (share) => `${short(100 * share)}%`;
+
+/** Redraw a part of the page only if its data has changed, so that plots and selections survive updates. */
+function part(name, data, render) {
+  const place = at(`job-${name}`);
+  const key = JSON.stringify(data);
+  if (place.dataset.key !== key) show(place.id, render());
+  place.dataset.key = key;
+}
+
+/** Empty the page while another job loads. */
+export function clear() {
+  for (const place of document.querySelectorAll("#job > div")) {
+    place.replaceChildren();
+    delete place.dataset.key;
+  }
+  show("job-title", "Loading …");
+}
+
+export function job(page) {
+  if (!page) return show("job-title", "No such job");
+  show("job-title", named(page), " ", phase(page));
+  part("summary", { ...page, seen_here: null, transactions: null }, () => summary(page));
+  if (page.kind === "training") {
+    part("curves", page.curves, () => curves(page));
+    part("model", [page.model, page.export], () => page.model && model(page));
+    part("audits", page.audits, () => audits(page.audits));
+    part("local", page.seen_here, () => page.seen_here.map(local));
+    part("configuration", page.configuration, () => configuration(page.configuration));
+  } else {
+    part("audits", page.submissions, () => submissions(page));
+    part("configuration", page.title, () => panel("Terms", campaignFacts(page)));
+  }
+  part("escrow", page.escrow, () => panel("Spend", escrowBar(page.escrow)));
+  part("transactions", page.transactions, () => transactions(page.transactions));
+}
+
+function summary(page) {
+  const { number, sponsor, progress, escrow } = page;
+  const tile = (name, value) => h("div", {}, h("dt", {}, name), h("dd", {}, value));
+  const spent = tile(["awarded, of ", amount(escrow.deposited_wei)], amount(BigInt(escrow.paid_wei) + BigInt(escrow.reserved_wei)));
+  const actions = page.claims.map((due) => button(`claim-${due.account}`, ["Claim ", amount(due.amount_wei), ` for ${due.name} …`], () => act(number, "claim", due.account)));
+  if (page.action && page.can_sign) {
+    actions.push(button("end", page.action === "cancel" ? "Cancel …" : "End and refund …", () => act(number, page.action, sponsor.account), "plain"));
+  }
+  const head = [
+    h("p", { class: "lead" }, page.title ?? "No peer has provided the description yet."),
+    facts(["sponsor", account(sponsor.name, sponsor.account)], page.ended ? ["ended because", page.ended] : ["deadline", when(page.work_end)]),
+  ];
+  const hint = page.action && !page.can_sign && nothing("To cancel as the sponsor, connect its wallet or start the dashboard with --unlock WALLET.");
+  const foot = [actions.length > 0 && h("p", { class: "buttons" }, actions), hint];
+  if (!progress) return [head, h("dl", { class: "numbers" }, tile("submissions", count(page.count)), spent), foot];
+  const { steps, verified, posted } = progress;
+  const [loss, accuracy] = [page.curves.loss.at(-1), page.curves.validation_accuracy.at(-1)];
+  const bar = h("div", { class: "bar", "aria-hidden": "true" }, h("span", { class: "part-1" }), h("span", { class: "part-1 faint" }));
+  [verified, posted - verified].forEach((each, index) => (bar.children[index].style.width = `${(100 * each) / steps}%`));
+  const tiles = [
+    tile(`of ${count(steps)} steps posted`, percent(posted / steps)),
+    progress.end_at && tile("estimated", until(progress.end_at)),
+    progress.stalled_at && tile(["no post since ", when(progress.stalled_at)], "stalled"),
+    loss && tile("loss, unverified", short(loss[1])),
+    accuracy && tile("accuracy, unverified", percent(accuracy[1])),
+    spent,
+  ];
+  const counts = `Validators have replayed ${count(verified)} steps` + (posted > verified ? `; ${count(posted - verified)} more are posted and unverified.` : ".");
+  return [head, h("dl", { class: "numbers" }, tiles), bar, nothing(counts), foot];
+}
+
+function curves({ curves: all, progress: { steps } }) {
+  const split = (name, color, points) => {
+    const settled = points.filter(([step]) => step <= all.settled);
+    const posted = points.slice(settled.length);
+    const tail = { name: `${name}, unsettled`, color, dashed: true, points: posted.length ? [...settled.slice(-1), ...posted] : [] };
+    return [{ name, color, points: settled }, tail];
+  };
+  const accuracy = all.validation_accuracy.map(([step, value]) => [step, 100 * value]);
+  const figures = [
+    plot({ id: "loss-table", title: "Loss", steps, lines: [...split("training", 0, all.loss), ...split("validation", 1, all.validation_loss)] }),
+    plot({ id: "accuracy-table", title: "Validation accuracy", unit: "%", steps, lines: split("accuracy", 1, accuracy) }),
+  ].filter(Boolean);
+  return panel(
+    ["Learning curves ", h("span", { class: "tag" }, "unverified")],
+    nothing(figures.length ? "The median of what trainers report. Audits check their gradients, not these values." : "Curves appear after the first post."),
+    h("div", { class: "columns" }, figures),
+    all.missing > 0 && nothing(`${count(all.missing)} posts could not be read.`),
+  );
+}
+
+function local({ node, loss, samples_per_s: speed }) {
+  const figure = (title, name, points) => plot({ id: `${name}-${node}`, title, lines: [{ name, points }] });
+  return panel(`Live from ${node}, on this machine`, h("div", { class: "columns" }, figure("Loss of its local batch", "loss", loss), figure("Throughput of all trainers", "samples/s", speed)));
+}
+
+function model({ number, model: cid, export: status }) {
+  const prepare = (query) => () => post(`/jobs/${number}/model${query}`).catch((error) => open("Cannot prepare the model", h("p", {}, error.message), ""));
+  const measured = Object.entries(status.metrics ?? {});
+  const columns = [
+    ["Measured on this machine", ([stage]) => `${stage} training`],
+    ["Validation loss", ([, each]) => each.loss !== null && short(each.loss), "number"],
+    ["Accuracy", ([, each]) => percent(each.accuracy), "number"],
+  ];
+  return panel(
+    "Model",
+    facts(["audited parameters", h("code", {}, cid)]),
+    measured.length > 0 && table("Measured metrics", columns, measured),
+    status.warnings?.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
+    status.error && h("p", { class: "bad", role: "alert" }, status.error),
+    status.state === "running" && h("p", { role: "status" }, "Fetching and building the model. You can leave this page."),
+    status.state !== "running" && h(
+      "p",
+      { class: "buttons" },
+      status.state === "ready" && h("a", { class: "button", href: `/jobs/${number}/model.zip`, download: true }, `Download (${size(status.size)})`),
+      !measured.length && button("evaluate", "Evaluate and prepare the download", prepare("?evaluate"), status.state === "ready" && "plain"),
+      status.state !== "ready" && button("weights", "Prepare without evaluation", prepare(""), "plain"),
+    ),
+  );
+}
+
+function audits({ final, error, rollback, trainers }) {
+  const line = (text, kind) => h("div", { class: kind }, text);
+  const verdicts = (who) => [
+    who.offence && line(`Banned: ${who.offence}`, "bad"),
+    who.verdicts.map(([name, times]) => line(`${count(times)} ${lookUp(VERDICTS, name) || name}`)),
+    who.unpaid.map(([samples, reason]) => line(`${count(samples)} samples unpaid: ${reason}`, "quiet")),
+    !who.verdicts.length && !who.offence && line("not audited yet", "quiet"),
+  ];
+  const columns = [
+    ["Trainer", (who) => account(who.name, who.account)],
+    ["Contributions", verdicts],
+    ["Samples paid", (who) => `${count(who.samples_paid)} of ${count(who.samples)}`, "number"],
+    ["Earned", (who) => [amount(who.earned_wei), who.slashed_wei && line([amount(who.slashed_wei), " slashed"], "bad")], "number"],
+  ];
+  return panel(
+    ["Audits ", !final && h("span", { class: "tag" }, "not final: can be appealed")],
+    error && nothing(`The latest result is unavailable: ${error}`),
+    rollback && h("p", { class: "bad" }, `Rolled back: ${rollback}`),
+    trainers.length ? table("Trainers", columns, trainers) : nothing("No trainers have joined."),
+  );
+}
+
+function configuration({ spec, rate_wei: rate, stake_wei: stake }) {
+  const training = spec ? [
+    ["optimizer", `${spec.optimizer.name}, learning rate ${spec.optimizer.lr}`],
+    ["global batch", count(spec.global_batch)],
+    ["local steps", spec.local?.steps],
+    ["codec", spec.codec],
+    ["audit rate", percent(spec.audit_rate)],
+    ["validation split", percent(spec.validation_split)],
+    ["dataset", h("code", {}, spec.dataset)],
+  ] : [];
+  return panel(
+    "Configuration",
+    facts(["pay per sample", amount(rate)], ["stake per trainer", amount(stake)], ...training),
+    spec && h("details", { id: "spec" }, h("summary", {}, "Full spec"), h("pre", {}, JSON.stringify(spec, null, 2).split(/(?<=\n)/))),
+  );
+}
+
+function transactions(rows) {
+  const columns = [
+    ["Time", (row) => when(row.at)],
+    ["Effect", (row) => row.texts.map((text) => h("div", {}, text))],
+    ["Hash", (row) => h("code", { class: "hash" }, row.hash)],
+  ];
+  const earlier = rows.slice(SHOWN_TRANSACTIONS);
+  return panel(
+    "Transactions",
+    table("Transactions", columns, rows.slice(0, SHOWN_TRANSACTIONS)),
+    earlier.length > 0 && h("details", { id: "earlier" }, h("summary", {}, `${earlier.length} earlier`), table("Earlier transactions", columns, earlier)),
+  );
+}
+
+function submissions(page) {
+  const columns = [
+    ["From", (row) => account(row.contributor, row.account)],
+    ["Items", (row) => (row.items ? count(row.items) : ""), "number"],
+    ["Accepted", (row) => (row.accepted === undefined ? "" : count(row.accepted)), "number"],
+    ["Reward", (row) => row.reward_wei && amount(row.reward_wei), "number"],
+    ["Notes", (row) => row.why || (row.state === "revealed" ? "" : row.state)],
+    ["Submission", (row) => (row.state === "revealed" ? h("a", { href: `#job/${page.number}/${row.number}` }, `Examples of ${row.number}`) : String(row.number))],
+  ];
+  return panel(
+    "Submissions",
+    page.submissions.length ? table("Submissions", columns, page.submissions) : nothing("No submissions yet."),
+    page.count > page.submissions.length && nothing(`and ${count(page.count - page.submissions.length)} more`),
+  );
+}
+
+export function examples(page) {
+  const card = ({ index, verdict, score, fields, image }) => {
+    const content = [
+      image && h("img", { src: `/examples/${page.submission}/${index}.png`, alt: `Item ${index}` }),
+      fields.map(([name, text]) => h("p", {}, h("span", { class: "quiet" }, name), " ", h("bdi", {}, text))),
+    ];
+    return h(
+      "li",
+      {},
+      h("p", { class: score ? "good" : verdict === "not scored yet" ? "" : "bad" }, h("strong", {}, verdict.replaceAll("-", " "))),
+      verdict === "offensive-text" ? h("details", {}, h("summary", {}, "Show"), content) : content,
+      h("p", { class: "quiet" }, `Item ${index}. `, score ? `Score ${score} of 64.` : lookUp(REASONS, verdict)),
+    );
+  };
+  part("examples", page, () => page && panel(
+    `Examples of submission ${page.submission}`,
+    facts(...page.counts.map(([verdict, times]) => [verdict.replaceAll("-", " "), count(times)])),
+    !page.loaded && nothing(page.error ? `The content is not shown: ${page.error}.` : "Fetching the items …"),
+    h("ul", { class: page.items.some((each) => each.image) ? "examples" : "examples wide" }, page.items.map(card)),
+  ));
+  if (page?.loaded) at("job-examples").scrollIntoView({ block: "nearest" });
+}

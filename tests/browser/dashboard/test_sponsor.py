@@ -1,0 +1,126 @@
+"""A sponsor's path on a machine without a trainer: follow a job, download its model, and cancel another."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import zipfile
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
+from hydra_node.chain.contracts import actions
+from hydra_node.host import Host
+from hydra_node.training.config.presets import digits_spec
+from hydra_node.training.engine.evaluate import load_exported
+from tests.browser.dashboard.test_dashboard import TIMEOUT_MS, accessibility_issues, finish
+from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, dashboard, require_browser
+from tests.support.training import trainers
+from tests.support.validator.audited_job import publish_dataset
+from tests.support.validator.validators import HYDRA, World, digits_files, running_world
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+OFFER = (200 * HYDRA, 10 * HYDRA, 86_400, 600)
+
+
+@dataclass
+class Scene:
+    world: World
+    url: str
+    browser: Browser
+
+    def open(self, width: int, job: int) -> Page:
+        page = self.browser.new_context(viewport={"width": width, "height": 800}).new_page()
+        page.set_default_timeout(TIMEOUT_MS)
+        page.on("pageerror", lambda error: print(error.stack))
+        page.goto(self.url)
+        page.get_by_role("link", name="Training", exact=True).click()
+        page.locator("#jobs").get_by_role("link", name=f"Training job {job}").click()
+        return page
+
+
+@contextlib.asynccontextmanager
+async def training(world: World) -> AsyncIterator[Host]:
+    """Run job 1 with a validator and two trainers, whose files the dashboard cannot see."""
+    async with Host.start(world.folder / "sponsor" / "data") as host:
+        validator = world.validator("validator", str(host.address))
+        others = trainers.World(
+            world.folder / "other" / "machines", world.chain.rpc_url, world.folder / "deployment.json", host
+        )
+        others.folder.mkdir(parents=True)
+        sponsor = world.client("sponsor")
+        try:
+            for account in (trainers.A, trainers.B):
+                await asyncio.to_thread(sponsor.token.transfer, trainers.wallet(account).address, 200 * HYDRA)
+                await others.train(account)
+            data = await asyncio.to_thread(publish_dataset, host, digits_files(world.folder)["reference"])
+            spec = digits_spec(data, seed=4, steps=100, global_batch=64, round_steps=10, audit_rate=0.1)
+            spec = spec.model_copy(update={"validation_split": 0.25})
+            cid = await asyncio.to_thread(host.ipfs.add, spec.canonical_bytes())
+            await validator.wait_for("staked")
+            terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, spec.round_steps, 5, 2)
+            await asyncio.to_thread(actions.open_job, sponsor, JobTerms(spec.digest(), str(cid), *OFFER), terms)
+            yield host
+        finally:
+            await others.stop()
+
+
+@pytest.fixture(scope="module")
+def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+    chromium, background = require_browser(), Background()
+    with contextlib.closing(background):
+        for world in running_world(tmp_path_factory.mktemp("sponsor")):
+            world.fund("sponsor", "validator")
+            with (
+                background.entered(training(world)) as host,
+                dashboard(world, str(host.address), "--unlock", "sponsor", home="sponsor") as url,
+                sync_playwright() as playwright,
+            ):
+                yield Scene(world, url, playwright.chromium.launch(executable_path=chromium, args=FLAGS))
+
+
+@pytest.mark.parametrize("width", [1200, 360])
+def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path: Path) -> None:
+    page = scene.open(width, 1)
+    expect(page.locator("#job-curves canvas")).to_have_count(2, timeout=TIMEOUT_MS)
+    page.screenshot(path=SCREENSHOTS / f"job-early-{width}.png", full_page=True)
+    expect(page.locator("#job-title")).to_contain_text("settled", timeout=2 * TIMEOUT_MS)
+    expect(page.locator("#job-summary")).to_contain_text("replayed 100 steps.", timeout=TIMEOUT_MS)
+    expect(page.locator("#job-summary")).to_contain_text("128 HYDRA")
+    expect(page.locator("#job-audits")).to_contain_text("recomputed and correct")
+    expect(page.locator("#job-curves canvas")).to_have_count(2)
+    expect(page.locator("#job-curves")).not_to_contain_text("unsettled")
+    expect(page.locator("#job-local")).to_be_empty()
+    page.screenshot(path=SCREENSHOTS / f"job-top-{width}.png")
+    if width > 360:  # the archive is then ready for the phone
+        page.get_by_role("button", name="Evaluate and prepare").click()
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download").click()
+    with zipfile.ZipFile(download.value.path()) as archive:
+        archive.extractall(tmp_path)
+    assert load_exported(tmp_path / "hydra-job-1")
+    expect(page.locator("#job-model")).to_contain_text("after training")
+    page.screenshot(path=SCREENSHOTS / f"job-{width}.png", full_page=True)
+    page.evaluate(AXE.read_text(encoding="utf-8"))
+    assert accessibility_issues(page) == []
+
+
+@pytest.mark.parametrize("width", [1200, 360])
+def test_cancel_a_job_that_nobody_joined(scene: Scene, width: int) -> None:
+    client = scene.world.client("sponsor")
+    terms = TrainingTerms(1, trainers.STAKE, 10, 10, 5, 2)
+    job = actions.open_job(client, JobTerms(bytes(32), "<img src=x onerror=alert(1)>", *OFFER), terms)
+    before, page = client.token.balance_of(client.address), scene.open(width, job)
+    page.get_by_role("button", name="Cancel …").click()
+    expect(page.locator("#dialog-body")).to_contain_text("You get back 200 HYDRA", timeout=TIMEOUT_MS)
+    page.screenshot(path=SCREENSHOTS / f"cancel-{width}.png")
+    finish(page, f"Cancel job {job}", "Send")
+    expect(page.locator("#job-transactions")).to_contain_text("The sponsor canceled", timeout=TIMEOUT_MS)
+    assert client.token.balance_of(client.address) == before + 200 * HYDRA
+    origin = scene.url.partition("/login")[0]
+    other = f"{origin}/jobs/1/cancel?send&account={trainers.wallet(trainers.A).address}"
+    assert "cannot sign" in page.request.post(other, headers={"Origin": origin}).text()
