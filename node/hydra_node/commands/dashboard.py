@@ -53,9 +53,7 @@ def dashboard(
     demo: Annotated[
         Path | None, typer.Option("--demo", help="Watch a running demo, given the directory that it prints.")
     ] = None,
-    unlock: Annotated[
-        str, typer.Option(help="Wallet whose jobs the page may cancel and whose rewards it may claim.")
-    ] = "",
+    unlock: Annotated[str, typer.Option(help="Wallet with which the page may cancel jobs and claim rewards.")] = "",
     relayer: Annotated[str, typer.Option(help="Wallet that pays contributors' fees, bonds and gas.")] = "",
     relay_budget: Annotated[str, typer.Option(help="Limit on the relayer's total fees and bonds.")] = "100 HYDRA",
     password_file: PasswordFileOption = None,

@@ -25,7 +25,7 @@ RETRY_DELAY = 15.0
 MAX_ENTRIES = 256
 MAX_PENDING = 64
 T = TypeVar("T")
-_log = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ class DocumentCache:
         except HydraError as error:
             loaded = Loaded(error=str(error)[:300])
         except Exception:
-            _log.exception("unexpected failure of %s", read.__name__)
+            log.exception("unexpected failure of %s", read.__name__)
             loaded = Loaded(error="an unexpected error occurred; see the dashboard's log")
         with self._lock:
             self._cache[read, args] = loaded, time.monotonic() + RETRY_DELAY if loaded.error else math.inf

@@ -12,7 +12,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.storage.kubo.client import IpfsClient
 
-_log = logging.getLogger(__name__)
+log = logging.getLogger(__name__)
 
 
 class ExportUnavailableError(HydraError):
@@ -58,7 +58,7 @@ class Exporter:
         except (HydraError, OSError) as error:
             self._status = {"state": "failed", "error": str(error)[:500]}
         except Exception:
-            _log.exception("failed to export job %d", job)
+            log.exception("failed to export job %d", job)
             self._status = {"state": "failed", "error": "an unexpected error occurred; see the dashboard's log"}
         await asyncio.to_thread(release_freed_memory)
 

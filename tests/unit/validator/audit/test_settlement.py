@@ -4,8 +4,10 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from msgspec import structs
 
 from hydra_node.collective.protocol.ruling import Ruling
+from hydra_node.curves import Point, StepMetrics
 from hydra_node.training.engine.state import TrainState
 from tests.support.validator.audit_rounds import DAY, JOB, RATE, STAKE, Audits
 from tests.support.validator.training_round import Swarm, identities, spec, wallet_of
@@ -154,3 +156,13 @@ def test_an_idle_view_is_rolled_back_only_if_others_are_waiting() -> None:
     assert not audits.audit().changes_anything
     assert audits.settle(2 * DAY).rollback and audits.document.ejected == (wallet_of(EVE),)
     assert not audits.facts.banned and not audits.audit().changes_anything
+
+
+def test_results_carry_the_loss_that_trainers_without_an_offence_reported() -> None:
+    swarm = trained(spoil=scaled(-1))
+    for peer, loss in ((ANN, 10), (BEN, 20), (EVE, 999)):
+        swarm.entries[peer] = [structs.replace(each, metrics=StepMetrics(loss)) for each in swarm.entries[peer]]
+    audits = Audits.of(swarm)
+    audits.post_all(swarm, 0, 3).settle()
+    audits.post_all(swarm, 4).settle()
+    assert audits.document.curves.loss == tuple(Point(step + 1, 15) for step in range(swarm.job.steps))

@@ -1,0 +1,98 @@
+"""A job's page, from hostile posts and submissions."""
+
+import io
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+from PIL import Image
+
+from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.chain.enums import Kind, SubmissionState
+from hydra_node.curves import StepMetrics
+from hydra_node.dashboard.documents import Loaded
+from hydra_node.dashboard.pages import examples, job
+from hydra_node.datasets import items
+from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.storage.ipld.unixfs import cid_of
+from tests.unit.dashboard import test_pages
+from tests.unit.dashboard.test_pages import ADA, BOB, TRAINING, committed, event, snapshot
+
+
+def training_page(posts: list[tuple[int, int]], now: int, load: Any = lambda *_: Loaded()) -> Any:
+    """Return the page of a job of 1,000 steps that began at time 100, given each post's last step and time."""
+    args = {"jobId": 1, "trainer": ADA, "firstStep": 0, "digest": b""}
+    seen = snapshot(
+        event("ViewArbiter", "ViewRecorded", jobId=1, number=0),
+        *(replace(event("", "RecordPosted", **args, lastStep=last, cid=last), timestamp=at) for last, at in posts),
+        event("JobEscrow", "JobUpdated", jobId=1, job=test_pages.job()),
+        now=now,
+        load=load,
+    )
+    seen.projection.jobs[1], seen.projection.trainings[1] = (
+        test_pages.job(Kind.TRAINING, work_end=5000),
+        replace(TRAINING, steps=1000),
+    )
+    seen.projection.rewards.clear()
+    return job.page(seen, 1)
+
+
+@pytest.mark.parametrize(("now", "end_at", "stalled_at"), [(310, 1100, None), (700, None, 300)])
+def test_time_left_follows_from_the_posts(now: int, end_at: int | None, stalled_at: int | None) -> None:
+    progress = training_page([(99, 200), (199, 300)], now)["progress"]
+    assert progress == {"steps": 1000, "verified": 0, "posted": 200, "end_at": end_at, "stalled_at": stalled_at}
+
+
+def test_a_flood_of_posts_causes_few_fetches() -> None:
+    fetched = []
+
+    def load(_read: object, step: int, _digest: bytes) -> Loaded:
+        fetched.append(step)
+        return Loaded([(step, StepMetrics(500_000))])
+
+    curves = training_page([(step, 200) for step in range(1, 900)], 200, load)["curves"]
+    assert len(fetched) <= 17 and curves["loss"][-1] == (900, 0.5) and curves["settled"] == 0
+
+
+def render(schema: dict[str, Any], item: items.Item, root: bytes = b"") -> examples.Example:
+    fields = {"title": "t", "reference": "", "licences": ("CC0-1.0",), "consent": "c", "max_items": 12}
+    policy = CampaignPolicy(item_schema=ItemSchema(dtype="u1", scale=1, classes=1, **schema), **fields)
+    files = {cid_of(data): data for data in (policy.to_bytes(), items.pack(policy.item_schema, [item]))}
+    ipfs = SimpleNamespace(cat=lambda cid, *_, **__: files[cid])
+    return examples.read_examples(ipfs, *map(str, files), root or items.root([items.item_hash(item)]), (0, 5))[0]
+
+
+def test_photos_and_texts_are_shortened() -> None:
+    shape = (500, 500, 3)
+    photo = render(
+        {"shape": shape, "columns": ({"name": "p", "kind": "image", "shape": shape},)}, items.Item(bytes(750_000), 0)
+    )
+    assert Image.open(io.BytesIO(photo.image)).size == (128, 128)
+    text = render(
+        {"shape": (9000,), "columns": ({"name": "t", "kind": "text", "shape": (9000,)},)}, items.Item(b"\xff" * 9000, 0)
+    )
+    assert text.fields == (("t", "\ufffd" * 400 + "…"),)
+
+
+def test_rows_show_their_columns() -> None:
+    columns = ({"name": "mass", "kind": "number"}, {"name": "island", "kind": "category", "names": ("a", "b")})
+    row = render({"shape": (3,), "columns": columns}, items.Item(b"\7\0\1", 0))
+    assert row.fields == (("mass", "7"), ("island", "b"))
+
+
+def test_other_data_than_the_committed_is_not_shown() -> None:
+    with pytest.raises(MalformedSubmissionError, match="committed"):
+        render({"shape": (2,)}, items.Item(b"ab", 0), root=bytes(32))
+
+
+def test_examples_cover_every_verdict_until_the_submission_is_revoked() -> None:
+    entry = {"id": 7, "contributor": BOB, "fault": "", "amount": 0, "buckets": b"\x40" * 38 + bytes(2)}
+    scores = {"rule": "", "reasons": ["", "derived"], "submissions": [entry | {"reasons": bytes(38) + b"\1\xff"}]}
+    seen = snapshot(committed(ADA), event("", "Revealed", submissionId=7), document=lambda _: scores)
+    page = examples.page(seen, 7)
+    assert [each["verdict"] for each in page["items"]] == ["accepted"] * 22 + ["derived", "rejected"]
+    assert msgspec.json.encode(page)
+    seen.projection.submissions[7].state = SubmissionState.REVOKED
+    assert examples.page(seen, 7) is None
