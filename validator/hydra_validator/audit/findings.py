@@ -352,7 +352,7 @@ class Findings:
     def _draw(self, segment: Segment, account: Account) -> None:
         peer, seed, rate = segment.post.peer, self.facts.seed(segment.post.block), self.spec.audit_rate
         claims, void = [], []
-        for digest, (made, state, _, source, _) in segment.entries.items():
+        for digest, (made, state, _, source, *_) in segment.entries.items():
             step = self._steps.get(made.step)
             if source and step and step.digest == digest and peer in step.owed and peer not in step.claims:
                 claims.append((step, state, source))
