@@ -41,7 +41,7 @@ class Exporter:
 
     def start(self, job: int, *, evaluate: bool) -> None:
         """Begin an export. With `evaluate`, it needs the dataset too. Raises ExportUnavailableError."""
-        if self._task is not None and not self._task.done():
+        if self._status.get("state") == "running":
             raise ExportUnavailableError(f"the model of job {self._job} is being prepared", remedy="wait for it")
         self._job, self._status = job, {"state": "running"}
         self._task = asyncio.create_task(self._run(job, evaluate), name="export")
@@ -60,7 +60,6 @@ class Exporter:
         except Exception:
             log.exception("failed to export job %d", job)
             self._status = {"state": "failed", "error": "an unexpected error occurred; see the dashboard's log"}
-        await asyncio.to_thread(release_freed_memory)
 
     def _export(self, job: int, evaluate: bool) -> dict[str, Any]:
         from hydra_node.jobs import export  # imports torch, which would block the event loop for seconds
@@ -79,4 +78,5 @@ class Exporter:
                 archive.write(path, path.relative_to(self._folder))
         shutil.rmtree(files)
         size = files.with_suffix(".zip").stat().st_size
+        release_freed_memory()
         return {"state": "ready", "size": size, "metrics": metrics, "warnings": trained.warnings}

@@ -214,6 +214,7 @@ async def test_checkpoints_are_rotated_and_evaluated(tmp_path: Path) -> None:
     assert set(checkpoints.pinned().values()) == set(store.held)
     assert (read_checkpoint(load_task(SPEC), store.held[checkpoints.pinned()[4]]) == workload.training.parameters).all()
     assert 0 <= reported[-1]["validation_accuracy"] == checkpoints.metrics["validation_accuracy"] <= 1
+    assert workload.evaluation.step == MAX_TO_KEEP + 1
     assert {checkpoints.finish(workload.training)} == set(store.held)
 
 

@@ -1,0 +1,71 @@
+"""The endpoints of a job's page, without a chain."""
+
+import asyncio
+import io
+import zipfile
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
+
+import aiohttp
+import pytest
+
+from hydra_node.dashboard import proposals
+from hydra_node.dashboard.exports import Exporter
+from hydra_node.dashboard.server import Dashboard
+from hydra_node.jobs import export
+from hydra_node.jobs.final_checkpoint import NoModelError
+from tests.unit.dashboard.test_pages import snapshot
+
+OWNER, STRANGER = "0x" + "1" * 40, "0x" + "2" * 40
+
+
+@pytest.fixture
+def signer() -> MagicMock:
+    return MagicMock(address=OWNER)
+
+
+@pytest.fixture
+async def http(signer: MagicMock, tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
+    watcher = MagicMock(poll=AsyncMock(return_value=snapshot()))
+    async with (
+        aclosing(Exporter(MagicMock(), MagicMock(), tmp_path / "export")) as exporter,
+        Dashboard(watcher, MagicMock(page=lambda _: {}), exporter, "secret", signer=signer).running(
+            "127.0.0.1", 0
+        ) as port,
+    ):
+        url = f"http://127.0.0.1:{port}"
+        async with aiohttp.ClientSession(url, headers={"Authorization": "Bearer secret", "Origin": url}) as session:
+            yield session
+
+
+async def test_only_the_unlocked_wallet_signs_and_only_when_confirmed(
+    http: aiohttp.ClientSession, signer: MagicMock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(proposals, "simulate", lambda *_: {})
+    assert await (await http.post(f"/jobs/1/cancel?account={OWNER}")).json() == {"unlocked": True}
+    assert "cannot sign" in await (await http.post(f"/jobs/1/cancel?send&account={STRANGER}")).text()
+    assert not (await http.post(f"/jobs/1/transfer?send&account={OWNER}")).ok
+    signer.send.assert_not_called()
+    assert (await http.post(f"/jobs/1/cancel?send&account={OWNER}")).ok
+    signer.send.assert_called_once()
+
+
+async def test_a_failed_export_is_explained_and_can_be_repeated(
+    http: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hydra_node.dashboard.server.TICK_SECONDS", 0.01)
+    monkeypatch.setattr(
+        export, "find_model", AsyncMock(side_effect=[NoModelError("too early"), MagicMock(warnings=())])
+    )
+    monkeypatch.setattr(export, "write_weights", lambda _ipfs, _model, folder: (folder / "model").write_bytes(b"1"))
+    async with asyncio.timeout(60), http.get("/events?job=1") as events:
+        for awaited in (b"too early", b'"state":"ready"'):
+            assert (await http.get("/jobs/1/model.zip")).status == 400
+            assert (await http.post("/jobs/1/model")).ok
+            while awaited not in await events.content.readline():
+                pass
+    archive = zipfile.ZipFile(io.BytesIO(await (await http.get("/jobs/1/model.zip")).read()))
+    assert archive.read("hydra-job-1/model") == b"1"
+    assert (await http.get("/jobs/2/model.zip")).status == 400
