@@ -66,7 +66,8 @@ class Exporter:
 
         trained = asyncio.run(export.find_model(self._client, self._ipfs, job))
         shutil.rmtree(self._folder, ignore_errors=True)
-        files, metrics = self._folder / f"hydra-job-{job}", {}
+        files = self._folder / f"hydra-job-{job}"
+        metrics: export.Metrics = {}
         self._folder.mkdir(parents=True)
         if evaluate:
             metrics = export.write_folder(self._ipfs, trained, files)

@@ -111,6 +111,7 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
 
 @pytest.mark.parametrize("width", [1200, 360])
 def test_cancel_a_job_that_nobody_joined(scene: Scene, width: int) -> None:
+    scene.world.validators[0].stop()  # it would decline the invalid spec, which ends the job
     client = scene.world.client("sponsor")
     terms = TrainingTerms(1, trainers.STAKE, 10, 10, 5, 2)
     job = actions.open_job(client, JobTerms(bytes(32), "<img src=x onerror=alert(1)>", *OFFER), terms)

@@ -1,6 +1,7 @@
 """A job's page, from hostile posts and submissions."""
 
 import io
+from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -11,17 +12,18 @@ from PIL import Image
 
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.chain.enums import Kind, SubmissionState
+from hydra_node.chain.rewards.tree import NO_ROOT
 from hydra_node.curves import StepMetrics
-from hydra_node.dashboard.documents import Loaded
+from hydra_node.dashboard.documents import DocumentCache, Loaded
 from hydra_node.dashboard.pages import examples, job
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.storage.ipld.unixfs import cid_of
 from tests.unit.dashboard import test_pages
-from tests.unit.dashboard.test_pages import ADA, BOB, TRAINING, committed, event, snapshot
+from tests.unit.dashboard.test_pages import ADA, BOB, RESULT, TRAINING, committed, event, snapshot
 
 
-def training_page(posts: list[tuple[int, int]], now: int, load: Any = lambda *_: Loaded()) -> Any:
+def training_page(posts: list[tuple[int, int]], now: int, load: Any = lambda *_: Loaded(), result: Any = None) -> Any:
     """Return the page of a job of 1,000 steps that began at time 100, given each post's last step and time."""
     args = {"jobId": 1, "trainer": ADA, "firstStep": 0, "digest": b""}
     seen = snapshot(
@@ -36,6 +38,8 @@ def training_page(posts: list[tuple[int, int]], now: int, load: Any = lambda *_:
         replace(TRAINING, steps=1000),
     )
     seen.projection.rewards.clear()
+    if result:
+        seen.projection.rewards[1] = result
     return job.page(seen, 1)
 
 
@@ -54,6 +58,16 @@ def test_a_flood_of_posts_causes_few_fetches() -> None:
 
     curves = training_page([(step, 200) for step in range(1, 900)], 200, load)["curves"]
     assert len(fetched) <= 17 and curves["loss"][-1] == (900, 0.5) and curves["settled"] == 0
+
+
+@pytest.mark.timeout(60)
+def test_a_final_result_alone_provides_the_curve_and_the_model() -> None:
+    document = {"leaves": [], "steps": 1000, "model": "bafy", "curves": {"loss": [[1000, 250_000, 1]]}}
+    result = replace(RESULT, root=NO_ROOT, total=0, penalties=[], evidence_cid=str(cid_of(b"")))
+    with closing(DocumentCache(SimpleNamespace(get_node=lambda *_, **__: document))) as cache:
+        while not (page := training_page([], 200, cache.load, result))["model"]:
+            assert not page["audits"]["error"]
+    assert (page["curves"]["loss"], page["progress"]["verified"]) == ([(1000, 0.25)], 1000)
 
 
 def render(schema: dict[str, Any], item: items.Item, root: bytes = b"") -> examples.Example:

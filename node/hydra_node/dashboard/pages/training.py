@@ -6,6 +6,7 @@ from itertools import islice
 from typing import Any
 
 from hydra_node import settlements
+from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.events.logs import Event
 from hydra_node.curves import SCALE, Curves, StepMetrics
@@ -48,11 +49,11 @@ def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
     """Return the sections of a training job's page."""
     terms, spec, history = snapshot.projection.trainings[number], _spec(snapshot, number), snapshot.history
     result = snapshot.projection.rewards.get(number)
-    loaded = snapshot.load(settlements.fetch, number, result, FETCH_TIMEOUT) if result else Loaded(_NO_RESULT)
+    loaded = _document(snapshot, number, result) if result else Loaded(_NO_RESULT)
     final = audited = loaded.value or _NO_RESULT
     if (current := snapshot.projection.rounds.get(number)) and current.appeal_end:
         proposed = history.find("ResultProposed", jobId=number)[-1].args["result"]
-        audited = snapshot.load(settlements.fetch, number, proposed, FETCH_TIMEOUT).value or final
+        audited = _document(snapshot, number, proposed).value or final
     events = [event for event in history.all() if event.args.get("jobId") == number]
     settled = min(max(0, final.steps), terms.steps)
     posts, attested = _current_posts(events)
@@ -85,6 +86,15 @@ def _spec(snapshot: Snapshot, number: int) -> TrainingSpec | None:
         return parse_published(document, terms.spec_hash) if isinstance(document, bytes) else None
     except InvalidSpecError:
         return None
+
+
+def _document(snapshot: Snapshot, number: int, result: Result) -> Loaded[SettlementDocument]:
+    # A result is not hashable, so it cannot be part of a cache key.
+    return snapshot.load(_read_document, number, result.root, result.total, result.evidence_cid)
+
+
+def _read_document(ipfs: IpfsClient, number: int, root: bytes, total: int, cid: str) -> SettlementDocument:
+    return settlements.fetch(ipfs, number, Result(root, total, 0, False, False, [], cid), FETCH_TIMEOUT)
 
 
 def _current_posts(events: list[Event]) -> tuple[list[Event], int]:

@@ -19,6 +19,7 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.certificate import Certificate
 from hydra_node.collective.protocol.log import Entry
+from hydra_node.curves import Evaluation
 from hydra_node.testing.adversaries.gradients import Adversary, UnknownAdversaryError
 from hydra_node.training.config.model_config import MlpSpec
 from hydra_node.training.config.presets import digits_spec
@@ -243,6 +244,18 @@ async def test_journal_is_reset_when_the_swarm_starts_over(make: Make, tmp_path:
             segment = journal.segment(0, 0, job="1", peer="a", results=(), contributions=("sent",))
         assert [view.record for view in read_segment(segment.document, segment.digest).views] == [records.encode(first)]
     assert journalled == [[0, 1], [0]]
+
+
+async def test_segments_carry_the_loss_and_the_latest_evaluation(make: Make, tmp_path: Path) -> None:
+    with Journal(tmp_path / "journal") as journal:
+        peers = {"a": make("a", journal=journal), "b": make("b")}
+        await one_step(0, peers, {})
+        peers["a"].evaluation = evaluation = Evaluation.of(1, 2.0, 0.5)
+        await one_step(1, peers, {})
+    with Journal(tmp_path / "journal") as journal:
+        segment = journal.segment(0, 1, job="1", peer="a", results=(), contributions=("sent",))
+    first, second = (entry.metrics for entry in read_segment(segment.document, segment.digest).entries)
+    assert first.loss and second.loss and (first.evaluation, second.evaluation) == (None, evaluation)
 
 
 async def test_canceled_step_is_atomic(make: Make, tmp_path: Path) -> None:
