@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from hydra_node.campaigns.submit import commit_authorization
+from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.contracts.actions import max_submission_fee
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rewards.tree import RewardTree
 from hydra_node.chain.tx.simulation import Simulation
 from hydra_node.chain.tx.transactions import ContractCall
-from hydra_node.dashboard.pages.activity import tokens
 from hydra_node.dashboard.submissions import StoredSubmission
 from hydra_node.errors import HydraError
 
@@ -46,7 +46,7 @@ def submit(client: ChainClient, stored: StoredSubmission, title: str, *, sponsor
             stored.account,
             "Approve the bond and fee",
             (
-                f"You allow Hydra's submission contract to spend up to {tokens(bond + limit)}.",
+                f"You allow Hydra's submission contract to spend up to {format_hydra(bond + limit)}.",
                 "This covers the bond and fee of your submission. The next transaction submits the data.",
             ),
             client.token.call("approve", registry.address, bond + limit),
@@ -59,9 +59,9 @@ def submit(client: ChainClient, stored: StoredSubmission, title: str, *, sponsor
         "data, and keep your node running from then on.",
     ]
     if not sponsored:
-        description.append(f"The fee is {tokens(fee)}, or up to {tokens(limit)} if others submit first.")
+        description.append(f"The fee is {format_hydra(fee)}, or up to {format_hydra(limit)} if others submit first.")
     if bond and not sponsored:
-        description.append(f"You deposit a bond of {tokens(bond)}. You get it back if you serve the data.")
+        description.append(f"You deposit a bond of {format_hydra(bond)}. You get it back if you serve the data.")
     call = registry.call("commit", stored.campaign, stored.commitment, limit)
     deadlines = dict(zip(("reveal from", "reveal until"), registry.deadlines(stored.campaign), strict=True))
     return Proposal(stored.account, "Submit your data", tuple(description), call, deadlines)
@@ -95,7 +95,7 @@ def claim(client: ChainClient, account: str, tree: RewardTree) -> Proposal:
     if reward is None or due <= 0:
         raise NothingToDoError(f"{account} has nothing to claim from job {tree.job_id}")
     call = client.escrow.call("claim", tree.job_id, account, reward.cumulative, reward.evidence, tree.proof(account))
-    description = (f"You receive {tokens(due)} for your contribution to job {tree.job_id}.",)
+    description = (f"You receive {format_hydra(due)} for your contribution to job {tree.job_id}.",)
     return Proposal(account, "Claim your reward", description, call)
 
 
@@ -105,7 +105,7 @@ def cancel(client: ChainClient, account: str, number: int) -> Proposal:
     effect = (
         "Work that has begun is still paid. The rest of the escrow is refunded once that work is settled."
         if job.has_work
-        else f"No work has begun, so it ends now. You get back {tokens(job.reward)}, less any fee owed to validators."
+        else f"No work has begun, so it ends now. You get back {format_hydra(job.reward)}, less any validator fee."
     )
     description = (effect, "The opening fee is not refunded. You cannot undo this.")
     return Proposal(account, f"Cancel job {number}", description, client.settlements.call("cancel", number))
