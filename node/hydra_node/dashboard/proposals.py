@@ -101,6 +101,24 @@ def claim(client: ChainClient, account: str, tree: RewardTree) -> Proposal:
     return Proposal(account, "Claim your reward", description, call)
 
 
+def cancel(client: ChainClient, account: str, number: int) -> Proposal:
+    """Propose that the sponsor cancels a job."""
+    job = client.escrow.job(number)
+    effect = (
+        "Work that has begun is still paid. The rest of the escrow is refunded once that work is settled."
+        if job.has_work
+        else f"No work has begun, so it ends now. You get back {format_hydra(job.reward)}, less any validator fee."
+    )
+    description = (effect, "The opening fee is not refunded. You cannot undo this.")
+    return Proposal(account, f"Cancel job {number}", description, client.settlements.call("cancel", number))
+
+
+def refund(client: ChainClient, account: str, number: int) -> Proposal:
+    """Propose the transaction that ends an overdue job."""
+    description = ("The job is overdue. This ends it and returns the unspent escrow to its sponsor.",)
+    return Proposal(account, f"End job {number}", description, client.settlements.call("advance", number))
+
+
 def relayed(client: ChainClient, proposal: Proposal, stored: StoredSubmission, *, commit: bool) -> dict[str, Any]:
     """Serialize a proposal that the relayer will send. Only a commitment needs the contributor's signature."""
     message = commit_authorization(client, stored.campaign, stored.account, stored.commitment) if commit else None
@@ -124,11 +142,11 @@ def simulate(client: ChainClient, proposal: Proposal) -> dict[str, Any]:
         "contract": call.title,
         "fee_wei": str(gas * price),
         "again": proposal.has_next,
+        "gas": gas,
         "chain_id": client.rpc.chain_id,
         "transaction": {
             "from": proposal.account,
             "to": call.address,
             "data": f"0x{call.data.hex()}",
-            "gas": hex(gas),
         },
     }
