@@ -29,8 +29,8 @@ def test_keys_are_created_once_without_hard_links(tmp_path: Path, monkeypatch: p
 
 
 def test_only_an_unsupported_directory_fsync_is_ignored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "fsync", lambda file: stat.S_ISDIR(os.fstat(file).st_mode) and failing(number)())
     number = errno.EINVAL
+    monkeypatch.setattr(os, "fsync", lambda file: stat.S_ISDIR(os.fstat(file).st_mode) and failing(number)())
     write_private(tmp_path / "file", b"data")
     number = errno.EIO
     with pytest.raises(OSError, match="Input/output"):

@@ -64,9 +64,9 @@ _request = msgspec.msgpack.Decoder(KeyRequest)
 
 
 class KeyExchange:
-    """Client and server for `keys/1`. Create one per host, since it registers the protocol handler."""
+    """Client and server for `keys/1`. At most one per host may `serve`, since that registers the protocol handler."""
 
-    def __init__(self, host: Host, client: ChainClient) -> None:
+    def __init__(self, host: Host, client: ChainClient, *, serve: bool = True) -> None:
         self._host = host
         self._client = client
         self._history = client.history
@@ -74,7 +74,8 @@ class KeyExchange:
         self._serving = HandlerThreads(PROTOCOL, host.node.subnet, threads=4, share=2)
         self._refreshing = threading.Lock()
         self._now, self._refresh_at = 0, 0.0
-        host.node.handle(PROTOCOL, self._handle_request)
+        if serve:
+            host.node.handle(PROTOCOL, self._handle_request)
 
     async def obtain(self, job: int, payload: Cid, timeout: float, verify: Callable[[Keys], bytes]) -> Keys:
         """Request a payload's keys from its providers, then store and return them.

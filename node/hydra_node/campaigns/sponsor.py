@@ -150,7 +150,7 @@ class Sponsor:
         manifest = self._manifest(campaign, policy, read_scores(document))
         get_keys: dataset.KeyLookup = dataset.no_keys
         if policy.sealed:
-            exchange = KeyExchange(self.host, self.client)
+            exchange = KeyExchange(self.host, self.client, serve=False)
             get_keys = exchange.ring.get_keys
             manifest = await asyncio.to_thread(self._without_erased, campaign, manifest, get_keys)
             await exchange.unlock(manifest, KEY_TIMEOUT)

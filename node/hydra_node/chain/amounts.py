@@ -11,6 +11,7 @@ DECIMALS = 18
 WEI_PER_HYDRA = 10**DECIMALS
 MAX_AMOUNT = 2**256 - 1
 Rounding = Literal["down", "up", "exact"]
+_NEGLIGIBLE_WEI = 10**12
 _SIGNIFICANT_DIGITS = 4
 
 _HYDRA = re.compile(r"([0-9]{1,78})(?:\.([0-9]{1,18}))?(?:\s*HYDRA)?", re.IGNORECASE | re.ASCII)
@@ -87,6 +88,11 @@ def format_hydra(wei: int, rounding: Rounding = "down") -> str:
             for what is required, so that the amount shown suffices; "exact" for what the user confirms or sent.
     """
     return f"{_decimal(wei, rounding)} HYDRA"
+
+
+def describe_hydra(wei: int) -> str:
+    """Format an amount like `format_hydra`, but abbreviate the few wei that dividing a reward leaves over."""
+    return f"under {format_hydra(_NEGLIGIBLE_WEI)}" if 0 < wei < _NEGLIGIBLE_WEI else format_hydra(wei)
 
 
 def format_coin(wei: int, rounding: Rounding = "down") -> str:

@@ -154,11 +154,13 @@ def list_(wallet: WalletOption = "me", data_dir: DataDirOption = None, as_json: 
 
     Example: hydra-node data list
     """
+    from hydra_node.storage.blockstore import tags
+
     store = _store(NodeOptions(wallet, data_dir=data_dir))
-    incomplete, wanted = set(store.incomplete_pins()), set(store.wanted())
-    rows = [(str(cid), "incomplete" if cid in incomplete else "whole") for cid in store.pins()]
-    rows += [(str(cid), "wanted") for cid in wanted - set(store.pins())]
-    Output(as_json).table("content", ("cid", "state"), sorted(rows), "no pinned or queued content")
+    incomplete, pins = set(store.incomplete_pins()), {pin: tags.read(store, pin) for pin in store.pins()}
+    rows = [(str(cid), "incomplete" if pin in incomplete else "whole", tag) for pin, (tag, cid) in pins.items()]
+    rows += [(str(cid), "wanted", "") for cid in set(store.wanted()) - pins.keys()]
+    Output(as_json).table("content", ("cid", "state", "tag"), sorted(rows), "no pinned or queued content")
 
 
 def remove(
@@ -171,9 +173,13 @@ def remove(
 
     Example: hydra-node data remove bafybei...
     """
+    from hydra_node.storage.blockstore import tags
     from hydra_node.storage.ipld.cid import Cid
 
-    size = _store(NodeOptions(wallet, data_dir=data_dir)).discard(Cid.parse(content))
+    store, root = _store(NodeOptions(wallet, data_dir=data_dir)), Cid.parse(content)
+    # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
+    models = [pin for pin in store.pins() if (tag := tags.read(store, pin))[0].startswith("model/") and tag[1] == root]
+    size = store.discard(root, *models)
     Output(as_json).event("removed", f"{size} bytes removed", cid=content, size=size)
 
 

@@ -11,7 +11,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.campaigns.claims import claim_job, final_result, settle_bonds
+from hydra_node.campaigns.sponsor import CampaignFailedError, Sponsor
 from hydra_node.campaigns.submit import reveal_due
+from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
@@ -161,10 +163,14 @@ class Duties:
             await self._claim(duty.job)
         elif lifecycle.job_state(client.history, duty.job).kind == Kind.TRAINING:
             with contextlib.suppress(NoModelError):
-                await pin_model(client, host.ipfs, duty.job)
+                log.info("job %d: pinned the model %s", duty.job, await pin_model(client, host.ipfs, duty.job))
+        else:
+            sponsor = Sponsor(host, client, lambda _kind, text, _fields: log.info("job %d: %s", duty.job, text))
+            with contextlib.suppress(CampaignFailedError):
+                await sponsor.build_dataset(duty.job)
 
     async def _claim(self, job: int) -> None:
         if (result := final_result(self._client.history, job)) != self._claimed.get(job):
             if paid := await claim_job(self._client, self._host.ipfs, job):
-                log.info("job %d: claimed %d wei", job, paid)
+                log.info("job %d: claimed %s", job, format_hydra(paid))
             self._claimed[job] = result

@@ -106,4 +106,4 @@ def gateway(directory: Path) -> Service:
 
 def isolated_env(directory: Path) -> dict[str, str]:
     """Return an environment in which a peer does not join this machine's default network."""
-    return {**os.environ, "HYDRA_HOME": str(directory), "HYDRA_BOOTSTRAP": ""}
+    return {**os.environ, "HYDRA_HOME": str(directory), "HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""}

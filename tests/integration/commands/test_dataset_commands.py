@@ -110,7 +110,9 @@ def test_added_content_is_served_to_peers(tmp_path: Path) -> None:
     (tmp_path / "song.txt").write_text("la la\n" * 1000)
     ours, theirs = tmp_path / "ours", tmp_path / "theirs"
     (added,) = run_json(ours, "data", "add", str(tmp_path / "song.txt"))
-    assert run_json(ours, "data", "list") == [{"event": "content", "items": [{"cid": added["cid"], "state": "whole"}]}]
+    assert run_json(ours, "data", "list") == [
+        {"event": "content", "items": [{"cid": added["cid"], "state": "whole", "tag": ""}]}
+    ]
     command = [sys.executable, "-m", "hydra_node", "serve", "--json"]
     with subprocess.Popen(command, env={**os.environ, "HYDRA_HOME": str(ours)}, stdout=subprocess.PIPE) as node:
         try:

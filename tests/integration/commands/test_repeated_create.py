@@ -86,6 +86,7 @@ def test_canceling_an_unused_job_refunds_it_at_once(world: World, kind: Kind, ac
 @pytest.mark.slow
 @pytest.mark.parametrize("noun", ["campaign", "job"])
 def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: Path, noun: str) -> None:
+    inputs: tuple[str, ...]
     if noun == "job":
         inputs = "--dataset", stored_digits(home / "nodes" / "me", scale=16), "--steps", "4", "--round-steps", "2"
     else:

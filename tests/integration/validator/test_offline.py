@@ -25,8 +25,8 @@ from hydra_node.jobs import rendezvous
 from hydra_node.jobs.final_checkpoint import pin_model
 from hydra_node.jobs.job import load
 from hydra_node.settlements import ResultUnavailableError
+from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from tests.support.chain.committee import skip_time
 from tests.support.commands import save
@@ -79,7 +79,7 @@ async def test_a_sponsor_exports_after_the_trainers_and_then_the_validators_have
     first, second = (load_file(world.folder / name) for name in ("first.safetensors", "second/model.safetensors"))
     assert first and all((second[name] == tensor).all() for name, tensor in first.items())
     store = BlockStore(world.folder / "host" / "store")
-    store.discard(Cid.parse(kept["cid"]))
+    tags.discard(store, lambda name: name == "model/1/model")
     unavailable = pytest.raises(ResultUnavailableError, match=r"has the audited model .* is unavailable.*keep it until")
     with serving(store) as server, IpfsClient(server.api) as ipfs, unavailable:
         await pin_model(job.sponsor, ipfs, 1)
@@ -96,7 +96,7 @@ async def test_a_sealed_campaign_completes_without_its_sponsor_and_contributors(
     async def contribute(name: str, start: int) -> int:
         held, file = asyncio.Event(), Path(save(world.folder / f"{name}.npz", start, start + 60))
         async with online(world, f"{name}/node") as own:
-            submitter = campaign.submitter(own, name, lambda kind, *_: kind == "replicated" and held.set())
+            submitter = campaign.submitter(own, name, lambda kind, *_: held.set() if kind == "replicated" else None)
             submission = await submitter.submit(prepare(await submitter.policy(), file, "CC0-1.0"))
             tasks = asyncio.create_task(submitter.outcome(submission)), asyncio.create_task(held.wait())
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -36,5 +36,5 @@ def restricted_import(name, scope=None, *arguments, **keywords):
     return Restricted(module) if ours and name in ATTRIBUTES else module
 
 
-builtins.__import__ = restricted_import
+vars(builtins)["__import__"] = restricted_import
 del _UnixSelectorEventLoop.add_signal_handler

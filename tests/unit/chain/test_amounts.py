@@ -2,7 +2,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.chain.amounts import MAX_AMOUNT, WEI_PER_HYDRA, InvalidAmountError, format_hydra, parse_hydra, pluralize
+from hydra_node.chain.amounts import (
+    MAX_AMOUNT,
+    WEI_PER_HYDRA,
+    InvalidAmountError,
+    describe_hydra,
+    format_hydra,
+    parse_hydra,
+    pluralize,
+)
 
 
 @given(st.integers(min_value=0, max_value=MAX_AMOUNT))
@@ -63,6 +71,7 @@ def test_invalid_amounts_are_rejected(text: str) -> None:
 
 def test_format_keeps_the_sign_and_strips_zeros() -> None:
     assert format_hydra(WEI_PER_HYDRA) == "1 HYDRA"
+    assert (describe_hydra(1), describe_hydra(0)) == ("under 0.000001 HYDRA", "0 HYDRA")
     assert format_hydra(1) == "0.000000000000000001 HYDRA"
     assert format_hydra(-3 * WEI_PER_HYDRA // 2) == "-1.5 HYDRA"
 

@@ -75,7 +75,8 @@ def render(schema: dict[str, Any], item: items.Item, root: bytes = b"") -> examp
     policy = CampaignPolicy(item_schema=ItemSchema(dtype="u1", scale=1, classes=1, **schema), **fields)
     files = {cid_of(data): data for data in (policy.to_bytes(), items.pack(policy.item_schema, [item]))}
     ipfs = SimpleNamespace(cat=lambda cid, *_, **__: files[cid])
-    return examples.read_examples(ipfs, *map(str, files), root or items.root([items.item_hash(item)]), (0, 5))[0]
+    spec, payload = map(str, files)
+    return examples.read_examples(ipfs, spec, payload, root or items.root([items.item_hash(item)]), (0, 5))[0]
 
 
 def test_photos_and_texts_are_shortened() -> None:

@@ -6,7 +6,7 @@ from enum import Enum
 from itertools import islice
 from typing import Any
 
-from hydra_node.chain.amounts import WEI_PER_HYDRA
+from hydra_node.chain.amounts import describe_hydra
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.contracts.phases import display_name
 from hydra_node.chain.events.logs import Event
@@ -70,21 +70,13 @@ def transactions(snapshot: Snapshot, number: int) -> list[dict[str, Any]]:
     return list(found.values())
 
 
-def tokens(wei: int) -> str:
-    """Format an amount in HYDRA with at most two decimals."""
-    if 0 < wei < WEI_PER_HYDRA // 100:
-        return "under 0.01 HYDRA"
-    hundredths = round(wei * 100 / WEI_PER_HYDRA)
-    return f"{hundredths / 100:,.2f}".rstrip("0").rstrip(".") + " HYDRA"
-
-
 def _describe(snapshot: Snapshot, event: Event) -> str:
     args = event.args
     fields = {name: value.name.lower() if isinstance(value, Enum) else value for name, value in args.items()}
     fields |= {name: snapshot.name(args[name]) for name in args.keys() & _ACCOUNTS}
-    fields |= {name: tokens(args[name]) for name in args.keys() & {"amount", "refund"}}
+    fields |= {name: describe_hydra(args[name]) for name in args.keys() & {"amount", "refund"}}
     # The history is shared, so it can be newer than the projection.
     if "jobId" in args:
         opened = opening(snapshot.history, args["jobId"]).args
-        fields |= {"job": display_name(opened["kind"], args["jobId"]), "reward": tokens(opened["terms"].reward)}
+        fields |= {"job": display_name(opened["kind"], args["jobId"]), "reward": describe_hydra(opened["terms"].reward)}
     return (_TEMPLATES | _ROUTINE)[event.name].format_map(fields)

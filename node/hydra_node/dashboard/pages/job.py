@@ -19,6 +19,7 @@ def page(snapshot: Snapshot, number: int) -> dict[str, Any] | None:
         return None
     job, details = projection.jobs[number], training.details if number in projection.trainings else data.details
     deadline = job.form_by if job.state == State.FORMING else job.expiry if job.has_work else job.work_end
+    action = "refund" if snapshot.now >= deadline else "" if job.cancelled_at else "cancel"
     return {
         **details(snapshot, number),
         "number": number,
@@ -26,13 +27,7 @@ def page(snapshot: Snapshot, number: int) -> dict[str, Any] | None:
         **phase_of(snapshot, number),
         "sponsor": {"name": snapshot.name(job.sponsor), "account": job.sponsor},
         "can_sign": snapshot.can_sign(job.sponsor),
-        "action": ""
-        if job.ended_at
-        else "refund"
-        if snapshot.now >= deadline
-        else ""
-        if job.cancelled_at
-        else "cancel",
+        "action": "" if job.ended_at else action,
         "ended": printable(end_reason(snapshot.history, number)[:300]) if job.ended_at else "",
         "work_end": job.work_end,
         "claims": [

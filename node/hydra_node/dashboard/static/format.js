@@ -3,12 +3,13 @@
 import { h } from "./dom.js";
 import { formatEther } from "./vendor/viem.js";
 
-/** Format wei with two decimals, or three significant digits below 1. The tooltip shows the exact amount. */
+/** Format wei as the command line does: rounded down, to two decimals or four digits. The tooltip is exact. */
 export function amount(wei, unit = "HYDRA") {
   const exact = formatEther(BigInt(wei));
   const value = Number(exact);
-  const digits = value < 1 ? { maximumSignificantDigits: 3 } : { maximumFractionDigits: 2, notation: value < 1e12 ? "standard" : "scientific" };
-  return h("span", { title: `${exact} ${unit}` }, `${value.toLocaleString(undefined, digits)} ${unit}`);
+  const digits = value < 10 ? { maximumSignificantDigits: 4 } : { maximumFractionDigits: 2, notation: value < 1e12 ? "standard" : "scientific" };
+  const text = value > 0 && value < 1e-6 ? "under 0.000001" : new Intl.NumberFormat(undefined, { ...digits, roundingMode: "trunc" }).format(exact);
+  return h("span", { title: `${exact} ${unit}` }, `${text} ${unit}`);
 }
 
 export const count = (number) => number.toLocaleString();

@@ -83,7 +83,7 @@ function summary(page) {
   }
   const head = [
     h("p", { class: "lead" }, page.title ?? "No peer has provided the description yet."),
-    facts(["sponsor", account(sponsor.name, sponsor.account)], page.ended ? ["ended because", page.ended] : ["deadline", when(page.work_end)]),
+    facts(["sponsor", account(sponsor.name, sponsor.account)], page.ended ? ["ended because", page.phase === "settled" ? "" : page.ended] : ["deadline", when(page.work_end)]),
   ];
   const hint = page.action && !page.can_sign && nothing("To cancel as the sponsor, connect its wallet or start the dashboard with --unlock WALLET.");
   const foot = [actions.length > 0 && h("p", { class: "buttons" }, actions), hint];
