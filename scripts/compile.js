@@ -2,7 +2,7 @@
 // The output depends only on the sources and the compiler.
 //
 // "runtime" identifies a deployed contract: its code size without the trailing metadata (which varies with compiler
-// settings), its immutables as [offset, length], and the keccak-256 of that code with the immutables zeroed.
+// settings), the offsets of each immutable's copies, and the keccak-256 of that code with the immutables zeroed.
 //
 //     node scripts/compile.js            write node/hydra_node/chain/artifacts
 //     node scripts/compile.js --out DIR  write DIR instead
@@ -69,10 +69,9 @@ function describeRuntime({ object, immutableReferences }) {
   const whole = Buffer.from(object, "hex");
   const code = whole.subarray(0, whole.length - 2 - whole.readUInt16BE(whole.length - 2));
   const immutables = Object.values(immutableReferences)
-    .flat()
-    .map(({ start, length }) => [start, length])
+    .map((copies) => copies.map(({ start }) => start).sort((left, right) => left - right))
     .sort(([left], [right]) => left - right);
-  for (const [start, length] of immutables) code.fill(0, start, start + length);
+  for (const start of immutables.flat()) code.fill(0, start, start + 32);
   return { size: code.length, immutables, hash: `0x${keccak256(code)}` };
 }
 

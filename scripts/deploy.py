@@ -148,8 +148,8 @@ def load_pending(path: Path | None) -> dict[str, Any] | None:
 def runtime_hash(code: bytes, immutables: list[list[int]]) -> str:
     """Return the keccak-256 of runtime code without its trailing metadata and with its immutables zeroed."""
     kept = bytearray(code[: max(len(code) - 2 - int.from_bytes(code[-2:], "big"), 0)])
-    for offset, length in immutables:
-        kept[offset : offset + length] = bytes(len(kept[offset : offset + length]))
+    for offset in (offset for copies in immutables for offset in copies):
+        kept[offset : offset + 32] = bytes(len(kept[offset : offset + 32]))
     return "0x" + bytes(web3.keccak(bytes(kept))).hex()
 
 

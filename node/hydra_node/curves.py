@@ -5,6 +5,7 @@ Values are integers in millionths, so that all validators compute identical curv
 
 import math
 from collections.abc import Iterable, Mapping
+from statistics import median_high, median_low
 from typing import Annotated, Self
 
 from msgspec import Meta, Struct
@@ -61,14 +62,19 @@ class Curves(Struct, frozen=True):
             reports: Each trainer's name, a zero-based step and its metrics. A trainer counts once per step.
             steps: The job's total, which is divided into `MAX_POINTS` intervals of one point each.
         """
-        loss, validation_loss, accuracy = (dict[int, dict[str, int]]() for _ in range(3))
+        by_step = dict[int, dict[str, StepMetrics]]()
         for trainer, step, metrics in reports:
-            values = [(loss, step + 1, metrics.loss)]
-            if (latest := metrics.evaluation) and latest.step <= step + 1:
-                values += [(validation_loss, latest.step, latest.loss), (accuracy, latest.step, latest.accuracy)]
-            for series, at, value in values:
-                if value is not None and 0 < at <= steps:
-                    series.setdefault(at, {}).setdefault(trainer, value)
+            if 0 <= step < steps:
+                by_step.setdefault(step + 1, {}).setdefault(trainer, metrics)
+        loss, validation_loss, accuracy = (dict[int, list[int | None]]() for _ in range(3))
+        for done, votes in sorted(by_step.items()):
+            loss[done] = [each.loss for each in votes.values()]
+            # All of a step's trainers vote on where the point lies too, or one could add points of its own.
+            latest = [found for each in votes.values() if (found := each.evaluation) and 0 < found.step <= done]
+            if 2 * len(latest) >= len(votes):
+                at = median_low(each.step for each in latest)
+                validation_loss.setdefault(at, [each.loss for each in latest])
+                accuracy.setdefault(at, [each.accuracy for each in latest])
         return Curves(
             _append(self.loss, loss, steps),
             _append(self.validation_loss, validation_loss, steps),
@@ -81,11 +87,12 @@ def to_fixed(value: float | None, limit: int = _MAX_VALUE) -> int | None:
     return round(min(max(0.0, value * SCALE), limit)) if value is not None and math.isfinite(value) else None
 
 
-def _append(series: tuple[Point, ...], values: Mapping[int, Mapping[str, int]], steps: int) -> tuple[Point, ...]:
+def _append(series: tuple[Point, ...], values: Mapping[int, list[int | None]], steps: int) -> tuple[Point, ...]:
     points = list(series)
     for step in sorted(step for step in values if not series or step > series[-1].step):
-        ordered = sorted(values[step].values())
-        total, count = (ordered[len(ordered) // 2] + ordered[(len(ordered) - 1) // 2]) // 2, 1
+        if not (known := [value for value in values[step] if value is not None]):
+            continue
+        total, count = (median_low(known) + median_high(known)) // 2, 1
         if points and (points[-1].step - 1) * MAX_POINTS // steps == (step - 1) * MAX_POINTS // steps:
             last = points.pop()
             total, count = total + last.value * last.count, count + last.count

@@ -101,7 +101,7 @@ class Host:
             StorageError: The block store or the RPC server cannot be opened, or `ipfs_api` is malformed.
         """
         entries = [PeerAddress.parse(text) for text in bootstrap] + (_known_peers(directory) if guest else [])
-        state = None if guest else directory / "peer"
+        state = directory / ("guest" if guest else "peer")
         host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, state)))
         owner = Identity.load_or_create(directory / "peer.key")
         identity = Identity.generate() if guest else owner
@@ -114,7 +114,7 @@ class Host:
             )
             assert node.address is not None
             exchange = BlockExchange(
-                node, store, ExchangeOptions(upload=upload_limit), BanList(state / "banlist.json" if state else None)
+                node, store, ExchangeOptions(upload=upload_limit), BanList(None if guest else state / "banlist.json")
             )
             downloads = Downloads(node, store, exchange)
             fetch: TimedFetch = exchange.fetch

@@ -30,3 +30,11 @@ def test_an_evaluation_counts_once_and_never_before_its_step() -> None:
 def test_any_metric_of_an_honest_trainer_can_be_posted(value: float) -> None:
     metrics = StepMetrics(to_fixed(value), Evaluation.of(1, value, value))
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(metrics), type=StepMetrics) == metrics
+
+
+def test_one_trainer_cannot_add_evaluations_where_the_others_have_none() -> None:
+    reports = [("eve", step, StepMetrics(1, Evaluation(step + 1, 0, 990_000))) for step in range(12)]
+    for name in ("ann", "ben"):
+        latest = (Evaluation(step // 4 * 4, 9, 100_000) if step >= 4 else None for step in range(12))
+        reports += [(name, step, StepMetrics(1, evaluation)) for step, evaluation in enumerate(latest)]
+    assert Curves().extend(reports, 12).validation_accuracy == (Point(4, 100_000), Point(8, 100_000))

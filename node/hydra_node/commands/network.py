@@ -108,6 +108,8 @@ def join(
     if not rpc and chain_id not in LOCAL_CHAINS:
         output.note("warning: a dishonest endpoint can make you sign away real funds; pass your own with --rpc")
     chain = Rpc(url, chain_id=chain_id, retry_timeout=CONNECT_TIMEOUT)
+    if "BlockhashBeacon" not in deployment.addresses:
+        output.note("warning: this network draws its committees with a beacon of its own, which is not verified")
     using = f"{'your existing' if address else 'a new'} wallet {wallet!r}"
     confirm(f"Join chain {chain_id} through {chain.name} with {using}?", yes=yes, as_json=as_json)
     verify(chain, deployment)
@@ -119,6 +121,8 @@ def join(
         _request_funds(chain, address, output)
     tokens = ChainClient(chain, deployment).token.balance_of(address)
     gas = int(chain.request("eth_getBalance", address, "latest"), 16)
+    if chain_id in LOCAL_CHAINS and not gas:
+        output.note(f"warning: the wallet has no funds; ask the operator to run: hydra-node devnet fund {address}")
     text = (
         f"joined chain {chain_id}; {wallet} ({address}) has {format_hydra(tokens)}, and {format_coin(gas)} for gas\n"
         f'to train: hydra-node stake-and-train --stake "100 HYDRA" --wallet {wallet}'

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Annotated
+from urllib.parse import urlsplit
 
 import typer
 
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from hydra_node.host import Host
 
 POLL_SECONDS = 1.0
+DEVNET_GRACE_SECONDS = 30.0
 
 
 def serve(
@@ -89,9 +92,10 @@ def serve(
         current.clear()
 
     def is_finished() -> bool:
-        # A devnet that has stopped leaves no duty.
-        devnet = client is not None and client.deployment.chain_id in LOCAL_CHAINS
-        return until_idle and any(each.idle or (devnet and not each.reachable) for each in current)
+        # A devnet on this machine that has stopped leaves no duty. Any other outage is waited out.
+        local = client is not None and client.deployment.chain_id in LOCAL_CHAINS and _is_loopback(rpc)
+        cutoff = time.monotonic() - DEVNET_GRACE_SECONDS
+        return until_idle and any(each.idle or (local and 0 < each.delayed_at < cutoff) for each in current)
 
     async def main() -> None:
         with register(node.folder, Rank.SERVICE, unlocked=unlock) as me:
@@ -107,3 +111,7 @@ def serve(
                         return
 
     session.run(main())
+
+
+def _is_loopback(rpc: str) -> bool:
+    return not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}

@@ -155,7 +155,6 @@ def stake_and_train(
 
     async def main() -> None:
         async with node.host(client, registrations.append) as host:
-            attend(set())
             with TrainingScreen(output) as screen:
                 screen.report("trainer_started", f"peer {host.peer_id} at {host.address}", {"peer": str(host.peer_id)})
                 await train(host, client, options, screen.report, attend)

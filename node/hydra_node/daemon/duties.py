@@ -34,7 +34,7 @@ POLL_SECONDS = 2.0
 MAX_BACKOFF_SECONDS = 3600.0
 MAX_FAILURES = 12  # about two hours of attempts, after which a duty no longer keeps an on-demand node running
 MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
-TRIM_SECONDS = 60.0
+SWEEP_SECONDS = 60.0
 
 
 class Duty(NamedTuple):
@@ -82,7 +82,7 @@ class Duties:
 
     Attributes:
         idle: Whether no duty is left, except for those that keep failing.
-        reachable: Whether the latest poll of the chain succeeded.
+        delayed_at: The monotonic time since which every poll has failed, or 0.
     """
 
     def __init__(self, host: Host, client: ChainClient, account: str) -> None:
@@ -91,11 +91,11 @@ class Duties:
         self._retry_at: dict[Duty, float] = {}
         self._claimed: dict[int, object] = {}  # the latest result that was claimed, by job
         self._slots = asyncio.Semaphore(MAX_CONCURRENCY)
-        self.idle, self.reachable = False, True
+        self.idle, self.delayed_at = False, 0.0
 
     async def run(self) -> None:
         """Poll the chain and start each due duty, until canceled."""
-        tasks, running, trim_at = TaskOwner(), dict[Duty, asyncio.Task[None]](), 0.0
+        tasks, running, sweep_at = TaskOwner(), dict[Duty, asyncio.Task[None]](), 0.0
         ledger: Ledger | None = None
         try:
             while True:
@@ -105,15 +105,15 @@ class Duties:
                         Ledger, self._host.directory, self._client, self._account
                     )
                     pending = await asyncio.to_thread(ledger.pending)
-                    if time.monotonic() >= trim_at:
-                        trim_at = time.monotonic() + TRIM_SECONDS
-                        await asyncio.to_thread(disk.trim, self._host.store)
+                    if time.monotonic() >= sweep_at:
+                        sweep_at = time.monotonic() + SWEEP_SECONDS
+                        await asyncio.to_thread(disk.unpin_inputs, self._host.store, self._is_unused)
                 except (HydraError, OSError) as error:
-                    log.log(logging.WARNING if self.reachable else logging.DEBUG, "duties are delayed: %s", error)
-                    self.reachable = False
+                    log.log(logging.DEBUG if self.delayed_at else logging.WARNING, "duties are delayed: %s", error)
+                    self.delayed_at = self.delayed_at or time.monotonic()
                     continue
-                self.reachable, self.idle = True, all(self._failures[duty] >= MAX_FAILURES for duty in pending)
-                attended = {job for each in processes(self._host.directory).values() for job in each.attending}
+                self.delayed_at, self.idle = 0.0, all(self._failures[duty] >= MAX_FAILURES for duty in pending)
+                attended = self._attended()
                 running = {duty: task for duty, task in running.items() if not task.done()}
                 for duty in pending:
                     due = self._retry_at.get(duty, 0) <= time.monotonic()
@@ -121,6 +121,13 @@ class Duties:
                         running[duty] = tasks.start(self._attempt(ledger, duty))
         finally:
             await tasks.close()
+
+    def _attended(self) -> set[int]:
+        return {job for each in processes(self._host.directory).values() for job in each.attending}
+
+    def _is_unused(self, job: int) -> bool:
+        """Return whether a trainer fetched a job's inputs, but then did not join it or left before it began."""
+        return job not in self._attended() and not any(self._client.training.trainer(job, self._account).peer_key)
 
     async def _attempt(self, ledger: Ledger, duty: Duty) -> None:
         ended = lifecycle.job_state(self._client.history, duty.job).ended_at

@@ -43,9 +43,14 @@ async def add_headers(_request: web.Request, response: web.StreamResponse) -> No
 
 
 class AccessControl:
-    """Authentication middleware. Logging in with `secret` starts a session that lasts until the process exits."""
+    """Authentication middleware. Logging in with `secret` starts a session that lasts until the process exits.
 
-    def __init__(self, secret: str) -> None:
+    Browsers send a cookie to every port of a host, so another local user's server can obtain it. If the dashboard
+    `signs`, a login also hands the page a key, which it keeps in storage that is private to its origin.
+    """
+
+    def __init__(self, secret: str, *, signs: bool = False) -> None:
+        self._signing_key = secrets.token_urlsafe(32) if signs else ""
         self._secret = secret.encode()
         self._session = secrets.token_urlsafe(32)
         self._next_attempt = 0.0
@@ -72,9 +77,15 @@ class AccessControl:
         """
         if not await self._matches(given):
             raise web.HTTPSeeOther("/login?wrong")
-        response = web.HTTPSeeOther("/")
+        response = web.HTTPSeeOther(f"/?key={self._signing_key}" if self._signing_key else "/")
         response.set_cookie(_cookie_name(request), self._session, httponly=True, samesite="Lax", path="/")
         raise response
+
+    def require_signing_key(self, request: web.Request) -> None:
+        """Raise HTTPForbidden unless the request comes from a page that has logged in."""
+        given = request.headers.get("X-Signing-Key", "").encode(errors="replace")
+        if not (self._signing_key and hmac.compare_digest(given, self._signing_key.encode())):
+            raise web.HTTPForbidden(text="Log in again with the URL printed by hydra-node dashboard.")
 
     async def _is_authenticated(self, request: web.Request) -> bool:
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")

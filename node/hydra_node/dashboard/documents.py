@@ -24,6 +24,7 @@ RETRY_DELAY = 15.0
 """Delay before retrying a failed fetch."""
 MAX_ENTRIES = 256
 MAX_PENDING = 64
+WORKERS = 4
 T = TypeVar("T")
 log = logging.getLogger(__name__)
 
@@ -41,7 +42,7 @@ class DocumentCache:
 
     def __init__(self, ipfs: IpfsClient) -> None:
         self._ipfs = ipfs
-        self._workers = ThreadPoolExecutor(max_workers=4, thread_name_prefix="documents")
+        self._workers = ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="documents")
         self._lock = threading.Lock()
         self._cache: LRUCache[Hashable, tuple[Loaded[Any], float]] = LRUCache(MAX_ENTRIES)  # with the time to retry
         self._pending: set[Hashable] = set()
@@ -52,14 +53,16 @@ class DocumentCache:
 
     def get(self, cid: str) -> Node | None:
         """Return a DAG-CBOR node or a file's bytes. On a cache miss, start a fetch and return None."""
-        return self.load(_read, cid).value
+        return self.load(read_document, cid).value
 
     def load(self, read: Callable[..., T], *args: Hashable) -> Loaded[T]:
         """Return the cached result of `read(ipfs, *args)`. On a cache miss, start that call."""
         key = (read, args)
         with self._lock:
             known, retry_at = self._cache.get(key) or (Loaded(), 0.0)
-            if retry_at <= time.monotonic() and key not in self._pending and len(self._pending) < MAX_PENDING:
+            # Retries get half of the workers, so that unavailable documents cannot starve new ones.
+            limit = WORKERS // 2 if known.error else MAX_PENDING
+            if retry_at <= time.monotonic() and key not in self._pending and len(self._pending) < limit:
                 self._pending.add(key)
                 self._workers.submit(self._fetch, read, args)
         return known
@@ -77,7 +80,8 @@ class DocumentCache:
             self._pending.remove((read, args))
 
 
-def _read(ipfs: IpfsClient, cid: str) -> Node:
+def read_document(ipfs: IpfsClient, cid: str) -> Node:
+    """Return a DAG-CBOR node or a file's bytes. Blocking; raises StorageError."""
     parsed = Cid.parse(cid)
     if parsed.codec is Codec.DAG_CBOR:
         return ipfs.get_node(parsed, timeout=FETCH_TIMEOUT)

@@ -7,6 +7,7 @@ import contextlib
 import re
 import tempfile
 from collections.abc import AsyncIterator, Mapping
+from dataclasses import replace
 from importlib.resources import files
 from pathlib import Path
 from typing import Any, Final
@@ -17,6 +18,7 @@ from aiohttp import hdrs, web
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.dashboard import proposals
 from hydra_node.dashboard.access_control import AccessControl, add_headers
+from hydra_node.dashboard.documents import read_document
 from hydra_node.dashboard.exports import Exporter
 from hydra_node.dashboard.metrics import CONTENT_TYPE, render_metrics
 from hydra_node.dashboard.pages import PAGES, examples, job
@@ -61,7 +63,7 @@ class Dashboard:
         self._relayer = relayer
         self._watcher = watcher
         self._submissions = submissions
-        self._access = AccessControl(secret)
+        self._access = AccessControl(secret, signs=signer is not None)
         self._files = _static_files()
         self._streams = 0
 
@@ -163,6 +165,8 @@ class Dashboard:
         pages |= {name: page(snapshot) for name, page in PAGES.items()}
         pages["mine"] = self._submissions.page(snapshot)
         if number:
+            load = snapshot.load  # the viewed job's own cache, which other jobs' documents do not delay
+            snapshot = replace(snapshot, document=lambda cid: load(read_document, cid).value)
             pages["job"] = (found := job.page(snapshot, number)) and found | {"export": self._exporter.status(number)}
             pages["examples"] = examples.page(snapshot, submission)
         return {name: msgspec.json.encode(page) for name, page in pages.items()}
@@ -255,6 +259,7 @@ class Dashboard:
             return web.json_response(simulated | {"unlocked": signer is not None})
         if signer is None:
             raise InvalidRequestError(f"the dashboard cannot sign for {account}", remedy="start it with --unlock")
+        self._access.require_signing_key(request)
         await asyncio.to_thread(signer.send, proposal.call)
         return web.json_response({})
 

@@ -22,7 +22,7 @@ class FaucetLimitError(HydraError):
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """A payment to `account`, requested from the IP address `host`."""
+    """A payment to `account`, requested from `host`: a private IP address or a public subnet."""
 
     account: str
     host: str

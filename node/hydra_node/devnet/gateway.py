@@ -32,6 +32,7 @@ from hydra_node.devnet.embedded.encoding import FAILED, RpcError, invalid
 from hydra_node.devnet.embedded.server import Handler, RpcServer
 from hydra_node.errors import HydraError
 from hydra_node.host import parse_listen
+from hydra_node.p2p.transport.rate_limit import subnet_of
 from hydra_node.storage.http_listener import listen
 
 MAX_BODY_BYTES = 512 << 10
@@ -69,7 +70,7 @@ class Gateway:
 
     @web.middleware
     async def _limit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        host = request.remote or ""
+        host = subnet_of(request.remote or "") or request.remote or ""  # one machine can have many public addresses
         if self._in_flight[host] >= MAX_REQUESTS_PER_HOST:
             raise web.HTTPTooManyRequests
         _host.set(host)

@@ -2,16 +2,19 @@
 
 import contextlib
 import json
+import re
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 from hydra_node.jobs.planning.estimate import InsufficientDiskError
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.store import BlockStore
+from hydra_node.storage.errors import NotPinnedError
 from hydra_node.storage.ipld.cid import Cid
 
-TRIM_FRACTION = 0.8  # of the quota, above which cached blocks are deleted early
-TRIM_GRACE_SECONDS = 600.0  # for blocks that a download has not pinned yet
+GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
+_INPUT_TAG = re.compile("training/([0-9]+)/")
 
 
 def usage(store: BlockStore) -> int:
@@ -23,16 +26,20 @@ def usage(store: BlockStore) -> int:
     return size
 
 
-def trim(store: BlockStore, needed: int = 0) -> None:
-    """Delete unpinned blocks if `needed` more bytes would come close to the quota. Blocking."""
-    if store.quota is not None and usage(store) + needed > TRIM_FRACTION * store.quota:
-        store.gc(grace_seconds=TRIM_GRACE_SECONDS)
+def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
+    """Leave the weights and data of `unused` jobs to garbage collection. Blocking."""
+    for pin in store.pins():
+        if (found := _INPUT_TAG.match(tags.read(store, pin)[0])) and unused(int(found[1])):
+            with contextlib.suppress(NotPinnedError):  # removed concurrently
+                store.unpin(pin)
 
 
 def require_quota(store: BlockStore, needed: int) -> None:
-    """Raise InsufficientDiskError unless `needed` more bytes fit within the quota. Blocking."""
-    trim(store, needed)
-    if (quota := store.quota) is not None and (used := usage(store)) + needed > quota:
+    """Raise InsufficientDiskError unless `needed` more bytes fit within the quota, without cached blocks. Blocking."""
+    if (quota := store.quota) is None or usage(store) + needed <= quota:
+        return
+    store.gc(grace_seconds=GRACE_SECONDS)
+    if (used := usage(store)) + needed > quota:
         raise InsufficientDiskError(
             f"{used / 1e6:,.1f} MB of the disk quota of {quota / 1e6:,.1f} MB are in use",
             expected=f"room for the job's {needed / 1e6:,.1f} MB",

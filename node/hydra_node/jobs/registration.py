@@ -1,5 +1,7 @@
 """On-chain trainer registration: stake, bind the peer key to the wallet and join a job. All calls block."""
 
+from functools import partial
+
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts import actions
@@ -132,14 +134,26 @@ def leave_if_unused(client: ChainClient, job_id: int) -> bool:
     return True
 
 
+def leave(client: ChainClient, job_id: int) -> None:
+    """Leave a job for good, unless this wallet has. Its stake is released after the next audit, not at the end."""
+    entry = client.training.trainer(job_id, client.address)
+    if entry.allocation and not entry.left_at:
+        client.training.leave(job_id)
+
+
 def release_ended(client: ChainClient) -> None:
-    """Recover this wallet's stake and takeover bonds from the jobs that have ended, according to the cached history."""
-    for job_id in {event.args["jobId"] for event in client.history.find("TrainerJoined", trainer=client.address)}:
-        if job_state(client.history, job_id).ended_at:
-            if client.arbiter.takeover(job_id).proposer == client.address:
-                client.arbiter.complete_takeover(job_id)
-            if client.training.is_releasable(job_id, client.address):
-                client.training.release(job_id, client.address)
+    """Recover this wallet's stake and takeover bonds from jobs that have ended or that it has left.
+
+    The jobs follow from the cached history.
+    """
+    history, me = client.history, client.address
+    for job_id in {event.args["jobId"] for event in history.find("TrainerJoined", trainer=me)}:
+        find, ended = partial(history.find, jobId=job_id), job_state(history, job_id).ended_at
+        if ended and find("TakeoverProposed", proposer=me) and client.arbiter.takeover(job_id).proposer == me:
+            client.arbiter.complete_takeover(job_id)
+        allocated = len(find("TrainerJoined", trainer=me)) > len(find("Released", role=Role.TRAINER, operator=me))
+        if allocated and (ended or find("TrainerLeft", trainer=me)) and client.training.is_releasable(job_id, me):
+            client.training.release(job_id, me)
 
 
 def require_stake(client: ChainClient, job_id: int, planned: int = 0) -> None:

@@ -51,6 +51,8 @@ from hydra_node.training.journal.journal import Journal
 JOB_RETRY_SECONDS = 20.0  # before retrying a job that failed to load
 MAX_RETRY_SECONDS = 3600.0
 FORMATION_SECONDS = 600.0  # that a following trainer waits for a job's other trainers
+STALL_SECONDS = 3600.0  # that it waits once work has begun, when leaving is final
+MIN_UTILIZATION = 0.1  # the fraction of `min_pay` below which a job counts as stalled
 HANDOVER_SECONDS = 60.0  # on interruption, to post, and again to serve evidence in addition to its transfer time
 QUIET_SECONDS = 10.0  # without an upload, after which validators presumably have the evidence
 
@@ -76,7 +78,7 @@ class TrainerOptions:
         availability: When this machine may train.
         claim: Whether to claim rewards as rounds are settled. Only claimed rewards count in takeovers.
         job_timeout: Maximum wait for a job to open, in seconds.
-        follow: Never wait long for one job, and treat `stake` as the total for all jobs.
+        follow: Leave jobs that stall, take none while paused, and treat `stake` as the total for all jobs.
     """
 
     folder: Path
@@ -107,12 +109,11 @@ class SharedState:
         self.jobs.discard(job_id)
         self._on_change(self.jobs)
 
-    def defer(self, job_id: int) -> None:
-        """Skip a job for twice as long as the last time."""
-        self.retry_at[job_id] = time.monotonic() + min(
-            JOB_RETRY_SECONDS * 2 ** self._deferrals[job_id], MAX_RETRY_SECONDS
-        )
-        self._deferrals[job_id] = min(self._deferrals[job_id] + 1, 16)
+    def defer(self, job_id: int, spent: float = JOB_RETRY_SECONDS) -> None:
+        """Skip a job for ten times the seconds `spent` on it, and for twice as long with each repetition."""
+        delay = min(10 * spent * 2 ** self._deferrals[job_id], max(10 * spent, MAX_RETRY_SECONDS))
+        self.retry_at[job_id] = time.monotonic() + max(JOB_RETRY_SECONDS, delay)
+        self._deferrals[job_id] = min(self._deferrals[job_id] + 1, 8)
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +161,7 @@ class Trainer:
         self._report = report
         self._on_step = on_step
         self._history = client.history
-        self._banned = False
+        self._banned = self._stalled = False
         self._journal_folder: Path | None = None
         self._steps = self._credited = 0
         self._claiming = threading.Lock()
@@ -195,13 +196,7 @@ class Trainer:
         self._report("joined", text, fields)
         monitor = JobMonitor(self._client, job_id, self._report)
         try:
-            await _race(
-                self._work(job, monitor),
-                self._follow_results(monitor),
-                monitor.run(),
-                self._await_end(job_id),
-                self._leave_if_stalled(job_id),
-            )
+            await _race(self._work(job, monitor), self._follow_results(monitor), monitor.run(), self._await_end(job_id))
         except asyncio.CancelledError:
             await self._hand_over(job)
             raise
@@ -229,15 +224,25 @@ class Trainer:
         account = await asyncio.to_thread(self._client.stakes.account_of, Role.TRAINER, self._client.address)
         return max(0, self._options.stake - account.allocated)
 
-    async def _leave_if_stalled(self, job_id: int) -> None:
-        """When following, leave a job that too few trainers join and raise RegistrationError. Never returns."""
-        if self._options.follow:
-            await asyncio.sleep(FORMATION_SECONDS)
-            if await retry_rpc(
-                lambda: asyncio.to_thread(registration.leave_if_unused, self._client, job_id), self._report
-            ):
-                raise registration.RegistrationError("too few trainers joined, so this trainer left")
-        await asyncio.Event().wait()
+    async def _until_stalled(self, job: Job) -> None:
+        """When following, return once the job has paid next to nothing for a while, and set `_stalled`."""
+        if not self._options.follow:
+            await asyncio.Event().wait()
+        spec, options = job.spec, self._options
+        step_seconds = estimate(spec, self._samples_per_s, 0, 0).slow_link_seconds / spec.steps
+        while not self._stalled:
+            credited, begun = self._credited, lifecycle.job_state(self._history, job.job_id).has_work
+            await asyncio.sleep(seconds := STALL_SECONDS + 10 * step_seconds if begun else FORMATION_SECONDS)
+            pay = (self._credited - credited) * job.terms.rate_per_sample * 3600 / seconds
+            same_phase = begun == lifecycle.job_state(self._history, job.job_id).has_work
+            self._stalled = same_phase and pay < MIN_UTILIZATION * options.min_pay
+
+    async def _leave(self, job_id: int) -> None:
+        """Leave a stalled job. Raises RegistrationError if it has not begun; otherwise its settlement is still due."""
+        await retry_rpc(lambda: asyncio.to_thread(registration.leave, self._client, job_id), self._report)
+        if not await retry_rpc(lambda: asyncio.to_thread(registration.has_joined, self._client, job_id), self._report):
+            raise registration.RegistrationError("too few trainers joined, so this trainer left")
+        self._report("left", f"left job {job_id}, which has stalled; earlier work is still paid", {"job": job_id})
 
     async def _find_job(self) -> Job:
         if self._options.job_id is not None:
@@ -259,8 +264,11 @@ class Trainer:
 
     async def _open_job(self) -> Job | None:
         """Return the first open job that loads, so that a broken job cannot starve the others."""
+        if self._options.follow and self._options.availability.current_pause_reason():
+            return None
         await asyncio.to_thread(self._history.refresh)
-        for job_id in await asyncio.to_thread(registration.open_jobs, self._client, self._host.identity):
+        jobs = await asyncio.to_thread(registration.open_jobs, self._client, self._host.identity)
+        for job_id in sorted(jobs, key=lambda each: self._shared.retry_at.get(each, 0)):
             if job_id in self._shared.jobs or self._shared.retry_at.get(job_id, 0) > time.monotonic():
                 continue
             if self._options.follow and not await asyncio.to_thread(registration.needs_trainers, self._client, job_id):
@@ -273,11 +281,8 @@ class Trainer:
                 self._shared.release(job_id)
                 if isinstance(error, CHAIN_OUTAGES):
                     raise
-                # Checking a large model is expensive, so it takes at most a tenth of the time.
-                spent = 0.0 if isinstance(error, StorageError) else time.monotonic() - started
-                self._shared.retry_at[job_id] = time.monotonic() + max(JOB_RETRY_SECONDS, 10 * spent)
-                if not await asyncio.to_thread(registration.has_joined, self._client, job_id):
-                    await asyncio.to_thread(disk.discard_job, self._host.store, self._options.folder, job_id)
+                # A sponsor that is offline may return at any moment.
+                self._shared.defer(job_id, 0.0 if isinstance(error, StorageError) else time.monotonic() - started)
                 self._report("passed_over", f"skipping job {job_id}: {error}", {"job": job_id})
         return None
 
@@ -331,7 +336,8 @@ class Trainer:
 
         def assignment() -> int | None:
             """Return the number of the log that this trainer may extend, if any."""
-            return None if monitor.closed or self._host.peer_id not in monitor.active else monitor.arbiter.rollbacks
+            active = self._host.peer_id in monitor.active and not self._stalled
+            return monitor.arbiter.rollbacks if active and not monitor.closed else None
 
         await monitor.wait()
         while True:
@@ -340,6 +346,8 @@ class Trainer:
             async with self._shared.compute:
                 finished = assignment() is not None and await self._train_until_paused(job, monitor, folder)
             await self._post_partial_round(job)
+            if self._stalled:
+                await self._leave(job_id)
             release_freed_memory()
             idle = {None, rollbacks} if finished else {None}
             if assignment() in idle:
@@ -366,7 +374,8 @@ class Trainer:
             self._host, monitor, job, folder, worker=worker, samples_per_s=speed, on_step=self._observe
         ) as session:
             try:
-                finished = await _race(session.run(), availability.until(allowed=False)) == job.spec.steps
+                stops = availability.until(allowed=False), self._until_stalled(job)
+                finished = await _race(session.run(), *stops) == job.spec.steps
             except (ModelFailedError, InvalidSamplesError, *INVALID_DATA) as error:
                 # Exiting would let the sponsor keep the pay for this trainer's earlier work.
                 self._report("job_failed", f"job {job.job_id} cannot be trained further: {error}", {"job": job.job_id})
@@ -515,6 +524,8 @@ class Trainer:
                 paid = await asyncio.to_thread(client.escrow.claimed, job_id, client.address)
                 self._report("claimed", f"{format_hydra(paid)} claimed", {"job": job_id, "amount_wei": paid})
         await asyncio.to_thread(discard_evidence, self._host.store, job_id)
+        if not self._options.follow:  # a follower deletes them
+            await asyncio.to_thread(disk.unpin_inputs, self._host.store, lambda each: each == job_id)
         if self._banned:
             raise BannedError(
                 f"{client.address} was banned from job {job_id} and slashed: it {mine.offence or 'failed an audit'}",

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
@@ -11,7 +10,7 @@ from hydra_node.host import Host
 from hydra_node.jobs import disk
 from hydra_node.trainer.agent import JOB_RETRY_SECONDS, BannedError, SharedState, Trainer, TrainerOptions
 from hydra_node.trainer.posting import Reporter
-from hydra_node.trainer.requests import take_request
+from hydra_node.trainer.requests import clear_requests, take_request
 from hydra_node.trainer.rpc_retry import POLL_SECONDS
 
 
@@ -20,7 +19,7 @@ async def train(
 ) -> None:
     """Train the job of `options` and those that other commands request; with `options.follow`, every suitable job.
 
-    `attend` is called with the jobs in progress whenever they change. Each job ends with a `done` event.
+    `attend` is called with the jobs in progress, at first and on every change. Each job ends with a `done` event.
 
     Raises:
         HydraError: The first error of `Trainer.run`, once all other jobs have ended. With `options.follow`, a job's
@@ -51,6 +50,8 @@ async def train(
         trainer = Trainer(host, client, chosen, report, shared=shared)
         running[asyncio.create_task(run(trainer, chosen))] = trainer
 
+    clear_requests(options.folder)
+    attend(shared.jobs)
     start(options)
     try:
         while running:
@@ -59,12 +60,16 @@ async def train(
                 del running[task]
                 if not task.cancelled():
                     task.result()
-            for task in [task for task, each in running.items() if errors and not each.job_id]:
+            banned = any(isinstance(error, BannedError) for error in errors)
+            for task in [task for task, each in running.items() if banned and not each.job_id]:
                 task.cancel()
-            if errors or not all(each.idle or (options.follow and not each.job_id) for each in running.values()):
+            if banned or not all(each.idle or (options.follow and not each.job_id) for each in running.values()):
                 continue
-            if request := _next(options.folder, shared):
-                start(replace(options, job_id=request[0] or None, stake=request[1], follow=False))
+            chosen = {each.job_id for each in running.values()} - {0}
+            # A job that is only being examined may still be skipped, so its request waits.
+            if request := take_request(options.folder, shared.jobs - chosen):
+                if request[0] not in chosen:
+                    start(replace(options, job_id=request[0] or None, stake=request[1], follow=False))
             elif options.follow and all(each.job_id for each in running.values()):
                 start(options)
     finally:
@@ -73,10 +78,3 @@ async def train(
         await asyncio.gather(*running, return_exceptions=True)
     if errors:
         raise errors[0]
-
-
-def _next(folder: Path, shared: SharedState) -> tuple[int, int] | None:
-    """Return the next request for a job that is not in progress."""
-    while (request := take_request(folder)) and request[0] in shared.jobs:
-        pass
-    return request

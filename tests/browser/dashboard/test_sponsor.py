@@ -116,12 +116,14 @@ def test_cancel_a_job_that_nobody_joined(scene: Scene, width: int) -> None:
     terms = TrainingTerms(1, trainers.STAKE, 10, 10, 5, 2)
     job = actions.open_job(client, JobTerms(bytes(32), "<img src=x onerror=alert(1)>", *OFFER), terms)
     before, page = client.token.balance_of(client.address), scene.open(width, job)
+    origin = scene.url.partition("/login")[0]
+    with_cookie_only = f"{origin}/jobs/{job}/cancel?send&account={client.address}"
+    assert page.request.post(with_cookie_only, headers={"Origin": origin}).status == 403
     page.get_by_role("button", name="Cancel …").click()
     expect(page.locator("#dialog-body")).to_contain_text("You get back 200 HYDRA", timeout=TIMEOUT_MS)
     page.screenshot(path=SCREENSHOTS / f"cancel-{width}.png")
     finish(page, f"Cancel job {job}", "Send")
     expect(page.locator("#job-transactions")).to_contain_text("The sponsor canceled", timeout=TIMEOUT_MS)
     assert client.token.balance_of(client.address) == before + 200 * HYDRA
-    origin = scene.url.partition("/login")[0]
     other = f"{origin}/jobs/1/cancel?send&account={trainers.wallet(trainers.A).address}"
     assert "cannot sign" in page.request.post(other, headers={"Origin": origin}).text()

@@ -86,8 +86,8 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
 
 
 def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
-    """Kill the trainer's node 20 times, each a random time after it has started its work."""
-    job, pid = open_job(hydra, *create, "--steps", "40", "--rate", "0.001 HYDRA")
+    """Kill the trainer's node 20 times, at random moments of joining, training, posting and claiming."""
+    job, pid = open_job(hydra, *create, "--steps", "10", "--rate", "0.001 HYDRA")
     sponsor, client, rng = psutil.Process(pid), client_of(home, "tom"), random.Random(SEED)
     before = client.token.balance_of(client.address) + client.stakes.stake_of(Role.TRAINER, client.address)
     for kill in range(20):
@@ -104,7 +104,7 @@ def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, creat
 
     client.history.refresh()
     shown = json.loads(hydra("job", "show", str(job), "--json").stdout)
-    earned = 40 * shown["global_batch"] * shown["rate_per_sample_wei"]
+    earned = 10 * shown["global_batch"] * shown["rate_per_sample_wei"]
     account = client.stakes.account_of(Role.TRAINER, client.address)
     assert (account.active, account.allocated) == (200 * HYDRA, 0)
     assert client.token.balance_of(client.address) + account.active == before + earned

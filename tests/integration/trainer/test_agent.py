@@ -32,6 +32,7 @@ from tests.support.training.trainers import (
     begin,
     is_,
     job_spec,
+    seen,
     wallet,
 )
 
@@ -69,7 +70,7 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
 
         opened = next(e for e in world.client(0).events.poll(0) if e.name == "JobOpened" and e.args["jobId"] == job)
         for account in (A, B, C):
-            kept = world.store(account).pins()
+            kept = [tags.read(world.store(account), pin)[1] for pin in world.store(account).pins()]
             assert {Cid.parse(opened.args["terms"].spec_cid), Cid.parse(spec.dataset)} <= set(kept), (
                 "only the sponsor has it"
             )
@@ -225,6 +226,29 @@ async def test_trainer_waits_for_the_committee_and_leaves_a_job_that_has_not_beg
         await trainer.wait_for(is_("joined"))
         trainer.process.terminate()
         await trainer.wait_for(is_("left"))
+        assert unallocated_stake(world.client(A)) == STAKE
+
+
+async def test_a_follower_leaves_a_job_that_nobody_else_joins(tmp_path: Path) -> None:
+    async with World.start(tmp_path) as world:
+        await asyncio.to_thread(lambda: world.open_job(job_spec(world, 40)))
+        trainer = await world.train(A, patience=(1, 600))
+        assert "too few trainers" in (await trainer.wait_for(is_("failed")))["text"]
+        assert unallocated_stake(world.client(A)) == STAKE
+
+
+async def test_a_follower_leaves_a_stalled_job_and_is_paid_for_its_work(tmp_path: Path) -> None:
+    """Otherwise a sponsor could hold every unattended trainer until its job expires."""
+    async with World.start(tmp_path) as world:
+        job, (follower, silent) = await begin(world, 4000, A, B, patience=(20, 3))
+        await follower.wait_for(at(3))
+        silent.process.kill()
+        await follower.wait_for(is_("left"))
+        await follower.wait_for(is_("awaiting_settlement"))
+        await seen(world, "RecordPosted", trainer=wallet(A).address, lastStep=follower.steps()[-1]["step"])
+        await seen(world, "TrainerLeft", trainer=wallet(A).address)
+        await asyncio.to_thread(world.settle, job, {A: HYDRA})
+        assert (await follower.wait_for(is_("done")))["claimed"] == HYDRA
         assert unallocated_stake(world.client(A)) == STAKE
 
 

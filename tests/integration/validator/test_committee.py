@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -18,6 +19,7 @@ from hydra_node.chain.enums import Review, Role, State
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.storage.blockstore.store import BlockStore
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, Services
 from hydra_validator.committee.policy import Policy
@@ -94,7 +96,9 @@ class Scenario:
             self.logged.append(name)
 
         watch, secrets = Watch(client, report), SecretStore(self.world.folder / client.address)
-        services = Services(watch, cast(Any, None), cast(Any, None), report)
+        folder = self.world.folder / "hosts" / client.address
+        host: Any = SimpleNamespace(directory=folder, store=BlockStore(folder / "store"))
+        services = Services(watch, host, cast(Any, None), report)
         async with asyncio.TaskGroup() as group:
             polling = group.create_task(watch.run())
             await watch.next_update()

@@ -101,6 +101,20 @@ async def test_a_job_beyond_the_quota_is_declined(world: World) -> None:
             await TrainingJudge(services, job.job.job_id).assess()
 
 
+async def test_jobs_that_fit_only_one_at_a_time_are_not_both_accepted(world: World) -> None:
+    async with audited_job(world, {}, "val") as job, validator(job) as services:
+        other, store, job_id = (await open_campaign(world, job.host)).id, services.host.store, job.job.job_id
+        await TrainingJudge(services, job_id).assess()
+        await services.watch.until(lambda: services.watch.find("JobOpened", jobId=other) or None, "the campaign")
+        store.set_quota(store.usage().size + 10**6)
+        retention.reserve(services, job_id, 600_000)
+        with pytest.raises(UnsuitableJobError, match="other jobs"):
+            retention.reserve(services, other, 600_000)
+        retention.release(services, job_id)
+        retention.reserve(services, other, 600_000)
+        assert not store.has(Cid.parse(job.job.spec.dataset)), "a declined job's inputs stay for free"
+
+
 def test_the_fee_must_pay_for_storage_until_the_data_expires() -> None:
     Policy().check_fee(21 * HYDRA, 0, 3600, stored=10**12)
     with pytest.raises(UnsuitableJobError, match="raise --validator-fee"):

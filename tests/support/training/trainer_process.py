@@ -15,6 +15,7 @@ from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.testing.adversaries.gradients import Adversary
+from hydra_node.trainer import agent
 from hydra_node.trainer.agent import Trainer, TrainerOptions
 from hydra_node.trainer.availability import Availability
 from hydra_node.training.engine.workload import WorkerOptions
@@ -48,7 +49,10 @@ async def main(options: dict[str, Any]) -> None:
         worker=WorkerOptions(options.get("cpu_limit", 1.0), adversary),
         availability=FakeAvailability(folder=folder),
         job_timeout=120,
+        follow="patience" in options,
     )
+    if trainer.follow:
+        agent.FORMATION_SECONDS, agent.STALL_SECONDS = options["patience"]
     async with Host.start(folder, bootstrap=options["bootstrap"]) as host:
         outcome = await Trainer(host, client, trainer, report).run()
     report("done", "", {"steps": outcome.steps, "claimed": outcome.claimed})

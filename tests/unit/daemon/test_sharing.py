@@ -19,6 +19,7 @@ from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import StorageError
 from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.trainer.requests import add_request, clear_requests, take_request
 
 
 @pytest.fixture(autouse=True)
@@ -106,3 +107,24 @@ async def test_ended_job_frees_its_quota_and_spares_other_pins(tmp_path: Path) -
         disk.discard_job(host.store, tmp_path / "training", 7)
         disk.require_quota(host.store, 40_000)
         assert host.store.has(own) and not host.store.has(inputs)
+
+
+async def test_inputs_of_a_job_that_was_never_joined_make_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(disk, "GRACE_SECONDS", 0)
+    async with Host.start(tmp_path) as host:
+        inputs = {job: await asyncio.to_thread(host.ipfs.add, bytes([job]) * 9000, pin=False) for job in (1, 2)}
+        for job, cid in inputs.items():
+            await asyncio.to_thread(host.ipfs.put_node, tags.node(f"training/{job}/dataset", cid))
+        host.store.set_quota(20_000)
+        disk.unpin_inputs(host.store, lambda job: job == 2)
+        assert host.store.has(inputs[2]), "a retry would download it again"
+        disk.require_quota(host.store, 9000)
+        assert [host.store.has(cid) for cid in inputs.values()] == [True, False]
+
+
+def test_a_request_waits_while_its_job_is_examined_and_does_not_outlive_the_trainer(tmp_path: Path) -> None:
+    for job in (1, 2):
+        add_request(tmp_path, job, 5)
+    assert (take_request(tmp_path, {1}), take_request(tmp_path, {1})) == ((2, 5), None)
+    clear_requests(tmp_path)
+    assert take_request(tmp_path, ()) is None

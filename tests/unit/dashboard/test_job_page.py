@@ -1,6 +1,8 @@
 """A job's page, from hostile posts and submissions."""
 
 import io
+import threading
+from collections import Counter
 from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
@@ -18,6 +20,7 @@ from hydra_node.dashboard.documents import DocumentCache, Loaded
 from hydra_node.dashboard.pages import examples, job
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.errors import HydraError
 from hydra_node.storage.ipld.unixfs import cid_of
 from tests.unit.dashboard import test_pages
 from tests.unit.dashboard.test_pages import ADA, BOB, RESULT, TRAINING, committed, event, snapshot
@@ -34,7 +37,7 @@ def training_page(posts: list[tuple[int, int]], now: int, load: Any = lambda *_:
         load=load,
     )
     seen.projection.jobs[1], seen.projection.trainings[1] = (
-        test_pages.job(Kind.TRAINING, work_end=5000),
+        test_pages.job(Kind.TRAINING, work_end=5000, window=600),
         replace(TRAINING, steps=1000),
     )
     seen.projection.rewards.clear()
@@ -47,6 +50,31 @@ def training_page(posts: list[tuple[int, int]], now: int, load: Any = lambda *_:
 def test_time_left_follows_from_the_posts(now: int, end_at: int | None, stalled_at: int | None) -> None:
     progress = training_page([(99, 200), (199, 300)], now)["progress"]
     assert progress == {"steps": 1000, "verified": 0, "posted": 200, "end_at": end_at, "stalled_at": stalled_at}
+
+
+def test_an_unconfirmed_post_does_not_pass_for_progress_for_long() -> None:
+    assert [training_page([(999, 200)], now)["progress"]["posted"] for now in (300, 900)] == [1000, 0]
+
+
+@pytest.mark.timeout(60)
+def test_unavailable_documents_do_not_starve_a_new_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hydra_node.dashboard.documents.RETRY_DELAY", 0)
+    released, attempts = threading.Event(), Counter[int]()
+
+    def fail(_ipfs: object, number: int) -> None:
+        attempts[number] += 1
+        if attempts[number] > 1:
+            released.wait()
+        raise HydraError("no provider")
+
+    with closing(DocumentCache(SimpleNamespace())) as cache:
+        try:
+            while sum(bool(cache.load(fail, number).error) for number in range(100)) < 100:
+                pass
+            while not cache.load(bool).value:
+                pass
+        finally:
+            released.set()
 
 
 def test_a_flood_of_posts_causes_few_fetches() -> None:

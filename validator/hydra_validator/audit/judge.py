@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import threading
 import time
 from collections import Counter
@@ -20,6 +21,7 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.jobs.attestations import Attestation, Attestations
+from hydra_node.jobs.planning.estimate import estimate
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
@@ -87,6 +89,7 @@ class TrainingJudge(Judge):
         # The stored blocks count, since a manifest can understate its size.
         inputs = [Cid.parse(cid) for cid in (spec.dataset, spec.weights) if cid]
         sizes = await asyncio.to_thread(self.services.host.store.present_sizes, inputs)
+        self.pending_bytes = estimate(spec, math.inf, 0, 0).disk_bytes
         self.retained_bytes = sum(sizes) + 4 * parameter_count(spec)
         return seconds
 

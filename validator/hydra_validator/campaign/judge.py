@@ -125,6 +125,7 @@ class CampaignJudge(Judge):
             ) from error
         except (*_UNUSABLE, InvalidTermsError, ceilings.JobTooLargeError) as error:
             raise UnsuitableJobError(str(error)) from error
+        self.pending_bytes = capacity.disk_bytes
         self.retained_bytes = capacity.disk_bytes + payload_limit(capacity.schema, campaign.reference_items)
         return capacity.compute_seconds
 

@@ -1,7 +1,7 @@
 """One validator's duties in one job: accept, attest, report, commit, reveal, appeal, and advance the job.
 
 The next duty always follows from the chain, so the agent resumes after a restart or a reorg. Its only state on disk is
-a ballot between commit and reveal.
+a ballot between commit and reveal, and the disk space that it has reserved.
 """
 
 import asyncio
@@ -21,6 +21,7 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
 from hydra_node.logs import bind_context
+from hydra_validator.committee import retention
 from hydra_validator.committee.judge import Check, Inputs, Judge, Proposal, UnsuitableJobError
 from hydra_validator.committee.policy import Policy
 from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of, proposal_of, schedule
@@ -151,7 +152,9 @@ class JobAgent:
         except UnsuitableJobError as error:
             self._judge.release()
             reason = str(error).encode()[:MAX_REASON_BYTES].decode(errors="ignore")
-            await send("decline", self._job_id, committee.draw, reason)
+            if await send("decline", self._job_id, committee.draw, reason):
+                self._compute_seconds = None
+                await asyncio.to_thread(retention.release, self._judge.services, self._job_id)
             self._report("declined", f"declined: {error}")
             return
         if await send("accept", self._job_id, committee.draw):
@@ -173,6 +176,7 @@ class JobAgent:
             raise StakeAllocatedError(f"{needs}, of which other jobs hold {format_hydra(account.allocated)}")
         seconds = await self._assess()
         self._policy.check_fee(fee, required, self._job.duration, seconds, self._judge.retained_bytes)
+        await asyncio.to_thread(retention.reserve, self._judge.services, self._job_id, self._judge.pending_bytes)
         return required
 
     async def _assess(self) -> float:

@@ -96,12 +96,13 @@ class Judge(ABC):
 
     Attributes:
         retained_bytes: The disk space that the job may occupy until its data expires. Set by `assess`.
+        pending_bytes: The most that the job may store after `assess`, which sets it.
     """
 
     def __init__(self, services: Services, job_id: int) -> None:
         self.services = services
         self.job_id = job_id
-        self.retained_bytes = 0
+        self.retained_bytes = self.pending_bytes = 0
 
     @abstractmethod
     async def run(self) -> None:
@@ -115,7 +116,7 @@ class Judge(ABC):
             UnsuitableJobError: The job is invalid, or the most work that it admits exceeds its window or this machine.
         """
 
-    def release(self) -> None:  # noqa: B027  not abstract: a campaign's judge keeps its inputs on disk
+    def release(self) -> None:  # noqa: B027  not abstract: a campaign's judge holds little
         """Free the memory that `assess` has filled, because this validator has not joined the committee."""
 
     @abstractmethod

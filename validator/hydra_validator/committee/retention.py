@@ -4,19 +4,24 @@ Anyone can open jobs, so none may occupy the disk for free. Everything is pinned
 """
 
 import asyncio
+import contextlib
 import re
 from functools import cache, partial
+from pathlib import Path
 
 from hydra_node.campaigns.claims import final_result
 from hydra_node.chain.contracts.lifecycle import job_state, retained_until
+from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
+from hydra_node.chain.files import private_directory, write_private
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs.final_checkpoint import NoModelError, pin_model
 from hydra_node.jobs.job import pin
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid
-from hydra_validator.committee.judge import Services
+from hydra_validator.committee.judge import Services, UnsuitableJobError
+from hydra_validator.committee.resources import free_disk
 
 DAY_SECONDS = 86_400
 RETRY_SECONDS = 600
@@ -33,6 +38,43 @@ def keep(host: Host, job_id: int, cid: Cid) -> None:
     """Pin content that is already stored, until the job's data expires. Blocking."""
     # Pinning through the client would fetch links without a limit.
     host.store.pin(host.ipfs.put_node(tags.node(f"{input_tag(job_id)}/{cid}", cid), pin=False))
+
+
+def reserve(services: Services, job_id: int, size: int) -> None:
+    """Set aside `size` bytes for what a job may still store. The reservation survives a restart. Blocking.
+
+    Raises:
+        UnsuitableJobError: The disk cannot hold this and the reservations of the other jobs that are running.
+    """
+    client, folder, total = services.watch.client, _reservations(services), 0
+    write_private(folder / str(job_id), b"%d" % size)
+    for file in filter(lambda each: each.name.isdecimal(), folder.iterdir()):
+        job = job_state(client.history, int(file.name))
+        if job.ended_at or (job.started_at and not _is_member(services, int(file.name))):
+            file.unlink(missing_ok=True)
+        else:
+            with contextlib.suppress(FileNotFoundError):  # declined meanwhile
+                total += int(file.read_bytes())
+    if total > free_disk(services.host.store):
+        raise UnsuitableJobError("not enough disk space besides this validator's other jobs")
+
+
+def release(services: Services, job_id: int) -> None:
+    """Delete the reservation and the inputs of a job that this validator has declined. Blocking."""
+    (_reservations(services) / str(job_id)).unlink(missing_ok=True)
+    tags.discard(services.host.store, lambda name: name.startswith(f"{input_tag(job_id)}/"))
+
+
+def _reservations(services: Services) -> Path:
+    client = services.watch.client
+    return private_directory(
+        services.host.directory / "reserved" / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
+    )
+
+
+def _is_member(services: Services, job_id: int) -> bool:
+    find = partial(services.watch.find, jobId=job_id)
+    return bool(find("Accepted", validator=services.watch.client.address, draw=len(find("DrawRequested"))))
 
 
 async def fetch_results(services: Services) -> None:
@@ -101,10 +143,9 @@ def _has_expired(services: Services, job_id: int) -> bool:
     find = partial(watch.find, jobId=job_id)
     if not find("JobEnded", final=True):
         return False
-    member = find("Accepted", validator=me, draw=len(find("DrawRequested")))
     voted = any(watch.find("BallotRevealed", voteId=each.args["voteId"], validator=me) for each in find("VoteOpened"))
     until = retained_until(watch.client.history, job_id) or 0
-    return not (find("RoundSettled") and (member or voted)) or watch.now > until
+    return not (find("RoundSettled") and (_is_member(services, job_id) or voted)) or watch.now > until
 
 
 def _final_document(services: Services, job_id: int) -> str:

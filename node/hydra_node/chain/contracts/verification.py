@@ -39,8 +39,11 @@ def _verify_code(rpc: Rpc, artifact: artifacts.Artifact, address: str) -> None:
     code = bytes.fromhex(rpc.request("eth_getCode", address, "latest")[2:])
     # The artifact's hash leaves out the trailing metadata and the values of immutables.
     kept = bytearray(code[: max(len(code) - 2 - int.from_bytes(code[-2:]), 0)])
-    for offset, length in artifact.runtime["immutables"]:
-        kept[offset : offset + length] = bytes(length)
+    for copies in artifact.runtime["immutables"]:
+        # A getter reads only one copy, so copies that differ are left in place and fail the hash.
+        if len({code[offset : offset + 32] for offset in copies}) == 1:
+            for offset in copies:
+                kept[offset : offset + 32] = bytes(32)
     if "0x" + keccak(bytes(kept)).hex() != artifact.runtime["hash"]:
         raise InvalidDeploymentError(f"the code at {address} is not this release's {artifact.name}", remedy=_REMEDY)
 

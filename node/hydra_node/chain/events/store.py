@@ -86,8 +86,9 @@ class EventStore:
         self._lock = threading.Lock()
         self._db = self._open()
         self._events: list[Event] = []
-        # Events by name, and the last final block. Replaced as a whole, so that queries never wait for a refresh.
-        self._index: tuple[dict[str, list[Event]], int] = ({}, -1)
+        # Events by name and job (None: any), and the last final block. Replaced as a whole, so that queries never
+        # wait for a refresh.
+        self._index: tuple[dict[tuple[str, int | None], list[Event]], int] = ({}, -1)
         self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
         self._tip: tuple[int, str] | None = None
         self._head = -1
@@ -112,10 +113,10 @@ class EventStore:
             final: Whether to return only finalized events.
             **args: Required values of event arguments.
         """
-        by_name, last = self._index
+        index, last = self._index
         return [
             event
-            for event in by_name.get(name, ())
+            for event in index.get((name, args.get("jobId")), ())
             if (not final or event.block <= last)
             and (not contract or event.contract == contract)
             and all(event.args[key] == value for key, value in args.items())
@@ -229,10 +230,11 @@ class EventStore:
         known = {(event.block_hash, event.log_index): event for event in self._events if event.block >= start}
         kept = [event for event in self._events if event.block < start]
         self._events = kept + [self._event(raw, timestamp, known) for raw, timestamp in rows]
-        by_name: dict[str, list[Event]] = {}
+        index: dict[tuple[str, int | None], list[Event]] = {}
         for event in self._events:
-            by_name.setdefault(event.name, []).append(event)
-        self._index = by_name, self._head - self._finality
+            for job in {None, event.args.get("jobId")}:
+                index.setdefault((event.name, job), []).append(event)
+        self._index = index, self._head - self._finality
         self._loaded = (progress.generation, progress.anchor if progress.anchor_hash else self._log.first - 1)
 
     def _event(self, raw: str, timestamp: int, known: dict[tuple[bytes, int], Event]) -> Event:

@@ -110,20 +110,23 @@ def _current_posts(events: list[Event]) -> tuple[list[Event], int]:
 def _progress(snapshot: Snapshot, number: int, posts: list[Event], settled: int, attested: int) -> dict[str, Any]:
     """Count the steps, and extrapolate the end of training from the times of the latest posts."""
     job, steps = snapshot.projection.jobs[number], snapshot.projection.trainings[number].steps
+    # Anyone who has joined can post any step, so a post that validators do not confirm counts only for a while.
+    confirmed = max(settled, attested)
+    posts = [post for post in posts if post.args["lastStep"] < confirmed or snapshot.now < post.timestamp + job.window]
     anchors = snapshot.history.find("ViewRecorded", jobId=number, number=0)
     marks = [(min(post.args["firstStep"] for post in posts), anchors[-1].timestamp)] if posts and anchors else []
     for post in posts:
         if not marks or post.args["lastStep"] >= marks[-1][0]:
             marks.append((post.args["lastStep"] + 1, post.timestamp))
-    verified, marks = max(settled, attested), marks[-10:]
-    posted, end_at, stalled_at = max([verified, *(step for step, _ in marks)]), None, None
+    marks = marks[-10:]
+    posted, end_at, stalled_at = max([confirmed, *(step for step, _ in marks)]), None, None
     if len(marks) > 1 and posted < steps and not job.ended_at and snapshot.now < job.work_end:
         (first, start), (last, latest) = marks[0], marks[-1]
         if snapshot.now > latest + max(60, 3 * (latest - start) / (len(marks) - 1)):
             stalled_at = latest
         else:
             end_at = min(job.work_end, latest + (latest - start) * (steps - last) // (last - first))
-    return {"steps": steps, "verified": verified, "posted": posted, "end_at": end_at, "stalled_at": stalled_at}
+    return {"steps": steps, "verified": confirmed, "posted": posted, "end_at": end_at, "stalled_at": stalled_at}
 
 
 def _curves(snapshot: Snapshot, curves: Curves, posts: list[Event], settled: int, steps: int) -> dict[str, Any]:

@@ -7,12 +7,18 @@ import { explain, send, signTypedData, waitForReceipt } from "./wallet.js";
 const dialog = at("dialog");
 let go = () => {};
 
+const signingKey = new URLSearchParams(location.search).get("key");
+if (signingKey) {
+  localStorage.setItem("signing-key", signingKey);
+  history.replaceState(null, "", `/${location.hash}`);
+}
+
 at("dialog-go").addEventListener("click", () => go());
 at("dialog-close").addEventListener("click", () => dialog.close());
 
 /** POST to the server. Errors carry its user-facing message. */
 export async function post(path, body) {
-  const response = await fetch(path, { method: "POST", body });
+  const response = await fetch(path, { method: "POST", body, headers: { "X-Signing-Key": localStorage.getItem("signing-key") ?? "" } });
   if (!response.ok) throw new Error(await response.text());
   return response.json();
 }
