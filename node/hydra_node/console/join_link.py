@@ -61,7 +61,7 @@ class JoinLink:
             named = {name: f"0x{each.hex()}" for name, each in zip(artifacts.names(), addresses, strict=True) if each}
             deployment = Deployment(chain_id=chain_id, block=block, addresses=named)
             return cls(rpc, deployment, tuple(str(PeerAddress.parse(each)) for each in peers))
-        except (ValueError, msgspec.DecodeError, HydraError):
+        except (ValueError, msgspec.DecodeError, RecursionError, HydraError):
             raise InvalidLinkError(
                 "the link is incomplete or invalid",
                 expected=f"{PREFIX}... as printed by hydra-node invite",

@@ -81,15 +81,19 @@ class AccessControl:
         response.set_cookie(_cookie_name(request), self._session, httponly=True, samesite="Lax", path="/")
         raise response
 
-    def require_signing_key(self, request: web.Request) -> None:
-        """Raise HTTPForbidden unless the request comes from a page that has logged in."""
+    async def require_signing_key(self, request: web.Request) -> None:
+        """Raise HTTPForbidden unless the request comes from a page that has logged in, or bears the secret."""
         given = request.headers.get("X-Signing-Key", "").encode(errors="replace")
-        if not (self._signing_key and hmac.compare_digest(given, self._signing_key.encode())):
+        has_key = self._signing_key and hmac.compare_digest(given, self._signing_key.encode())
+        if not (has_key or await self._bears_secret(request)):
             raise web.HTTPForbidden(text="Log in again with the URL printed by hydra-node dashboard.")
 
-    async def _is_authenticated(self, request: web.Request) -> bool:
+    async def _bears_secret(self, request: web.Request) -> bool:
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
-        if scheme.lower() == "bearer" and await self._matches(token):
+        return scheme.lower() == "bearer" and await self._matches(token)
+
+    async def _is_authenticated(self, request: web.Request) -> bool:
+        if await self._bears_secret(request):
             return True
         return hmac.compare_digest(request.cookies.get(_cookie_name(request), "").encode(), self._session.encode())
 

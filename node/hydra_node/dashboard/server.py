@@ -259,7 +259,7 @@ class Dashboard:
             return web.json_response(simulated | {"unlocked": signer is not None})
         if signer is None:
             raise InvalidRequestError(f"the dashboard cannot sign for {account}", remedy="start it with --unlock")
-        self._access.require_signing_key(request)
+        await self._access.require_signing_key(request)
         await asyncio.to_thread(signer.send, proposal.call)
         return web.json_response({})
 

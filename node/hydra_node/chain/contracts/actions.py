@@ -20,7 +20,9 @@ def ensure_allowance(client: ChainClient, spender: str, amount: int) -> Iterator
     if client.sender is None:
         raise NoWalletError("paying needs a wallet", remedy="select one with --wallet")
     with client.sender.lock_allowances():
-        if client.token.allowance(client.address, spender) < amount:
+        for _ in range(2):  # the first call may only resume a crashed process's approval, which has been spent
+            if client.token.allowance(client.address, spender) >= amount:
+                break
             client.token.approve(spender, amount)
         yield
 
