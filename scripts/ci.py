@@ -33,6 +33,7 @@ PACKAGE_SUITES = {
     "datasets": "commands docs kubo validator",
     "demo": "demo",
     "devnet": "chain commands demo devnet docs",
+    "gateway": "gateway",
     "inference": "validator",
     "jobs": "commands docs kubo trainer validator",
     "p2p": "collective kubo p2p trainer training",

@@ -28,7 +28,7 @@ from hydra_node import Swarm
 from tests.integration.training.test_habits import JOB, MASKED, Loop, make_model
 with Swarm.join(replace(JOB, bootstrap=(sys.argv[1],))) as swarm:
     Loop(make_model(seed=int(os.environ["RANK"])), data=MASKED).train(swarm)
-print("digest", swarm.digest.hex())
+os.write(1, f"digest {swarm.digest.hex()}\\n".encode())  # one write, because the ranks share the pipe
 """
 
 
