@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import Iterator
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -34,7 +34,7 @@ class TrainerStatement(msgspec.Struct, frozen=True):
 
     `unpaid` counts samples by a key of `REASONS`, `verdicts` contributions, and `left_out` the steps in which each
     leader excluded its work. Its first `posts` posts have been processed, and the first `confirmed` need no
-    attestation.
+    attestation. `for_browsers` is the wei of a gateway's pay that went to its browsers or is withheld for them.
     """
 
     account: str
@@ -47,6 +47,7 @@ class TrainerStatement(msgspec.Struct, frozen=True):
     confirmed: int = 0
     verdicts: dict[str, int] = {}
     left_out: dict[str, int] = {}
+    for_browsers: Annotated[str, msgspec.Meta(pattern=r"^[0-9]{0,78}\Z")] = ""
 
     def summary(self) -> dict[str, Any]:
         """Return the fields for JSON output."""
@@ -70,6 +71,7 @@ REASONS = {
     "missing": ("validators could not fetch the evidence", _STAY_ONLINE),
     "unverified": ("the audit could not confirm them", "no stake is at risk; check the device or use --device cpu"),
     "diverged": ("work in their pay period began from a wrong state", "no stake is lost; a peer may have sent it"),
+    "forwarded": ("their pay period includes a false result of a browser", "no stake is lost; raise --check-rate"),
     "capped": ("too many audits of this machine were inconclusive", "no stake is lost; next time try --device cpu"),
     "banned": ("a ban voids unsettled work", "to check or appeal, see: hydra-validator verify --help"),
     "uncleared": ("validators could not confirm posted steps that the swarm abandoned", _STAY_ONLINE),

@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 
 _COLUMN_OPTIONS = ("label", "text", "image", "prompt", "completion", "messages", "drop")
 _READ_OPTIONS = (*_COLUMN_OPTIONS, "split", "encoding", "scale", "skip_unlabeled")
-_MODEL_OPTIONS = ("model", "data", "task", "lora", "head_only", "epochs", "lr", "max_length", "image_size")
+_MODEL_OPTIONS = ("model", "data", "task", "lora", "head_only", "epochs", "lr", "max_length", "image_size", "browsers")
 _PRESET_OPTIONS = ("steps", "batch", "round_steps", "seed", "audit_rate", "min_trainers")
 _FIXED_RATE = "0.015 HYDRA"
 _JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
@@ -109,6 +109,7 @@ def create(
         int | None,
         _training("--local-steps", "Optimizer steps per all-reduce; 1 is synchronous. Default: from --links.", min=1),
     ] = None,
+    browsers: Annotated[bool, _training("--browsers", "Admit browsers, through gateways. Steps take longer.")] = False,
     label: data_options.LabelColumn = "",
     text: data_options.TextColumn = "",
     image: data_options.ImageColumn = "",
@@ -202,7 +203,8 @@ def create(
         from hydra_node.jobs.planning import planner
         from hydra_node.jobs.planning.links import Links
 
-        network = Links(links or ("lan" if client.deployment.chain_id in LOCAL_CHAINS else "home"), local_steps)
+        kind = links or ("lan" if client.deployment.chain_id in LOCAL_CHAINS else "home")
+        network = Links(kind, 1 if browsers else local_steps)
         async with node.guest(client) as host:
             drafted = given or await _draft(context, client, host.ipfs, output, provisional)
             provisional.update((drafted.dataset, drafted.weights))
@@ -281,7 +283,9 @@ class _Payment:
 
         limits, needs = client.escrow.limits(), estimate(spec, samples_per_s, input_bytes, _auditors(client) or 1)
         window = default_window(client, with_margin(audit_window(spec, samples_per_s, input_bytes), limits.max_window))
-        duration = _JOIN_SECONDS + with_margin(needs.slow_link_seconds, limits.max_duration - _JOIN_SECONDS)
+        duration = _JOIN_SECONDS + with_margin(
+            needs.slow_link_seconds + spec.steps * spec.browser_wait, limits.max_duration - _JOIN_SECONDS
+        )
         offer = Offer(self.reward, self.validator_fee, self.duration or duration, self.window or window)
         check_training(client, offer, terms, spec.steps * spec.global_batch)
         return offer, needs
@@ -294,6 +298,7 @@ def _check_options(context: typer.Context) -> None:
         "dataset": model_only,
         "lora": ("head_only",),
         "steps": ("epochs",),
+        "browsers": ("local_steps",),
     }
     for name, others in exclusive.items():
         if given[name]:
@@ -426,6 +431,8 @@ def _show_plan(
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
         "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
     }
+    if spec.browser_wait:
+        lines["browsers"] = f"admitted; each step may wait {spec.browser_wait:g} s for them, beyond the times above"
     if pretrained and not getattr(spec.model, "frozen", 0) and needs.slow_link_seconds > 10 * needs.lan_seconds:
         flags = "--lora 8" if spec.codec != "fp32" else "--links home or --lora 8"
         lines["hint"] = f"for trainers on home links, {flags} needs a small fraction of this traffic and disk"

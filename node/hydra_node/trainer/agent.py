@@ -6,9 +6,10 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from hydra_node import settlements
 from hydra_node.allocator import release_freed_memory
@@ -39,14 +40,15 @@ from hydra_node.trainer.posting import (
 )
 from hydra_node.trainer.rpc_retry import CHAIN_OUTAGES, POLL_SECONDS, retry_rpc
 from hydra_node.trainer.session import TrainingSession
-from hydra_node.training.config.spec import describe_model, vector_format
+from hydra_node.training.config.spec import TrainingSpec, describe_model, vector_format
 from hydra_node.training.data.samples import InvalidSamplesError
 from hydra_node.training.engine import profiler
 from hydra_node.training.engine.calibration import check_calibration, check_local_steps
 from hydra_node.training.engine.compute import ModelFailedError, model_errors, single_threaded
 from hydra_node.training.engine.self_audit import SELF_AUDIT_PASSES
-from hydra_node.training.engine.workload import StepReport, WorkerOptions
+from hydra_node.training.engine.workload import RemoteGradient, StepReport, WorkerOptions
 from hydra_node.training.journal.journal import Journal
+from hydra_node.training.journal.payroll import payroll_path
 
 JOB_RETRY_SECONDS = 20.0  # before retrying a job that failed to load
 MAX_RETRY_SECONDS = 3600.0
@@ -65,6 +67,19 @@ class NoOpenJobError(HydraError):
     """No training job is open."""
 
 
+class RemoteWorkers(Protocol):
+    """Other devices that compute for a trainer, such as a gateway's browsers."""
+
+    def admit(self, spec: TrainingSpec) -> None:
+        """Raise HydraError unless the job's terms allow them."""
+
+    async def prepare(self, job: Job) -> None:
+        """Raise HydraError unless they can compute the job's gradients."""
+
+    def serving(self, job: Job) -> AbstractAsyncContextManager[RemoteGradient]:
+        """Offer them the job for the duration of a session."""
+
+
 @dataclass(frozen=True, slots=True)
 class TrainerOptions:
     """Configuration of a `Trainer`.
@@ -79,6 +94,7 @@ class TrainerOptions:
         claim: Whether to claim rewards as rounds are settled. Only claimed rewards count in takeovers.
         job_timeout: Maximum wait for a job to open, in seconds.
         follow: Leave jobs that stall, take none while paused, and treat `stake` as the total for all jobs.
+        remote: The devices to share the work with.
     """
 
     folder: Path
@@ -90,6 +106,7 @@ class TrainerOptions:
     claim: bool = True
     job_timeout: float = 86_400.0
     follow: bool = False
+    remote: RemoteWorkers | None = None
 
 
 class SharedState:
@@ -290,6 +307,8 @@ class Trainer:
         """Fetch a job and check that this machine has the memory, disk space and arithmetic for it."""
         spec, _ = await asyncio.to_thread(load_spec, self._client, self._host.ipfs, job_id)
         profiler.check_memory(spec, self._options.worker.memory_limit)
+        if remote := self._options.remote:
+            remote.admit(spec)
         if is_new := not await asyncio.to_thread(registration.has_joined, self._client, job_id):
             await asyncio.to_thread(registration.release_ended, self._client)
             await asyncio.to_thread(registration.require_feasible, self._client, job_id, spec.steps * spec.global_batch)
@@ -302,6 +321,8 @@ class Trainer:
         job = await asyncio.to_thread(load, self._client, self._host.ipfs, job_id, tag=f"training/{job_id}")
         async with self._shared.compute:
             await self._benchmark(job, is_new=is_new)
+            if remote:
+                await remote.prepare(job)
         return job
 
     async def _benchmark(self, job: Job, *, is_new: bool) -> None:
@@ -369,17 +390,26 @@ class Trainer:
             await availability.until(allowed=True)
             self._report("resumed", "resumed", {})
             return False
-        worker, speed = self._options.worker, self._samples_per_s
-        with TrainingSession(
-            self._host, monitor, job, folder, worker=worker, samples_per_s=speed, on_step=self._observe
-        ) as session:
-            try:
-                stops = availability.until(allowed=False), self._until_stalled(job)
-                finished = await _race(session.run(), *stops) == job.spec.steps
-            except (ModelFailedError, InvalidSamplesError, *INVALID_DATA) as error:
-                # Exiting would let the sponsor keep the pay for this trainer's earlier work.
-                self._report("job_failed", f"job {job.job_id} cannot be trained further: {error}", {"job": job.job_id})
-                return True
+        options = self._options
+        async with options.remote.serving(job) if options.remote else nullcontext() as remote:
+            with TrainingSession(
+                self._host,
+                monitor,
+                job,
+                folder,
+                worker=replace(options.worker, remote=remote),
+                samples_per_s=self._samples_per_s,
+                ledger=payroll_path(options.folder, job.job_id),
+                on_step=self._observe,
+            ) as session:
+                try:
+                    stops = availability.until(allowed=False), self._until_stalled(job)
+                    finished = await _race(session.run(), *stops) == job.spec.steps
+                except (ModelFailedError, InvalidSamplesError, *INVALID_DATA) as error:
+                    # Exiting would let the sponsor keep the pay for this trainer's earlier work.
+                    text = f"job {job.job_id} cannot be trained further: {error}"
+                    self._report("job_failed", text, {"job": job.job_id})
+                    return True
         self._steps = job.spec.steps if finished else self._steps
         return finished
 
@@ -420,7 +450,9 @@ class Trainer:
         """Post an interrupted session's work, because the job may end before the next; return whether there was any."""
         if self._journal_folder is None:
             return False
-        info = JournalInfo.of(job.job_id, str(self._host.peer_id), job.spec)
+        info = JournalInfo.of(
+            job.job_id, str(self._host.peer_id), job.spec, payroll_path(self._options.folder, job.job_id)
+        )
         with await asyncio.to_thread(Journal, self._journal_folder / "journal") as journal:
             pending = journal.unposted(info.round_steps, ended=True) or journal.unconfirmed.up_to(info.steps)
             try:
@@ -471,7 +503,7 @@ class Trainer:
         document, me = settlements.read(self._host.ipfs, proposed), self._client.address
         mine, reward = document.statement(me), document.tree(proposed).reward_of(me)
         samples = max(mine.samples, self._credited) if proposed.args["result"].last else mine.samples_paid
-        paid = reward.cumulative if reward else 0
+        paid = (reward.cumulative if reward else 0) + int(mine.for_browsers or 0)
         earned = samples * self._client.training.terms(proposed.args["jobId"]).rate_per_sample
         return f"pays this trainer {format_hydra(paid)} instead of {format_hydra(earned)}" if paid < earned else ""
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from pathlib import Path
 from typing import Any, Literal, NamedTuple, Self
 
 from hydra_node.chain.abi.reverts import RevertedError
@@ -18,6 +19,7 @@ from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.config.spec import TrainingSpec, vector_format
 from hydra_node.training.journal.journal import MAX_UNCONFIRMED, Journal, Posted, UnconfirmedClaim
+from hydra_node.training.journal.payroll import read_payroll
 from hydra_node.training.journal.unconfirmed import SavedContribution
 
 Reporter = Callable[[str, str, dict[str, Any]], None]
@@ -33,17 +35,18 @@ class PostRefusedError(HydraError):
 
 
 class JournalInfo(NamedTuple):
-    """The job and peer that a journal belongs to, the job's total and per-round steps, and its vector format."""
+    """A journal's job and peer, the job's total and per-round steps, its vector format and a gateway's ledger."""
 
     job_id: int
     peer: str
     steps: int
     round_steps: int
     vectors: VectorFormat
+    ledger: Path | None = None
 
     @classmethod
-    def of(cls, job_id: int, peer: str, spec: TrainingSpec) -> Self:
-        return cls(job_id, peer, spec.steps, spec.round_steps, vector_format(spec))
+    def of(cls, job_id: int, peer: str, spec: TrainingSpec, ledger: Path | None = None) -> Self:
+        return cls(job_id, peer, spec.steps, spec.round_steps, vector_format(spec), ledger)
 
 
 class SegmentPoster:
@@ -180,6 +183,7 @@ class SegmentPoster:
             contributions=contributions,
             checkpoint=checkpoint,
             unconfirmed=claims,
+            payroll=read_payroll(self._info.ledger) if self._info.ledger else None,
         )
         cid = str(self._ipfs.add(segment.document))
         for file in (*results, *contributions, *(claim.cid for claim in claims)):

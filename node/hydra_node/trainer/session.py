@@ -42,7 +42,7 @@ def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     """
     compute = math.ceil(spec.global_batch / spec.min_trainers) / samples_per_s
     upload = vector_format(spec).width / (spec.min_link_speed / 2)  # evidence may take half of the uplink
-    return Options().straggler_factor * compute + upload
+    return Options().straggler_factor * compute + upload + spec.browser_wait
 
 
 class TrainingSession:
@@ -57,6 +57,7 @@ class TrainingSession:
         *,
         worker: WorkerOptions,
         samples_per_s: float,
+        ledger: Path | None = None,
         on_step: Callable[[StepReport], None] | None = None,
     ) -> None:
         self._host = host
@@ -70,7 +71,7 @@ class TrainingSession:
         self._on_step = on_step
         self._history = client.history
         self._registry = client.deployment.address("TrainingRegistry")
-        info = JournalInfo.of(job.job_id, str(host.peer_id), job.spec)
+        info = JournalInfo.of(job.job_id, str(host.peer_id), job.spec, ledger)
         self._journal = Journal(folder / "journal")
         self._last_reported = self._journal.last
         self._applied: int | None = None  # the latest step of this session

@@ -7,6 +7,7 @@ from msgspec import Struct
 from hydra_node.collective.protocol.log import Entry
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.training.data.sampler_state import length
+from hydra_node.training.journal.payroll import Payroll
 
 
 class Source(NamedTuple):
@@ -66,14 +67,17 @@ class Step(Struct):
 
 
 class Period(Struct):
-    """A pay period: its posted steps, and counts of samples. `voided` counts those since its last intact post."""
+    """A pay period: its posted steps, and counts of samples. `voided` counts those since its last intact post.
+
+    `forfeited` is the reason why it is not paid, if any.
+    """
 
     steps: int = 0
     claimed: int = 0
     accepted: int = 0
     voided: int = 0
     charged: int = 0
-    diverged: bool = False
+    forfeited: str = ""
 
 
 class Account(Struct):
@@ -90,9 +94,13 @@ class Account(Struct):
         lost: Forfeited samples, by a key of `settlements.REASONS`.
         claimed: The step after the latest one that it claimed.
         applied: The same, counting only claims from the recorded state.
-        strikes: Drawn sums that it left unclaimed or owned a false shard of, and drawn gradients from a wrong state.
+        strikes: Drawn sums that it left unclaimed or owned a false shard of, drawn gradients from a wrong state, and
+            pay periods with a false result of a browser.
         redrawn: Whether it posted a step that was then replaced, after which all its work is audited.
         left_out: How often each leader excluded its assigned work. This exposes censorship.
+        payroll: Its latest payroll, if it is a gateway.
+        payees: The wei of its pay that went to each browser, in decimal.
+        withheld: The wei of its pay that went to nobody yet, in decimal.
     """
 
     posts: int = 0
@@ -111,6 +119,9 @@ class Account(Struct):
     ejected: bool = False
     redrawn: bool = False
     left_out: dict[str, int] = {}
+    payroll: Payroll | None = None
+    payees: dict[str, str] = {}
+    withheld: str = "0"
 
 
 class Branch(Struct, frozen=True):

@@ -21,6 +21,7 @@ from hydra_node.collective.tensor.vectors import DTYPE, Vector
 from hydra_node.curves import StepMetrics
 from hydra_node.training.config.spec import MAX_ROUND_STEPS, TrainingSpec, parameter_count, vector_format
 from hydra_node.training.journal import journal
+from hydra_node.training.journal.payroll import Payroll
 from hydra_validator.audit.carryover import Carryover, Source
 from hydra_validator.audit.certified_log import Records, epoch_of
 from hydra_validator.audit.rounds import Facts, Post
@@ -66,12 +67,13 @@ class PostedStep(NamedTuple):
 
 
 class Segment(NamedTuple):
-    """A post's entries by record digest, its unconfirmed claims and its views. An invalid document has none."""
+    """A post's entries by record digest, unconfirmed claims, views and payroll. An invalid document has none."""
 
     post: Post
     entries: dict[bytes, PostedStep]
     unconfirmed: tuple[journal.UnconfirmedClaim, ...] = ()
     views: tuple[Entry, ...] = ()
+    payroll: Payroll | None = None
 
     def continues(self, tip: bytes) -> bool:
         """Return whether the segment holds every step from the record with digest `tip` to its own last one."""
@@ -207,7 +209,7 @@ class Evidence:
                 made, entry.pre_digest, source(results, index), own, certified.certificate, entry.metrics
             )
             sent += entry.sent
-        return Segment(post, entries, document.unconfirmed, views)
+        return Segment(post, entries, document.unconfirmed, views, document.payroll)
 
     def _register(self, sources: Iterable[Source], post: int, start: int) -> None:
         for bit, source in enumerate(sources, start):

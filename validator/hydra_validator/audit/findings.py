@@ -29,6 +29,7 @@ MAX_CLEARINGS = 256  # void branches that one round replays, in equal shares; ea
 MIN_CLEARINGS = 4  # the smallest share of a trainer
 MAX_STRIKES = 8  # beyond which a trainer is ejected; a power failure can cause a few
 _PAID = frozenset({"verified", "undrawn", "inconclusive", "unauditable"})
+_FORFEITING = frozenset({"diverged", "forwarded"})
 
 
 class _Voided(NamedTuple):
@@ -304,6 +305,8 @@ class Findings:
             account = self.carry.accounts.get(segment.post.peer)
             if account and account.posts == segment.post.index and self._is_decided(segment):
                 self._draw(segment, account)
+                if self.spec.browser_wait and segment.payroll:
+                    account.payroll = segment.payroll
                 account.posts += 1
         self.behind = {post.peer for post in self.facts.posts if post.index == self._processed(post.peer)}
 
@@ -419,11 +422,13 @@ class Findings:
         account.strikes += verdict == "diverged" or (verdict == "unposted" and step.sum_drawn)
         if verdict == "contradicted":
             self._convict(peer, f"sent a false gradient in step {step.record.step}")
-        if verdict in {*_PAID, "diverged"}:
+        if verdict in _PAID | _FORFEITING:
             period = account.periods.setdefault(str(step.claims[peer].period), Period())
             period.accepted += samples
-            # Anyone can claim to have had another state, so that must cost as much as withholding.
-            period.diverged |= verdict == "diverged"
+            # Anyone can claim to have had another state or a lying browser, so that must cost as much as withholding.
+            if verdict in _FORFEITING and not period.forfeited:
+                period.forfeited = verdict
+                account.strikes += verdict == "forwarded"
         else:
             count(account.lost, verdict, samples)
         return True
@@ -450,7 +455,8 @@ class Findings:
         self.recomputed.append((peer, found := auditor.recompute(step, peer)))
         misled = found.verdict == "contradicted" and step.claims[peer].state not in {b"", step.state}
         cheap = found.verdict != "contradicted" and found.margin < 0
-        return "diverged" if misled or cheap else found.verdict
+        forwarded = found.verdict == "contradicted" and self.account(peer).payroll is not None
+        return "diverged" if misled or cheap else "forwarded" if forwarded else found.verdict
 
     def _check_sum(self, auditor: Auditor, step: Step) -> None:
         made, has = step.record, self.evidence.has

@@ -253,10 +253,9 @@ class TrainingJudge(Judge):
         claimants = {wallets[peer] for found in audited for peer in found.claimants}
         claimants |= {each.account for each in own.statements if each.offence}  # beyond MAX_PENALTIES
         accused = {f"0x{number:040x}" for number in set(result.penalties) - set(expected.penalties)}
-        rate, most = own.found.facts.terms.rate_per_sample, Counter(own.rewards)
-        most.update({each.account: sum(each.unpaid.values()) * rate for each in own.statements})
+        total, most = own.upper_bounds()
         ran_model = any(found.recomputed or found.probed for found in audited)
-        if accused - claimants or result.total > most.total() or not ran_model:
+        if accused - claimants or result.total > total or not ran_model:
             return Check.FALSE
         try:
             document = await asyncio.to_thread(settlements.fetch, self._ipfs, self.job_id, result)

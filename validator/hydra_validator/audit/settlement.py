@@ -21,6 +21,7 @@ from hydra_validator.audit.carryover import Account, Branch, Carryover, Source, 
 from hydra_validator.audit.certified_log import advanced, steps_of
 from hydra_validator.audit.evidence import Evidence, Fetch, Store
 from hydra_validator.audit.findings import Findings
+from hydra_validator.audit.gateways import MAX_JOB_PAYEES, distribute
 from hydra_validator.audit.rounds import Facts, Post
 from hydra_validator.rewards import split
 
@@ -157,6 +158,19 @@ class Settlement:
         changed |= self._carry.halted != self.found.was_halted
         return bool(changed or self.last or self.found.rollback or self.penalties)
 
+    def upper_bounds(self) -> tuple[int, Counter[str]]:
+        """Return the most wei that other verdicts on the same evidence could pay, in total and by address."""
+        total, most = sum(self.rewards.values()), Counter(self.rewards)
+        for each in self.statements:
+            account = self._carry.accounts[each.peer]
+            unpaid = sum(each.unpaid.values()) * self._facts.terms.rate_per_sample + int(account.withheld)
+            posted = (segment.payroll for segment in self.found.evidence.segments if segment.post.peer == each.peer)
+            payrolls = filter(None, (account.payroll, *posted)) if self.found.spec.browser_wait else ()
+            payees = {payee.account for payroll in payrolls for payee in payroll.payees}
+            total += unpaid
+            most.update(dict.fromkeys({each.account, *payees}, unpaid))
+        return total, most
+
     def publish(self, auditor: Auditor, add: Callable[[Iterable[memoryview]], str]) -> tuple[Result, bytes]:
         """Store the result's files with `add`, which returns a CID. Return the result and its dag-cbor document."""
         facts, found = self._facts, self.found
@@ -220,11 +234,15 @@ class Settlement:
             self._carry.fund = str(stake * COMPENSATION_PERCENT // 100)
             self._carry.voided, self._carry.head = self._carry.head, Branch(first_step=self.found.steps)
             earned += self._compensate()
-        for peer, account in self._carry.accounts.items():
-            earned[peer] += self._close_periods(peer, account) * facts.terms.rate_per_sample
+        accounts, rate, payments = self._carry.accounts, facts.terms.rate_per_sample, Counter[str]()
+        free = MAX_JOB_PAYEES - sum(len(account.payees) for account in accounts.values())
+        for peer, account in sorted(accounts.items()):
+            wei, known = earned[peer] + self._close_periods(peer, account) * rate, len(account.payees)
+            payments += distribute(account, facts.wallets[peer], wei, rate, last=self.last, free=free)
+            free -= len(account.payees) - known
         rewards = Counter(self.previous.rewards())
         funds = facts.job.reward - facts.job.validator_fee + self._compensation - rewards.total()
-        rewards.update({facts.wallets[peer]: wei for peer, wei in _within(funds, earned).items()})
+        rewards.update(_within(funds, payments))
         return dict(+rewards)
 
     def _compensate(self) -> Counter[str]:
@@ -255,8 +273,8 @@ class Settlement:
         closed = account.period + (finished and peer not in self._behind)
         for number in [number for number in map(int, account.periods) if number < closed and number not in blocked]:
             period = account.periods.pop(str(number))
-            if period.diverged or account.offence:
-                count(account.lost, "diverged", period.accepted)
+            if period.forfeited or account.offence:
+                count(account.lost, period.forfeited or "banned", period.accepted)
             else:
                 deducted = min(account.debt, period.accepted)
                 count(account.lost, "uncleared", deducted)
@@ -283,6 +301,7 @@ class Settlement:
             confirmed=account.confirmed,
             verdicts=account.verdicts,
             left_out=dict(Counter(dict(sorted(account.left_out.items()))).most_common(MAX_LEADERS)),
+            for_browsers=str(sum(map(int, (account.withheld, *account.payees.values()))) or ""),
         )
 
 

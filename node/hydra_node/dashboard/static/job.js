@@ -13,6 +13,7 @@ const VERDICTS = {
   unauditable: "could not be recomputed",
   contradicted: "recomputed and false",
   diverged: "computed from a wrong state",
+  forwarded: "false, from a gateway's browsers",
   unposted: "never posted",
   forfeited: "after an offence",
   capped: "after too many inconclusive audits",

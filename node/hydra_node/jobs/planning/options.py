@@ -14,6 +14,8 @@ TRAFFIC_TARGET = 8e9
 MIN_STEPS = 50
 MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
+BROWSER_BATCH = 256  # a smaller one leaves phones no samples that are worth a round trip
+BROWSER_WAIT = 10.0
 
 Note = Callable[[str], None]
 """Receives one line for the sponsor about a decision or a change to the data."""
@@ -41,6 +43,7 @@ class TrainingOptions:
     audit_rate: float | None = None
     min_trainers: int = 2
     seed: int = 1
+    browsers: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +98,7 @@ def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> 
 def rows_needed(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
     """Return how many of `rows` training rows a job reads; fewer than all if it is shorter than one epoch."""
     if options.steps:
-        return min(rows, options.steps * (options.batch or defaults.batch))
+        return min(rows, options.steps * (options.batch or _default_batch(options, defaults)))
     return min(rows, math.ceil(rows * (options.epochs or 1)))
 
 
@@ -112,7 +115,7 @@ def schedule(
         parameters: Number of trainable parameters.
     """
     train = samples - validation
-    batch = options.batch or min(defaults.batch, train)
+    batch = options.batch or min(_default_batch(options, defaults), train)
     # Small datasets get more epochs, since a new head or adapter needs some dozens of steps.
     total = train * (options.epochs or max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train)))
     if not options.batch and not options.steps:
@@ -132,4 +135,9 @@ def schedule(
         "audit_rate": 0.05 if options.audit_rate is None else options.audit_rate,
         "min_trainers": options.min_trainers,
         "seed": options.seed,
+        "browser_wait": BROWSER_WAIT if options.browsers else 0.0,
     }
+
+
+def _default_batch(options: TrainingOptions, defaults: Defaults) -> int:
+    return BROWSER_BATCH if options.browsers else defaults.batch

@@ -142,6 +142,7 @@ class TrainingSpec(FrozenConfig):
         min_capacity: Fraction of its initial effective parameters that the model must keep. Auditors roll back a
             segment that falls below it, and end the job the second time; 0 disables the check.
         clip: Maximum contribution norm as a multiple of the median, adjusted for local batch size; 0 disables clipping.
+        browser_wait: Seconds that a gateway may wait for its browsers in each step; 0 admits no browsers.
     """
 
     version: Literal[1] = 1
@@ -170,6 +171,7 @@ class TrainingSpec(FrozenConfig):
     max_grad_norm: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 0.0
     min_capacity: float = Field(default=0.35, ge=0.0, le=0.5, allow_inf_nan=False)
     clip: Annotated[float, Field(ge=0.0, le=1e6, allow_inf_nan=False)] = 4.0
+    browser_wait: float = Field(default=0.0, ge=0.0, le=300.0, allow_inf_nan=False)
 
     @model_validator(mode="after")
     def _check_consistency(self) -> Self:
@@ -179,6 +181,8 @@ class TrainingSpec(FrozenConfig):
                 raise ValueError("audits cannot tell bf16 local steps from skipped ones: set precision to fp32")
             if not isinstance(self.optimizer, SgdSpec) and self.optimizer.eps < MIN_LOCAL_EPS:
                 raise ValueError(f"audited local steps need an optimizer.eps of at least {MIN_LOCAL_EPS:g}")
+        if self.browser_wait and (self.local is not None or self.precision != "fp32"):
+            raise ValueError("browsers compute single fp32 gradients: remove local steps and bf16, or browser_wait")
         if self.local is None and isinstance(self.optimizer, MuonSpec):
             raise ValueError("muon is not bitwise reproducible across processors: use it with local steps")
         return self

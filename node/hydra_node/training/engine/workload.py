@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple, Protocol, Self, TypeVar
 
 from hydra_node.batching.telemetry import Telemetry
@@ -24,7 +25,7 @@ from hydra_node.errors import HydraError
 from hydra_node.training.config.spec import vector_format
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, length
-from hydra_node.training.data.samples import SampleSource
+from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import FlatModel, Gradient, model_errors, single_threaded
 from hydra_node.training.engine.diloco import contribution, inner_batches, local_batch, typical_share
 from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
@@ -91,6 +92,9 @@ class FaultInjector(Protocol):
     def contribution(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient: ...
 
 
+RemoteGradient = Callable[[int, FlatModel, Samples], Gradient]
+
+
 @dataclass(frozen=True, slots=True)
 class WorkerOptions:
     """Resource limits and device of a worker.
@@ -101,6 +105,7 @@ class WorkerOptions:
         device: Torch device that computes gradients, or "auto".
         memory_limit: Maximum resident memory of the process in bytes; enforced by reducing the micro-batch size.
         self_audit: Whether to check each gradient against crafted weights, for two to three times the computation.
+        remote: Computes a step's gradient with the help of other devices, given the step, the model and the samples.
     """
 
     cpu_limit: float = 1.0
@@ -108,6 +113,7 @@ class WorkerOptions:
     device: str = "cpu"
     memory_limit: int | None = None
     self_audit: bool = False
+    remote: RemoteGradient | None = None
 
     def __post_init__(self) -> None:
         if not 0.0 < self.cpu_limit <= 1.0:
@@ -190,7 +196,7 @@ class TrainingWorkload:
             )
         started = time.monotonic()
         count = length(ranges)
-        computed, timing = await self._in_thread(lambda: _timed(lambda: self._compute(ranges)))
+        computed, timing = await self._in_thread(lambda: _timed(lambda: self._compute(ranges, self._options.remote)))
         if count:
             await self._in_thread(lambda: self._save_contribution(step, computed.vector))
             await asyncio.sleep(self._options.pause_after(timing.cpu))
@@ -278,12 +284,13 @@ class TrainingWorkload:
         self._overhead_seconds = min(_timed(lambda: self._compute(((0, 1),)))[1].cpu for _ in range(3))
 
     @model_errors()
-    def _compute(self, ranges: Ranges) -> Gradient:
+    def _compute(self, ranges: Ranges, remote: RemoteGradient | None = None) -> Gradient:
         samples = local_batch(self.spec, self._samples, self._sampler, ranges)
         step, adversary = self.training.step, self._options.adversary
         self._model.load(self.training.parameters)
-        vector, loss = (adversary.contribution if adversary else contribution)(self._model, samples, step)
-        if self._options.self_audit and not adversary:
+        honest = partial(contribution, gradient=remote and partial(remote, step, self._model))
+        vector, loss = (adversary.contribution if adversary else honest)(self._model, samples, step)
+        if self._options.self_audit and not (adversary or remote):
             vector = self._self_audit.confirm(samples, vector, step)
         return Gradient(quantize(vector, self._format.codec, rounding_key(step, ranges)), loss)
 

@@ -21,6 +21,7 @@ from hydra_node.curves import StepMetrics
 from hydra_node.errors import HydraError
 from hydra_node.filesystem import sync_directory
 from hydra_node.training.config.spec import MAX_ROUND_STEPS
+from hydra_node.training.journal.payroll import Payroll
 from hydra_node.training.journal.unconfirmed import UnconfirmedContributions
 from hydra_node.training.journal.wal import WriteAheadLog, recover
 
@@ -108,7 +109,7 @@ class SegmentDocument(msgspec.Struct, frozen=True):
     `results` are the CIDs of the files with the entries' aggregated gradients,
     and `contributions` of those with this trainer's vectors for entries with `sent`. Each file concatenates
     `vectors_per_file` vectors. `checkpoint` is the final model's CID, set only in the last segment.
-    `unconfirmed` claims may be for steps outside first..last.
+    `unconfirmed` claims may be for steps outside first..last. Only a gateway has a `payroll`.
     """
 
     version: int
@@ -122,6 +123,7 @@ class SegmentDocument(msgspec.Struct, frozen=True):
     contributions: tuple[_Cid, ...]
     checkpoint: str = ""
     unconfirmed: Annotated[tuple[UnconfirmedClaim, ...], msgspec.Meta(max_length=MAX_UNCONFIRMED)] = ()
+    payroll: Payroll | None = None
 
 
 class Segment(NamedTuple):
@@ -385,6 +387,7 @@ class Journal:
         contributions: tuple[str, ...],
         checkpoint: str = "",
         unconfirmed: tuple[UnconfirmedClaim, ...] = (),
+        payroll: Payroll | None = None,
     ) -> Segment:
         """Build the segment for steps first..last; `results` and `contributions` are the CIDs of its vector files."""
         entries = tuple(map(to_segment_entry, self.entries(first, last)))
@@ -392,7 +395,9 @@ class Journal:
             fitting = sum(total <= _VIEWS_BYTES for total in accumulate(map(_size, reversed(self._views))))
             views = tuple(self._views[len(self._views) - fitting :])
         document = _encoder.encode(
-            SegmentDocument(1, job, peer, first, last, views, entries, results, contributions, checkpoint, unconfirmed)
+            SegmentDocument(
+                1, job, peer, first, last, views, entries, results, contributions, checkpoint, unconfirmed, payroll
+            )
         )
         return Segment(first, last, document, hashlib.sha256(document).digest())
 

@@ -1,0 +1,121 @@
+"""A gateway's record of its browsers' work in one job, from which it derives whom to check and whom to pay.
+
+A browser that fakes a result of n samples while `held` samples of its pay are at stake is checked with probability
+p >= 2n / (2n + held) and then forfeits them all, so it expects less pay than for not answering (decision 0101).
+"""
+
+from collections import Counter
+from pathlib import Path
+
+import msgspec
+
+from hydra_node.chain.files import private_directory, write_private
+from hydra_node.training.config.deterrence import required_rate
+from hydra_node.training.journal.payroll import MAX_PAYEES, Payee, Payroll, PayrollFile
+
+PROBATION = 8  # results that are all checked, before any trusted browser has been caught
+MARGIN = 2  # of the expected forfeit over the pay for a faked result
+_MAX_DOUBLINGS = 16
+
+
+class BrowserId(msgspec.Struct, frozen=True, array_like=True):
+    """The lowercase addresses that sign a browser's results and that receive its pay."""
+
+    signer: str
+    payout: str
+
+
+class BrowserAccount(msgspec.Struct):
+    """A browser's samples: `released` for payment, `held` as collateral, or `forfeited`. `streak` counts results."""
+
+    released: int = 0
+    held: int = 0
+    forfeited: int = 0
+    streak: int = 0
+    banned: bool = False
+
+
+class LedgerState(PayrollFile):
+    """The stored form of a `Ledger`.
+
+    Attributes:
+        rate: The job's wei per sample.
+        caught: How many trusted browsers have lied.
+        delegated: Samples whose results browsers returned in time.
+        checked: Those of them that the gateway recomputed.
+        computed: All samples that the gateway computed.
+    """
+
+    rate: str
+    accounts: dict[BrowserId, BrowserAccount] = {}
+    caught: int = 0
+    delegated: int = 0
+    checked: int = 0
+    computed: int = 0
+
+    @classmethod
+    def read(cls, path: Path) -> "LedgerState":
+        """Read a saved ledger. Raises OSError."""
+        return msgspec.msgpack.decode(path.read_bytes(), type=cls)
+
+
+class Ledger:
+    """Updates a `LedgerState`. Not thread-safe.
+
+    Args:
+        path: The file to resume from and to save to. An existing one keeps the commission that it promised.
+        terms: The commission and deposit of a new ledger.
+        rate: The job's wei per sample.
+        check_rate: The lowest fraction of a trusted browser's results to recompute, in (0, 1].
+    """
+
+    def __init__(self, path: Path, terms: Payroll, rate: int, check_rate: float) -> None:
+        self.state = LedgerState.read(path) if path.exists() else LedgerState(terms, str(rate))
+        self._path, self._check_rate = path, check_rate
+        private_directory(path.parent)
+        self.save()
+
+    def admits(self, browser: BrowserId) -> bool:
+        """Return whether a browser is neither banned nor beyond the number that one gateway can pay."""
+        account = self.state.accounts.get(browser)
+        return not account.banned if account else len(self.state.accounts) < MAX_PAYEES
+
+    def is_trusted(self, browser: BrowserId) -> bool:
+        """Return whether a browser's probation is over. Each betrayal doubles it, which prices out repeated attacks."""
+        account = self.state.accounts.get(browser)
+        return account is not None and account.streak >= PROBATION << min(self.state.caught, _MAX_DOUBLINGS)
+
+    def check_probability(self, browser: BrowserId, samples: int) -> float:
+        """Return the probability with which to recompute a result of `samples` samples."""
+        if not self.is_trusted(browser):
+            return 1.0
+        return max(self._check_rate, required_rate(MARGIN * samples, self.state.accounts[browser].held))
+
+    def credit(self, browser: BrowserId, samples: int) -> None:
+        """Credit an accepted result, and release the pay that the lowest check rate does not need as collateral."""
+        account = self.state.accounts.setdefault(browser, BrowserAccount())
+        collateral = max(account.held, round(MARGIN * samples * (1 / self._check_rate - 1)))
+        release = max(0, account.held + samples - collateral)
+        account.held, account.released = account.held + samples - release, account.released + release
+        account.streak += 1
+
+    def demote(self, browser: BrowserId, *, fully: bool = False) -> None:
+        """Move a browser toward probation, or `fully` back to its start, without touching its pay."""
+        if account := self.state.accounts.get(browser):
+            account.streak = 0 if fully else account.streak // 2
+
+    def ban(self, browser: BrowserId) -> None:
+        """Forfeit a liar's unsettled pay. One without any needs no record, since new keys are free."""
+        self.state.caught += self.is_trusted(browser)
+        if account := self.state.accounts.get(browser):
+            self.state.accounts[browser] = BrowserAccount(forfeited=account.released + account.held, banned=True)
+
+    def save(self) -> None:
+        """Durably store the state with its payroll, which the next post carries. Raises OSError."""
+        released, held = Counter[str](), Counter[str]()
+        for browser, account in self.state.accounts.items():
+            released[browser.payout] += account.released
+            held[browser.payout] += account.held
+        payees = tuple(Payee(payout, released[payout], held[payout]) for payout in released + held)
+        self.state.payroll = msgspec.structs.replace(self.state.payroll, payees=payees)
+        write_private(self._path, msgspec.msgpack.encode(self.state))

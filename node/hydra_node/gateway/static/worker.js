@@ -1,0 +1,87 @@
+// The Web Worker that computes gradients for a gateway. gateway/protocol.py defines the messages.
+
+import { loadEngine } from "./engine.js";
+import { hexToBytes, privateKeyToAccount, sha256 } from "./vendor/viem.js";
+
+const ASSIGNMENT_HEADER = 8;
+const RESULT_HEADER = 80;
+const REJECTED = 4000; // a close code after which reconnecting is pointless
+const MAX_RETRY_MS = 15_000;
+
+let engine, offer, account, payout, socket, retry;
+let paused = false;
+let failures = 0;
+let queue = Promise.resolve(); // the engine runs one batch at a time, also across connections
+
+const report = (state, more) => postMessage({ state, ...more });
+const fail = (error) => report("failed", { reason: error.message ?? String(error) });
+
+onmessage = async ({ data }) => {
+  try {
+    paused = data.paused;
+    if (data.offer) {
+      ({ offer, payout } = data);
+      account = privateKeyToAccount(data.key);
+      engine = await loadEngine(offer.manifest, "/compute/files/", (loaded) => report("loading", { loaded }));
+    }
+    if (paused) disconnect();
+    else if (engine && !socket) connect();
+  } catch (error) {
+    fail(error);
+  }
+};
+
+function disconnect() {
+  clearTimeout(retry);
+  const closing = socket;
+  socket = undefined;
+  closing?.close();
+}
+
+function connect() {
+  clearTimeout(retry);
+  const own = (socket = new WebSocket(`${location.origin.replace(/^http/, "ws")}/compute/socket/${offer.job}`));
+  let session;
+  own.binaryType = "arraybuffer";
+  own.onmessage = ({ data }) => {
+    const handle = async () => {
+      if (own !== socket) return;
+      if (typeof data === "string") {
+        session = `hydra-worker:${offer.gateway}:${offer.job}:${data}:${payout}`;
+        own.send(JSON.stringify({ payout, signature: await account.signMessage({ message: session }) }));
+        report("ready");
+      } else {
+        own.send(await answer(data, session));
+        failures = 0;
+      }
+    };
+    queue = queue.then(handle).catch(fail);
+  };
+  own.onclose = ({ code, reason }) => {
+    if (own !== socket) return;
+    socket = undefined;
+    if (code === REJECTED) return report("failed", { reason });
+    report("disconnected", { reason });
+    retry = setTimeout(connect, Math.min(MAX_RETRY_MS, 500 * 2 ** failures++) * (0.5 + Math.random()));
+  };
+}
+
+async function answer(buffer, session) {
+  const header = new DataView(buffer);
+  const [number, count] = [header.getUint32(0, true), header.getUint32(4, true)];
+  const parameters = new Float32Array(buffer, ASSIGNMENT_HEADER, offer.manifest.parameters);
+  const started = performance.now();
+  const { gradient, loss } = await engine.gradient(parameters, new Uint8Array(buffer, ASSIGNMENT_HEADER + parameters.byteLength));
+  const seconds = (performance.now() - started) / 1000;
+
+  const message = new Uint8Array(RESULT_HEADER + gradient.byteLength);
+  new Float32Array(message.buffer, RESULT_HEADER).set(gradient);
+  const signature = await account.signMessage({ message: `${session}:${number}:${sha256(message.subarray(RESULT_HEADER))}` });
+  const view = new DataView(message.buffer);
+  view.setUint32(0, number, true);
+  view.setFloat32(4, loss, true);
+  view.setFloat32(8, seconds, true);
+  message.set(hexToBytes(signature), 12);
+  report("computed", { count, bytes: buffer.byteLength + message.length });
+  return message;
+}
