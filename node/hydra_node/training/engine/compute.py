@@ -120,6 +120,7 @@ class FlatModel:
 
     def loss(self, batch: Samples) -> Loss:
         """Run the forward pass on one micro-batch, in the module's current mode."""
+        batch = self.task.pad(batch)
         features = torch.from_numpy(batch.features).to(self.device)
         if features.is_floating_point():
             features = features.to(self._parameters.dtype)

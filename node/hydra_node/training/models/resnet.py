@@ -22,7 +22,7 @@ class ResNet(nn.Module):
         self.head = nn.Linear(spec.channels[-1], classes)
 
     def forward(self, features: torch.Tensor) -> torch.Tensor:
-        images = features.view(len(features), self.planes, *features.shape[-2:])
+        images = features.view(features.shape[0], self.planes, *features.shape[-2:])
         logits: torch.Tensor = self.head(self.blocks(self.stem(images)).mean((2, 3)))
         return logits
 

@@ -33,8 +33,8 @@ class Loss(NamedTuple):
     """The cross-entropy in nats summed over `targets` labels or tokens, of which `correct` are predicted correctly."""
 
     total: torch.Tensor
-    correct: int
-    targets: int
+    correct: torch.Tensor
+    targets: torch.Tensor
 
 
 class Task(ABC):
@@ -87,13 +87,17 @@ class Task(ABC):
         """Partition `samples` into batches of at most `size`."""
         return samples.batches(size)
 
+    def pad(self, batch: Samples) -> Samples:
+        """Return a micro-batch in the shape that `loss` takes."""
+        return batch
+
     @abstractmethod
     def collate(self, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
         """Convert rows of the job's dataset to a batch. Raises InvalidSamplesError if they do not match the spec."""
 
     @abstractmethod
     def loss(self, module: nn.Module, features: torch.Tensor, labels: torch.Tensor) -> Loss:
-        """Run the forward pass on a collated batch."""
+        """Run the forward pass on the output of `pad`. Browsers need it to be traceable: no branch on values."""
 
     @abstractmethod
     def export(self, module: nn.Module, folder: Path) -> None:
@@ -120,7 +124,7 @@ def cross_entropy(logits: torch.Tensor, labels: torch.Tensor) -> Loss:
     # Compute the loss in at least float32: bf16 is too imprecise.
     logits, labels = logits.flatten(0, -2).to(torch.promote_types(logits.dtype, torch.float32)), labels.flatten()
     total = functional.cross_entropy(logits, labels, reduction="sum", ignore_index=IGNORE_INDEX)
-    return Loss(total, int((logits.argmax(1) == labels).sum()), int((labels != IGNORE_INDEX).sum()))
+    return Loss(total, (logits.argmax(1) == labels).sum(), (labels != IGNORE_INDEX).sum())
 
 
 def next_token_loss(logits: torch.Tensor, tokens: torch.Tensor) -> Loss:

@@ -84,6 +84,11 @@ class _TextTask(PretrainedTask):
         for bucket in np.unique(buckets):
             yield from samples.take(np.flatnonzero(buckets == bucket)).batches(size)
 
+    def pad(self, batch: Samples) -> Samples:
+        length = self._bucket(int((batch.features[:, 0] != PADDING).sum(axis=1).max()))
+        labels = _resize(batch.labels, length, IGNORE_INDEX) if batch.labels.ndim > 1 else batch.labels
+        return replace(batch, features=_resize(batch.features, length, PADDING), labels=labels)
+
     def _bucket(self, length: int) -> int:
         """Round a length up to a multiple of 16 or, for long samples, by at most an eighth."""
         unit = max(16, 1 << int(length).bit_length() >> 4)
@@ -110,8 +115,7 @@ class _TextTask(PretrainedTask):
         return np.stack([ids, segments], axis=1)
 
     def _logits(self, module: Any, features: torch.Tensor, **more: Any) -> torch.Tensor:
-        length = self._bucket(int((features[:, 0] != PADDING).sum(dim=1).max()))
-        ids, segments = _resize(features, length, PADDING).unbind(1)
+        ids, segments = features.unbind(1)
         if self.settings.segments > 1:
             more["token_type_ids"] = segments.clamp(min=0)
         mask = ids != PADDING
@@ -133,8 +137,7 @@ class CausalLanguageModeling(_TextTask):
         return Samples(features, labels)
 
     def loss(self, module: nn.Module, features: torch.Tensor, labels: torch.Tensor) -> Loss:
-        logits = self._logits(module, features, use_cache=False)
-        return next_token_loss(logits, _resize(labels, logits.shape[1], IGNORE_INDEX))
+        return next_token_loss(self._logits(module, features, use_cache=False), labels)
 
 
 class TextClassification(_TextTask):
@@ -193,9 +196,11 @@ def _pad(sequences: Sequence[NDArray[Any]], rows: Sequence[Row], value: int) -> 
     return padded
 
 
-def _resize(tokens: torch.Tensor, length: int, value: int) -> torch.Tensor:
+def _resize(tokens: NDArray[np.int64], length: int, value: int) -> NDArray[np.int64]:
     """Cut the last dimension to `length`, or pad it with `value`."""
-    return nn.functional.pad(tokens, (0, length - tokens.shape[-1]), value=value)
+    resized = np.full((*tokens.shape[:-1], length), value, tokens.dtype)
+    resized[..., : tokens.shape[-1]] = tokens[..., :length]
+    return resized
 
 
 def _check_range(what: str, values: NDArray[Any], count: int) -> None:
