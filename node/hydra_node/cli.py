@@ -14,6 +14,7 @@ from hydra_node.commands import (
     deploy,
     devnet,
     doctor,
+    gateway,
     job,
     keys,
     network,
@@ -39,6 +40,7 @@ app = typer.Typer(
 app.command("demo")(demo.demo)
 app.command(context_settings={"allow_extra_args": True, "ignore_unknown_options": True})(demo.demo_finetune)
 app.command("dashboard")(dashboard.dashboard)
+app.command("gateway")(gateway.gateway)
 app.command("serve")(serve.serve)
 app.add_typer(node.app, name="node")
 app.command("peers")(peers.peers)

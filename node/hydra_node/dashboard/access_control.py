@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-import ipaddress
 import secrets
-import socket
 import time
 from collections.abc import Awaitable, Callable
 from typing import Final, NoReturn
 
 from aiohttp import hdrs, web
+
+from hydra_node.storage.http_listener import is_allowed_host
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 FAILED_LOGIN_DELAY = 1.0
@@ -107,19 +107,6 @@ class AccessControl:
         self._next_attempt = time.monotonic() + FAILED_LOGIN_DELAY
         await asyncio.sleep(FAILED_LOGIN_DELAY)
         return False
-
-
-def is_allowed_host(host: str) -> bool:
-    """Return whether a Host header is safe from DNS rebinding: an IP literal, localhost, or this machine's hostname."""
-    name = host.rpartition(":")[0] if not host.endswith("]") and ":" in host else host
-    name = name.removeprefix("[").removesuffix("]").lower()
-    if name in {"localhost", socket.gethostname().lower()}:
-        return True
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True
 
 
 def _cookie_name(request: web.Request) -> str:

@@ -1,6 +1,8 @@
 """An HTTP listener with a connection limit, since aiohttp lets idle clients hold file descriptors for an hour."""
 
 import asyncio
+import ipaddress
+import socket
 
 from aiohttp import web
 
@@ -21,3 +23,16 @@ async def listen(runner: web.AppRunner, host: str, port: int) -> asyncio.Server:
         return server()
 
     return await asyncio.get_running_loop().create_server(connection, host, port)
+
+
+def is_allowed_host(host: str) -> bool:
+    """Return whether a Host header is safe from DNS rebinding: an IP literal, localhost, or this machine's hostname."""
+    name = host.rpartition(":")[0] if not host.endswith("]") and ":" in host else host
+    name = name.removeprefix("[").removesuffix("]").lower()
+    if name in {"localhost", socket.gethostname().lower()}:
+        return True
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True

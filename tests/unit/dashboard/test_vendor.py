@@ -12,8 +12,10 @@ from tests.unit.chain.test_artifacts import node
 @pytest.mark.skipif(node() is None, reason="there is no Node on this machine")
 def test_bundles_are_reproducible(tmp_path: Path) -> None:
     subprocess.run([str(node()), ROOT / "scripts" / "vendor.js", tmp_path], timeout=110, check=True)
-    shipped = ROOT / "node" / "hydra_node" / "dashboard" / "static" / "vendor"
-    built, kept = ({path.name: path.read_bytes() for path in folder.iterdir()} for folder in (tmp_path, shipped))
+    built, kept = (
+        {path.relative_to(folder): path.read_bytes() for path in folder.glob("*/static/vendor/*")}
+        for folder in (tmp_path, ROOT / "node" / "hydra_node")
+    )
     assert [name for name in built | kept if built.get(name) != kept.get(name)] == [], "run `make vendor`"
 
 

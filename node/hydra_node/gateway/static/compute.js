@@ -1,0 +1,1 @@
+export const mount = (section) => (section.hidden = true);

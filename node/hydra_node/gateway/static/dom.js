@@ -1,0 +1,24 @@
+// DOM helpers. Strings always become text nodes and are never parsed as HTML.
+
+export const at = (id) => document.getElementById(id);
+
+/** Create an element. Function-valued attributes become event listeners. */
+export function h(tag, attributes = {}, ...children) {
+  const element = document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes)) {
+    if (typeof value === "function") element.addEventListener(name, value);
+    else if (value !== false) element.setAttribute(name, value === true ? "" : value);
+  }
+  element.append(...children.flat().filter(Boolean));
+  return element;
+}
+
+/** Return an event listener that runs `action` and shows its result or error in the element `status`. */
+export const reporting = (status, action) => async (event) => {
+  event.preventDefault();
+  try {
+    at(status).textContent = (await action(event)) ?? "";
+  } catch (error) {
+    at(status).textContent = error.shortMessage ?? error.message;
+  }
+};

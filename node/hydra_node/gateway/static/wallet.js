@@ -1,0 +1,116 @@
+// The visitor's accounts: a key made in this page, a payout address, and wallets discovered by EIP-6963.
+
+import * as viem from "./vendor/viem.js";
+
+const [KEY, PAYOUT, CONNECTED] = ["hydra-key", "hydra-payout", "hydra-wallet"];
+const store = viem.createStore();
+const changed = () => dispatchEvent(new Event("hydra-wallet"));
+const fields = (text) => text.split(",").map((field) => field.split(" ")).map(([type, name]) => ({ type, name }));
+let wallet = null;
+
+function storedKey() {
+  if (!localStorage.getItem(KEY)) localStorage.setItem(KEY, viem.generatePrivateKey());
+  return localStorage.getItem(KEY);
+}
+
+/** Return the hex private key of this page, which is created on first use. */
+export async function pageKey() {
+  return storedKey();
+}
+
+export const pageAddress = () => viem.privateKeyToAccount(storedKey()).address;
+export const connectedAddress = () => wallet?.address ?? "";
+export const enteredAddress = () => localStorage.getItem(PAYOUT) ?? "";
+
+/** Return the address to pay. The window receives a "hydra-wallet" event when it changes. */
+export function payoutAddress() {
+  return connectedAddress() || enteredAddress() || pageAddress();
+}
+
+/** Set the payout address, or clear it with "". */
+export function setPayout(address) {
+  if (address && (!viem.isAddress(address) || BigInt(address) === 0n)) throw new Error("This is not a valid address. Check it for typing errors.");
+  localStorage.setItem(PAYOUT, address && viem.getAddress(address));
+  changed();
+}
+
+/** Return the text of a backup file. */
+export const backup = () => JSON.stringify({ privateKey: storedKey(), address: pageAddress(), payout: enteredAddress() }, null, 2);
+
+/** Replace the page's key and payout address with those of a backup. */
+export function restore(text) {
+  let saved;
+  try {
+    saved = JSON.parse(text);
+    viem.privateKeyToAccount(saved.privateKey);
+  } catch {
+    throw new Error("This file is not a backup of a key.");
+  }
+  setPayout(saved.payout ?? "");
+  localStorage.setItem(KEY, saved.privateKey);
+  changed();
+}
+
+export const wallets = () => store.getProviders();
+
+/** Connect one of `wallets()`. */
+export async function connect({ info, provider }, addresses = viem.requestAddresses) {
+  const client = viem.createClient({ transport: viem.custom(provider, { retryCount: 0 }) });
+  const select = ([address]) => {
+    wallet = address ? { client, address: viem.getAddress(address) } : null;
+    changed();
+  };
+  const found = await addresses(client);
+  localStorage.setItem(CONNECTED, info.rdns);
+  provider.on?.("accountsChanged", (next) => localStorage.getItem(CONNECTED) === info.rdns && select(next));
+  select(found);
+}
+
+export function disconnect() {
+  localStorage.removeItem(CONNECTED);
+  wallet = null;
+  changed();
+}
+
+/** Reconnect the last used wallet without a prompt, now or when it announces itself. */
+export function reconnect() {
+  const look = () => {
+    const last = wallets().find(({ info }) => info.rdns === localStorage.getItem(CONNECTED));
+    if (last && !wallet) connect(last, viem.getAddresses).catch(disconnect);
+    changed();
+  };
+  store.subscribe(look);
+  look();
+}
+
+/**
+ * Return the account that submits data. Messages are built here: the gateway supplies values, but never types.
+ *
+ * The contracts pay only the account that signs. For a payout address, that is a forwarding account derived from the
+ * page's key, which permits the gateway to move its tokens. Neither the page's key nor a wallet ever signs a permit.
+ */
+export function contributor({ chain_id: chainId, registry, token, gateway }) {
+  const [connected, payout] = [wallet, wallet ? "" : enteredAddress()];
+  const local = viem.privateKeyToAccount(payout ? viem.keccak256(viem.concat([storedKey(), viem.getAddress(gateway), payout])) : storedKey());
+  const address = connected?.address ?? local.address;
+  const typed = (name, verifyingContract, primaryType, types, message) => (
+    { domain: { name, version: "1", chainId, verifyingContract }, primaryType, types: { [primaryType]: fields(types) }, message }
+  );
+  return {
+    address,
+    payout,
+    async signCommit(jobId, { commitment, nonce, deadline }) {
+      const types = "uint256 jobId,address contributor,bytes32 commitment,uint256 nonce,uint256 deadline";
+      const commit = typed("Hydra submissions", registry, "Commit", types, { jobId, contributor: address, commitment, nonce, deadline });
+      if (!connected) return local.signTypedData(commit);
+      if ((await viem.getChainId(connected.client)) !== chainId) await viem.switchChain(connected.client, { id: chainId });
+      return viem.signTypedData(connected.client, { account: address, ...commit });
+    },
+    async signPermit() {
+      if (!payout) return "0x";
+      const types = "address owner,address spender,uint256 value,uint256 nonce,uint256 deadline";
+      const message = { owner: address, spender: gateway, value: viem.maxUint256, nonce: 0, deadline: viem.maxUint256 };
+      return local.signTypedData(typed("Hydra", token, "Permit", types, message));
+    },
+  };
+}
