@@ -58,8 +58,9 @@ function vendor(page, bundles) {
   }
 
   const notices = [...packages].sort().map((folder) => {
+    const file = fs.readdirSync(folder).find((each) => /^LICEN[SC]E/.test(each));
     const { name, version, license } = JSON.parse(fs.readFileSync(path.join(folder, "package.json"), "utf8"));
-    return `${name} ${version} (${license})\n\n${fs.readFileSync(path.join(folder, "LICENSE"), "utf8").trim()}\n`;
+    return `${name} ${version} (${license})\n\n${fs.readFileSync(path.join(folder, file), "utf8").trim()}\n`;
   });
   fs.writeFileSync(path.join(out, "LICENSES.txt"), notices.join(`\n${"-".repeat(80)}\n\n`));
 }

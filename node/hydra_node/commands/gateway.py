@@ -27,7 +27,7 @@ from hydra_node.console.output import Output
 
 
 def gateway(
-    wallet: WalletOption,
+    wallet: WalletOption = "",
     web: Annotated[
         str, typer.Option(help="HOST:PORT of the page. Use 0.0.0.0:8480 to let other devices connect.")
     ] = "127.0.0.1:8480",
