@@ -32,7 +32,7 @@ OTHERS := $(OTHERS_VENV)/.installed
 
 .PHONY: help install install-dev demo demo-finetune clean test lint test-python test-unit test-integration test-contracts \
 	verify test-long long-python long-contracts schedules test-contracts-anvil test-contracts-embedded test-forge \
-	planted-bugs coverage slither test-outbox fuzz-peers simulate-dht test-attacks test-kubo test-chaos test-cheats recovery chaos soak \
+	planted-bugs coverage slither test-outbox fuzz-peers simulate-dht test-attacks test-kubo test-phones test-chaos test-cheats recovery chaos soak \
 	portable release mutants fuzz-contracts contracts vendor gas docs bench
 
 help:
@@ -42,6 +42,7 @@ help:
 	@echo "make test-long       the long suites (SUITES='p2p chain' selects some, SEED=n)"
 	@echo "make test-attacks    play the known attacks on the protocol and print who gains and who loses"
 	@echo "make test-kubo       a campaign and a training job with real Kubo daemons (needs ipfs on PATH)"
+	@echo "make test-phones     emulated phones give photos and train a paid job through a gateway (needs Chromium)"
 	@echo "make verify          both demos, make test and all long suites with a fresh seed (SEED=n replays one)"
 	@echo "make install         create $(VENV) (PIP_ARGS=... selects another index or torch build)"
 	@echo "make install-dev     also install the test tools, Ganache and brownie"
@@ -193,6 +194,9 @@ test-attacks: $(NODE)
 test-kubo: $(DEV)
 	@command -v ipfs >/dev/null || { echo "ipfs is not on PATH; install Kubo: https://docs.ipfs.tech/install/"; exit 2; }
 	$(PYTEST) $(PARALLEL) tests/integration/kubo
+
+test-phones: $(NODE)
+	$(PYTEST) -rP tests/browser/gateway
 
 # Sequential, because they share brownie's home and Forge's cache.
 long-contracts:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from hydra_node.console import session
+from hydra_node.console.jobs import confirm_stake
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     AnnounceOption,
@@ -22,8 +23,14 @@ from hydra_node.console.options import (
     RpcOption,
     UploadLimitOption,
     WalletOption,
+    YesOption,
+    positive_amount,
 )
 from hydra_node.console.output import Output
+
+
+def _compute(name: str, text: str, **more: Any) -> Any:
+    return typer.Option(name, help=text, rich_help_panel="Computation", **more)
 
 
 def gateway(
@@ -37,6 +44,20 @@ def gateway(
     ] = False,
     certificate: Annotated[Path | None, typer.Option(help="PEM certificate chain, to serve HTTPS.")] = None,
     key: Annotated[Path | None, typer.Option(help="PEM private key of the certificate.")] = None,
+    stake: Annotated[
+        str, _compute("--stake", "Stake this much in total, and train the jobs that admit browsers with their help.")
+    ] = "",
+    job: Annotated[int, _compute("--job", "Train only this job.", min=0, show_default=False)] = 0,
+    commission: Annotated[
+        float, _compute("--commission", "Percentage of the browsers' pay to keep.", min=0, max=100)
+    ] = 15.0,
+    check_rate: Annotated[
+        float, _compute("--check-rate", "Fraction of a trusted browser's results to recompute.", min=0.01, max=1)
+    ] = 0.08,
+    min_payout: Annotated[
+        str, _compute("--min-payout", "Smallest pay for which to spend gas on a browser's claim.")
+    ] = "0.001 HYDRA",
+    yes: YesOption = False,
     password_file: PasswordFileOption = None,
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
@@ -57,8 +78,15 @@ def gateway(
     import segno
     from aiohttp.web import AbstractRouteDef
 
+    from hydra_node.console.training_screen import TrainingScreen
+    from hydra_node.daemon.registry import Registration
+    from hydra_node.gateway.compute import ComputeOptions, ComputeService
+    from hydra_node.gateway.payouts import Payouts
     from hydra_node.gateway.server import Gateway, link, load_certificate
-    from hydra_node.host import parse_listen
+    from hydra_node.host import Host, parse_listen
+    from hydra_node.p2p.tasks import race
+    from hydra_node.trainer.agent import TrainerOptions
+    from hydra_node.trainer.scheduler import train
 
     if public_url and not public_url.startswith(("http://", "https://")):
         raise typer.BadParameter("expected a URL such as https://hydra.example.org", param_hint="--public-url")
@@ -67,11 +95,22 @@ def gateway(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit, announce
     )
     client, output = options.client(), Output(as_json)
+    wei, folder = confirm_stake(client, stake, yes=yes, as_json=as_json), options.folder / "training"
+    compute = ComputeService(client, folder, ComputeOptions(round(100 * commission), check_rate))
+    trainer = TrainerOptions(folder, job or None, wei, follow=not job, remote=compute)
+    least, screen = positive_amount(min_payout), TrainingScreen(output)
+
+    async def work(host: Host, me: Registration) -> None:
+        if wei or job:
+            with screen:
+                await train(host, client, trainer, screen.report, lambda jobs: me.update(attending=tuple(jobs)))
+        await asyncio.Event().wait()
 
     async def main() -> None:
         # With `on_register`, the node serves the keys of sealed data.
-        async with options.host(client, on_register=lambda _: None) as host:
-            routes: list[AbstractRouteDef] = []
+        registrations: list[Registration] = []
+        async with options.host(client, on_register=registrations.append) as host:
+            routes: list[AbstractRouteDef] = compute.routes()
             server = Gateway(routes, public_url=public_url, behind_proxy=behind_proxy)
             async with server.running(address, port, tls) as chosen:
                 url = public_url or link(address, chosen, secure=tls is not None)
@@ -81,6 +120,6 @@ def gateway(
                 if "://127." in url or "://[::1]" in url:
                     text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{chosen}"
                 output.event("gateway", text, url=url, port=chosen, peer=str(host.address))
-                await asyncio.Event().wait()
+                await race(work(host, *registrations), Payouts(client, host.ipfs, folder, least, screen.report).run())
 
     session.run(main())

@@ -203,8 +203,9 @@ def create(
         from hydra_node.jobs.planning import planner
         from hydra_node.jobs.planning.links import Links
 
-        kind = links or ("lan" if client.deployment.chain_id in LOCAL_CHAINS else "home")
-        network = Links(kind, 1 if browsers else local_steps)
+        network = Links(
+            links or ("lan" if client.deployment.chain_id in LOCAL_CHAINS else "home"), 1 if browsers else local_steps
+        )
         async with node.guest(client) as host:
             drafted = given or await _draft(context, client, host.ipfs, output, provisional)
             provisional.update((drafted.dataset, drafted.weights))

@@ -7,10 +7,8 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra
 from hydra_node.console import session
-from hydra_node.console.confirm import confirm
-from hydra_node.console.jobs import require_job
+from hydra_node.console.jobs import confirm_stake, require_job
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
     AnnounceOption,
@@ -27,7 +25,6 @@ from hydra_node.console.options import (
     WalletOption,
     YesOption,
     positive_amount,
-    require_tokens,
 )
 from hydra_node.console.output import Output
 
@@ -93,7 +90,7 @@ def stake_and_train(
 
         run_worker(device)
         return
-    from hydra_node.chain.enums import Kind, Role
+    from hydra_node.chain.enums import Kind
     from hydra_node.chain.finality import LOCAL_CHAINS
     from hydra_node.console.training_screen import TrainingScreen
     from hydra_node.daemon.registry import Registration, processes
@@ -104,7 +101,8 @@ def stake_and_train(
         raise InvalidOptionError(f"invalid job {job!r}", expected="a job ID or auto", remedy="see: hydra-node job list")
     if follow and job != "auto":
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
-    wei = positive_amount(stake) if stake else 0
+    if stake:
+        positive_amount(stake)  # before asking for a password
     node = NodeOptions(
         wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit, announce
     )
@@ -114,9 +112,7 @@ def stake_and_train(
     if job != "auto":
         require_job(client, int(job), Kind.TRAINING)
         require_open(client, int(job))
-    if wei:
-        require_tokens(client, wei - client.stakes.stake_of(Role.TRAINER, client.address))
-        confirm(f"Stake up to {format_hydra(wei, 'exact')} from {client.address}?", yes=yes, as_json=as_json)
+    wei = confirm_stake(client, stake, yes=yes, as_json=as_json)
     output, folder = Output(as_json), node.folder / "training"
     if not follow and (running := [each.pid for each in processes(node.folder).values() if each.trains]):
         add_request(folder, 0 if job == "auto" else int(job), wei)

@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from hydra_node.chain.amounts import format_hydra
 from hydra_node.console import background, session
 from hydra_node.console.confirm import confirm
 from hydra_node.console.node_options import NodeOptions
+from hydra_node.console.options import positive_amount, require_tokens
 from hydra_node.console.output import Labeled, Output
 from hydra_node.errors import HydraError
 
@@ -163,3 +165,15 @@ async def ephemeral_host(bootstrap: list[str], client: ChainClient | None = None
         options = NodeOptions("", data_dir=Path(folder), bootstrap=tuple(bootstrap))
         async with options.guest(client) as host:
             yield host
+
+
+def confirm_stake(client: ChainClient, stake: str, *, yes: bool, as_json: bool) -> int:
+    """Return a trainer's `--stake` in wei, or 0, once the wallet has the tokens and the user has agreed."""
+    from hydra_node.chain.enums import Role
+
+    if not stake:
+        return 0
+    wei = positive_amount(stake)
+    require_tokens(client, wei - client.stakes.stake_of(Role.TRAINER, client.address))
+    confirm(f"Stake up to {format_hydra(wei, 'exact')} from {client.address}?", yes=yes, as_json=as_json)
+    return wei

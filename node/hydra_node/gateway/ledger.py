@@ -11,7 +11,7 @@ import msgspec
 
 from hydra_node.chain.files import private_directory, write_private
 from hydra_node.training.config.deterrence import required_rate
-from hydra_node.training.journal.payroll import MAX_PAYEES, Payee, Payroll, PayrollFile
+from hydra_node.training.journal.payroll import MAX_PAYEES, Payee, Payroll, PayrollFile, payroll_path
 
 PROBATION = 8  # results that are all checked, before any trusted browser has been caught
 MARGIN = 2  # of the expected forfeit over the pay for a faked result
@@ -47,7 +47,7 @@ class LedgerState(PayrollFile):
     """
 
     rate: str
-    accounts: dict[BrowserId, BrowserAccount] = {}
+    accounts: dict[BrowserId, BrowserAccount] = msgspec.field(default_factory=dict)
     caught: int = 0
     delegated: int = 0
     checked: int = 0
@@ -119,3 +119,8 @@ class Ledger:
         payees = tuple(Payee(payout, released[payout], held[payout]) for payout in released + held)
         self.state.payroll = msgspec.structs.replace(self.state.payroll, payees=payees)
         write_private(self._path, msgspec.msgpack.encode(self.state))
+
+
+def saved_ledgers(folder: Path) -> list[tuple[int, Path]]:
+    """Return the job IDs and paths of the ledgers in a trainer's folder, oldest first."""
+    return sorted((int(path.name), path) for path in payroll_path(folder, 0).parent.glob("*") if path.name.isdecimal())

@@ -61,8 +61,8 @@ class Browser:
     """
 
     id: BrowserId
-    send: Callable[[Assignment, Vector], None]
-    reject: Callable[[str], None]
+    send: Callable[[Assignment, Vector], object]
+    reject: Callable[[str], object]
     assignment: Assignment | None = None
     result: Result | None = None
 
@@ -87,15 +87,21 @@ class _Step:
 
 
 class BrowserPool:
-    """Computes gradients with connected browsers. `gradient` runs in the training thread, the rest in any thread."""
+    """Computes gradients with connected browsers. `gradient` runs in the training thread, the rest in another one.
 
-    def __init__(self, spec: TrainingSpec, ledger: Ledger) -> None:
+    Args:
+        spec: The job's spec.
+        ledger: Decides whom to trust, and records the accepted work.
+        draws: Selects the results to check. Defaults to the system's generator, which browsers cannot predict.
+    """
+
+    def __init__(self, spec: TrainingSpec, ledger: Ledger, draws: random.Random | None = None) -> None:
         self.browsers: dict[BrowserId, Browser] = {}
         self.ledger, self._spec = ledger, spec
         self._planner, self._telemetry = BatchPlanner(spec.shares), dict[str, Telemetry]()
         self._norms = deque[float](maxlen=_NORM_HISTORY)
         self._unawaited: list[Browser] = []  # those with an assignment that no step waits for
-        self._news, self._numbers, self._random = threading.Event(), itertools.count(), random.SystemRandom()
+        self._news, self._numbers, self._random = threading.Event(), itertools.count(), draws or random.SystemRandom()
 
     def connect(self, browser: Browser) -> None:
         if earlier := self.browsers.get(browser.id):

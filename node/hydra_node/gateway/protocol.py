@@ -86,6 +86,6 @@ def read_result(data: bytes, text: str, signer: str, number: int, parameters: in
     return gradient, seconds if math.isfinite(seconds) else 0.0
 
 
-def receipt(chain_id: int, escrow: str, job_id: int, browser: BrowserId, samples: int, wei: int) -> str:
-    """Return the text by which a gateway acknowledges a browser's cumulative samples and pay in a job."""
-    return f"hydra-receipt:{chain_id}:{escrow.lower()}:{job_id}:{browser.signer}:{browser.payout}:{samples}:{wei}"
+def receipt(escrow: str, job_id: int, browser: BrowserId, samples: int, wei: int) -> str:
+    """Return the text that acknowledges a browser's cumulative samples and pay. `escrow` is "CHAIN_ID:ADDRESS"."""
+    return f"hydra-receipt:{escrow.lower()}:{job_id}:{browser.signer}:{browser.payout}:{samples}:{wei}"

@@ -7,9 +7,10 @@ PeerNode.start(...)` sees its own exceptions.
 import asyncio
 import logging
 from collections.abc import Coroutine
-from typing import Any
+from typing import Any, TypeVar
 
 log = logging.getLogger(__name__)
+_T = TypeVar("_T")
 
 
 class TaskOwner:
@@ -36,3 +37,15 @@ class TaskOwner:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("a background task of the peer failed", exc_info=error)
+
+
+async def race(*work: Coroutine[Any, Any, _T]) -> _T:
+    """Return the first result, after canceling the rest in order, so that later tasks outlive earlier ones."""
+    tasks = [asyncio.create_task(each) for each in work]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return done.pop().result()
+    finally:
+        for task in tasks:
+            task.cancel()
+            await asyncio.wait([task])

@@ -5,11 +5,11 @@ import math
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 from hydra_node import settlements
 from hydra_node.allocator import release_freed_memory
@@ -27,6 +27,7 @@ from hydra_node.jobs import disk, registration
 from hydra_node.jobs.job import Job, input_bytes, load, load_spec
 from hydra_node.jobs.planning.estimate import check_disk, estimate
 from hydra_node.logs import bind_context
+from hydra_node.p2p.tasks import race
 from hydra_node.storage.errors import StorageError
 from hydra_node.trainer.availability import Availability
 from hydra_node.trainer.monitor import JobMonitor
@@ -213,7 +214,7 @@ class Trainer:
         self._report("joined", text, fields)
         monitor = JobMonitor(self._client, job_id, self._report)
         try:
-            await _race(self._work(job, monitor), self._follow_results(monitor), monitor.run(), self._await_end(job_id))
+            await race(self._work(job, monitor), self._follow_results(monitor), monitor.run(), self._await_end(job_id))
         except asyncio.CancelledError:
             await self._hand_over(job)
             raise
@@ -404,7 +405,7 @@ class Trainer:
             ) as session:
                 try:
                     stops = availability.until(allowed=False), self._until_stalled(job)
-                    finished = await _race(session.run(), *stops) == job.spec.steps
+                    finished = await race(session.run(), *stops) == job.spec.steps
                 except (ModelFailedError, InvalidSamplesError, *INVALID_DATA) as error:
                     # Exiting would let the sponsor keep the pay for this trainer's earlier work.
                     text = f"job {job.job_id} cannot be trained further: {error}"
@@ -564,15 +565,3 @@ class Trainer:
                 remedy="check this machine's hardware; withdraw the remaining stake with: " + client.command("unstake"),
             )
         return TrainerResult(job_id, self._steps, paid, mine.samples, mine.samples_paid)
-
-
-async def _race(*work: Coroutine[Any, Any, object]) -> object:
-    """Return the first result, after canceling the rest in order, so that later tasks outlive earlier ones."""
-    tasks = [asyncio.create_task(each) for each in work]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        return done.pop().result()
-    finally:
-        for task in tasks:
-            task.cancel()
-            await asyncio.wait([task])

@@ -33,6 +33,7 @@ from tests.support.validator.training_round import Swarm, spec
 from tests.support.validator.validators import HUNG_SECONDS, HYDRA, World, digits_files, quiet
 
 RATE, FEE, STAKE = HYDRA // 100, 20 * HYDRA, 100 * HYDRA
+ADAMW = {"name": "adamw", "lr": 0.01}
 SCHEMA = items.Schema("u1", (8, 8), 16.0, 10)
 
 
@@ -122,15 +123,20 @@ class AuditedJob:
 
 @contextlib.asynccontextmanager
 async def audited_job(
-    world: World, validators: Mapping[str, Sequence[str]], *others: str, upload: float | None = None, **changes: Any
+    world: World,
+    validators: Mapping[str, Sequence[str]],
+    *others: str,
+    upload: float | None = None,
+    images: int = 120,
+    **changes: Any,
 ) -> AsyncIterator[AuditedJob]:
     """Fund everyone, start `validators` with their options, and open a job whose spec has the given `changes`."""
     world.fund("sponsor", *validators, *others)
     async with Host.start(world.folder / "host", upload_limit=upload) as host:
         for process in [world.validator(name, str(host.address), *options) for name, options in validators.items()]:
             await process.wait_for("staked")
-        data = await asyncio.to_thread(publish_dataset, host, digits_files(world.folder)["honest"])
-        made = spec(dataset=data, shape=(8, 8), optimizer={"name": "adamw", "lr": 0.01}, **{"classes": 10, **changes})
+        data = await asyncio.to_thread(publish_dataset, host, digits_files(world.folder, images)["honest"])
+        made = spec(dataset=data, shape=(8, 8), **{"classes": 10, "optimizer": ADAMW, **changes})
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())
         offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=7 * 86_400, window=3600)
         terms = TrainingTerms(RATE, STAKE, made.steps, made.round_steps, 20, made.min_trainers)

@@ -189,15 +189,15 @@ def running_world(folder: Path, *, block_time: int = 1, **parameters: int) -> It
                 print(validator.errors())
 
 
-def digits_files(folder: Path) -> dict[str, Path]:
-    """Write a reference set, an honest submission and a noise submission, and return their paths."""
+def digits_files(folder: Path, count: int = 120) -> dict[str, Path]:
+    """Write a reference set, an honest submission of up to `count` images and a noise one, and return their paths."""
     bunch = load_digits()
     order = np.random.default_rng(3).permutation(len(bunch.target))
     images, labels = bunch.images[order].astype(np.uint8), bunch.target[order].astype(np.int64)
     rng = np.random.default_rng(4)
     parts = {
         "reference": (images[:200], labels[:200]),
-        "honest": (images[200:320], labels[200:320]),
+        "honest": (images[200:][:count], labels[200:][:count]),
         "noise": (rng.integers(0, 17, (40, 8, 8)).astype(np.uint8), rng.integers(0, 10, 40)),
     }
     paths = {}

@@ -1,1 +1,191 @@
-export const mount = (section) => (section.hidden = true);
+// The compute section: the job on offer, one button, and this device's receipts.
+
+import { h } from "./dom.js";
+import { formatEther, privateKeyToAccount, verifyMessage } from "./vendor/viem.js";
+import { pageKey, payoutAddress } from "./wallet.js";
+
+const POLL_MS = 4000;
+const RECEIPTS = "hydra-receipts";
+const MEMORY_SHARE = 0.4; // of the device's memory that a tab can expect
+const MAX_MEMORY = 2 ** 31; // assumed where the browser does not tell, and the most that Wasm gets on phones
+
+const size = (bytes) => (bytes < 1e6 ? `${Math.ceil(bytes / 1e3)} kB` : `${(bytes / 1e6).toLocaleString(undefined, { maximumFractionDigits: 1 })} MB`);
+const hydra = (wei) => `${Number(formatEther(BigInt(wei))).toLocaleString(undefined, { maximumSignificantDigits: 4 })} HYDRA`;
+
+const status = h("p", { id: "compute-status", role: "status" });
+const details = h("dl", { id: "compute-offer" });
+const progress = h("progress", { hidden: true, "aria-label": "Download" });
+const totals = h("p", { id: "compute-totals", class: "quiet" });
+const button = h("button", { id: "compute-button", type: "button", hidden: true, click: toggle });
+const receipts = h("ul", { id: "compute-receipts" });
+const save = h("button", { type: "button", class: "secondary", hidden: true, click: saveReceipts }, "Save the receipts");
+const useBattery = h("input", { id: "compute-battery", type: "checkbox", change: update });
+const batteryField = h("label", { class: "check", hidden: true }, useBattery, h("span", {}, "Also compute on battery"));
+
+let offer, worker, identity, battery, wakeLock;
+let wanted = false;
+let note = "";
+let [samples, traffic] = [0, 0];
+
+export function mount(section) {
+  const trust = [
+    "The gateway hands out the work, checks it and reports your samples to the job, which then pays your address. It could report too few. Its signed receipts prove that, but no contract enforces them.",
+    "You are paid out of what the gateway earns, before the gateway itself. If it fails audits, your pay can fall short.",
+    "Your latest results are paid when the job ends. A wrong result forfeits all pay that is not settled yet.",
+  ];
+  section.setAttribute("aria-labelledby", "compute-title");
+  section.append(
+    h("h2", { id: "compute-title" }, "Compute"), details, button, batteryField, progress, status, totals, receipts, save,
+    h("details", {}, h("summary", {}, "What you trust the gateway for when you compute"), h("ul", {}, trust.map((text) => h("li", {}, text)))),
+  );
+  document.addEventListener("visibilitychange", update);
+  addEventListener("hydra-wallet", update);
+  navigator.getBattery?.().then((found) => {
+    battery = found;
+    battery.addEventListener("chargingchange", update);
+    update();
+  });
+  showReceipts();
+  poll();
+}
+
+function toggle() {
+  wanted = !wanted;
+  note = "";
+  update();
+}
+
+function pauseReason() {
+  if (document.hidden) return "Paused while this tab is hidden.";
+  return battery && !battery.charging && !useBattery.checked ? "Paused on battery. Plug in, or tick the box above." : "";
+}
+
+function obstacle() {
+  if (!(globalThis.WebAssembly && globalThis.Worker && globalThis.DecompressionStream)) return "This browser is too old to compute.";
+  const available = Math.min(MAX_MEMORY, MEMORY_SHARE * 2 ** 30 * (navigator.deviceMemory ?? Infinity));
+  const needed = offer.manifest.memory_bytes;
+  return needed > available ? `This job is too large for this device: it needs about ${size(needed)} of memory, and ${size(available)} are available.` : "";
+}
+
+/** Bring the worker and the display in line with the offer, the button, the wallet and the device's state. */
+async function update() {
+  const [key, payout] = [await pageKey(), payoutAddress().toLowerCase()];
+  const blocked = offer ? obstacle() : offer === null ? "This gateway has no job for browsers at the moment." : "Looking for a job …";
+  const [runs, paused] = [wanted && !blocked, pauseReason()];
+  if (worker && !(runs && identity === `${offer.job} ${key} ${payout}`)) {
+    worker.terminate();
+    worker = undefined;
+    progress.hidden = true;
+  }
+  if (worker) {
+    worker.postMessage({ paused: Boolean(paused) });
+  } else if (runs && !paused) {
+    identity = `${offer.job} ${key} ${payout}`;
+    worker = new Worker("/static/worker.js", { type: "module" });
+    worker.onmessage = ({ data }) => onReport(data);
+    worker.onerror = () => onReport({ state: "failed", reason: "The computation could not start." });
+    worker.postMessage({ offer, key, payout, paused: false });
+    note = "Loading the model …";
+  }
+  button.hidden = Boolean(blocked);
+  button.textContent = wanted ? "Stop computing" : "Start computing";
+  batteryField.hidden = !offer || !battery || battery.charging;
+  status.textContent = blocked || (wanted && paused) || note;
+  keepAwake(runs && !paused);
+}
+
+function onReport({ state, loaded, count, bytes, reason }) {
+  progress.hidden = state !== "loading";
+  if (state === "loading") return void (progress.value = loaded / (offer?.manifest.download_bytes ?? Infinity));
+  if (state === "computed") {
+    [samples, traffic] = [samples + count, traffic + bytes];
+    totals.textContent = `${samples.toLocaleString()} samples computed in this tab, with ${size(traffic)} of traffic.`;
+  }
+  if (state === "failed") wanted = false;
+  const texts = { ready: "Waiting for samples …", computed: "Computing. Keep this tab open.", disconnected: "Reconnecting …", failed: "Stopped." };
+  const next = [texts[state], reason].filter(Boolean).join(" ");
+  if (next === note) return;
+  note = next;
+  update();
+}
+
+/** Keep the screen on where the browser allows it, since a locked phone pauses. */
+function keepAwake(awake) {
+  if (awake) {
+    wakeLock ??= navigator.wakeLock?.request("screen").catch((error) => console.warn("The screen may lock:", error));
+  } else {
+    wakeLock?.then((lock) => lock?.release());
+    wakeLock = undefined;
+  }
+}
+
+async function get(path) {
+  const response = await fetch(path);
+  if (!response.ok) throw new Error(await response.text());
+  return response.json();
+}
+
+async function poll() {
+  try {
+    if (!document.hidden) {
+      const previous = offer?.job;
+      offer = await get("/compute/offer");
+      // Consent covers the download that was shown, so another job needs another tap.
+      if (offer && identity && !identity.startsWith(`${offer.job} `)) [wanted, identity, note] = [false, undefined, ""];
+      if (offer?.job !== previous) showOffer();
+      await update();
+      await storeReceipts(await get(`/compute/receipts/${privateKeyToAccount(await pageKey()).address.toLowerCase()}`));
+    }
+  } catch (error) {
+    status.textContent = `The gateway does not answer (${error.message}).`;
+  }
+  setTimeout(poll, POLL_MS);
+}
+
+function showOffer() {
+  const facts = offer ? [
+    ["Model", offer.model],
+    ["Download", `${size(offer.manifest.download_bytes)} once, then ${size(8 * offer.manifest.parameters)} plus the samples in each step`],
+    ["Pay", `${hydra(offer.wei_per_sample)} per sample, after a commission of ${offer.commission / 100}%`],
+  ] : [];
+  details.replaceChildren(...facts.flatMap(([name, text]) => [h("dt", {}, name), h("dd", {}, text)]));
+}
+
+const stored = () => JSON.parse(localStorage.getItem(RECEIPTS) ?? "{}");
+
+function fieldsOf({ text }) {
+  const [, , , job, , payout, count, wei] = text.split(":");
+  return { job, payout, count: Number(count), wei, account: text.split(":", 6).join(":") };
+}
+
+/** Keep the highest valid receipt of each job, so that the gateway cannot take one back. */
+async function storeReceipts(received) {
+  const valid = [];
+  for (const each of received) {
+    const known = stored()[fieldsOf(each).account]?.signature === each.signature;
+    if (known || (await verifyMessage({ address: each.gateway, message: each.text, signature: each.signature }))) valid.push(each);
+  }
+  const all = stored();
+  for (const each of valid) {
+    const { account, count } = fieldsOf(each);
+    const lower = all[account] && count < fieldsOf(all[account]).count;
+    all[account] = lower ? { ...all[account], paid: each.paid, banned: each.banned } : each;
+  }
+  localStorage.setItem(RECEIPTS, JSON.stringify(all));
+  showReceipts();
+}
+
+function showReceipts() {
+  const rows = Object.values(stored()).map((each) => {
+    const { job, payout, count, wei } = fieldsOf(each);
+    const earned = each.banned ? "unsettled pay forfeited for a wrong result" : `${count.toLocaleString()} samples accepted, ${hydra(wei)} earned`;
+    return h("li", {}, `Job ${job}: ${earned}; ${hydra(each.paid)} paid to ${payout.slice(0, 8)}… so far.`);
+  });
+  receipts.replaceChildren(...rows);
+  save.hidden = rows.length === 0;
+}
+
+function saveReceipts() {
+  const text = JSON.stringify(Object.values(stored()), null, 2);
+  h("a", { href: `data:application/json,${encodeURIComponent(text)}`, download: "hydra-receipts.json" }).click();
+}

@@ -33,6 +33,7 @@ from hydra_node.training.engine.compute import FlatModel, single_threaded
 from hydra_node.training.tasks.registry import load_task
 
 BUILTIN_MODELS = ("mlp", "cnn", "resnet")
+BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 
 
 class Plan(NamedTuple):
@@ -157,7 +158,8 @@ def finalize(ipfs: IpfsClient, spec: TrainingSpec, links: Links | None = None) -
         except calibration.UnauditableJobError:
             if candidate is candidates[-1]:
                 raise
-    if links and spec.local and profiler.is_overhead_bound(model, train):
+    latency_bound = spec.browser_wait and spec.global_batch / spec.min_trainers / speed < BROWSER_STEP_SECONDS
+    if links and (latency_bound or (spec.local and profiler.is_overhead_bound(model, train))):
         # A smaller batch would hardly save time, so sizing could only give all work to the fastest trainer.
         spec = spec.model_copy(update={"shares": "equal"})
     examples = train.draw_first(spec, 32)

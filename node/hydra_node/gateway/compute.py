@@ -1,0 +1,268 @@
+"""The gateway's routes for browsers that compute: the job on offer, its files, assignments, and receipts."""
+
+import asyncio
+import contextlib
+import secrets
+from collections import Counter
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, NoReturn
+
+from aiohttp import WSCloseCode, WSMsgType, web
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.errors import HydraError
+from hydra_node.gateway import protocol
+from hydra_node.gateway.graph import GradientGraph, export_graph
+from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, saved_ledgers
+from hydra_node.gateway.pool import Assignment, Browser, BrowserPool
+from hydra_node.gateway.server import client_subnet
+from hydra_node.jobs.job import Job
+from hydra_node.p2p.tasks import race
+from hydra_node.p2p.transport.rate_limit import subnet_to_evict
+from hydra_node.training.config.deterrence import period_steps
+from hydra_node.training.config.spec import TrainingSpec, describe_model, parameter_count
+from hydra_node.training.engine.workload import RemoteGradient
+from hydra_node.training.journal.payroll import Payroll, payroll_path
+from hydra_node.training.optim.optimizers import Vector
+
+MAX_BROWSERS = 256
+MAX_PER_SUBNET = 64
+BUFFER_BYTES = 2 << 30  # for all browsers' assignments, results and reference gradients
+HELLO_SECONDS = 20.0
+PING_SECONDS = 25.0  # proxies close idle sockets
+MIN_LINK_SPEED = 50_000  # bytes per second, below which a browser is disconnected
+ANSWER_SECONDS = 300.0  # in addition to the transfers
+RECEIPT_JOBS = 20  # the latest ones, for which receipts are issued
+REJECTED = 4000  # a close code after which the page does not reconnect
+
+
+class BrowsersNotAdmittedError(HydraError):
+    """A job's terms do not admit browsers."""
+
+
+@dataclass(frozen=True, slots=True)
+class ComputeOptions:
+    """A gateway's terms.
+
+    Attributes:
+        commission: Its share of the browsers' pay, in basis points.
+        check_rate: The lowest fraction of a trusted browser's results that it recomputes.
+    """
+
+    commission: int = 1500
+    check_rate: float = 0.08
+
+
+@dataclass(eq=False)
+class _Connection:
+    """The state of a WebSocket. `outbox` holds at most one assignment, and `reason` why the socket must close."""
+
+    subnet: str
+    browser: Browser | None = None
+    outbox: asyncio.Queue[tuple[Assignment, Vector]] = field(default_factory=asyncio.Queue)
+    answered: asyncio.Event = field(default_factory=asyncio.Event)
+    reason: tuple[int, str] | None = None
+    _closed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def close(self, code: int, reason: str) -> None:
+        self.reason = self.reason or (code, reason)
+        self._closed.set()
+
+    async def closing(self) -> tuple[int, str]:
+        await self._closed.wait()
+        assert self.reason is not None
+        return self.reason
+
+
+@dataclass(eq=False)
+class _Offer:
+    job: Job
+    graph: GradientGraph
+    pool: BrowserPool
+    connections: list[_Connection] = field(default_factory=list)
+
+
+class ComputeService:
+    """Shares a trainer's work with browsers. It is the `remote` of its `TrainerOptions`.
+
+    Args:
+        client: Chain client with the trainer's wallet, which signs the receipts.
+        folder: The trainer's folder.
+        options: Commission and check rate.
+    """
+
+    def __init__(self, client: ChainClient, folder: Path, options: ComputeOptions) -> None:
+        self._client, self._folder, self._options = client, folder, options
+        self._offer: _Offer | None = None
+        self._sign = lru_cache(maxsize=4 * MAX_BROWSERS)(client.sign_message)
+        self._read = lru_cache(maxsize=2 * RECEIPT_JOBS)(lambda path, _version: LedgerState.read(path))
+
+    def routes(self) -> list[web.AbstractRouteDef]:
+        address = "0x[0-9a-f]{40}"
+        return [
+            web.get("/compute/offer", self._describe),
+            web.get("/compute/files/{name}", self._file),
+            web.get("/compute/socket/{job:[0-9]{1,18}}", self._socket),
+            web.get(f"/compute/receipts/{{signer:{address}}}", self._receipts),
+        ]
+
+    def admit(self, spec: TrainingSpec) -> None:
+        if not spec.browser_wait:
+            raise BrowsersNotAdmittedError("the job does not admit browsers", remedy="train it with stake-and-train")
+
+    async def prepare(self, job: Job) -> None:
+        await self._export(job)
+
+    async def _export(self, job: Job) -> GradientGraph:
+        return await asyncio.to_thread(export_graph, job.task, job.samples, self._folder / f"job-{job.job_id}/browsers")
+
+    @contextlib.asynccontextmanager
+    async def serving(self, job: Job) -> AsyncIterator[RemoteGradient]:
+        spec, options = job.spec, self._options
+        deposit = (period_steps(spec.audit_rate) + spec.round_steps) * spec.global_batch  # the longest pay period
+        terms = Payroll(commission=options.commission, deposit=min(deposit, spec.steps * spec.global_batch))
+        path = payroll_path(self._folder, job.job_id)
+        ledger = await asyncio.to_thread(Ledger, path, terms, job.terms.rate_per_sample, options.check_rate)
+        offer = self._offer = _Offer(job, await self._export(job), BrowserPool(spec, ledger))
+        try:
+            yield offer.pool.gradient
+        finally:
+            self._offer = None
+            for connection in offer.connections:
+                connection.close(WSCloseCode.GOING_AWAY, "The job has paused or ended.")
+
+    async def _describe(self, _request: web.Request) -> web.StreamResponse:
+        if (offer := self._offer) is None:
+            return web.json_response(None)
+        job, payroll = offer.job, offer.pool.ledger.state.payroll
+        return web.json_response(
+            {
+                "job": job.job_id,
+                "gateway": self._client.address.lower(),
+                "model": describe_model(job.spec),
+                "wei_per_sample": str(payroll.pay(1, job.terms.rate_per_sample)),
+                "commission": payroll.commission,
+                "manifest": offer.graph.manifest,
+            }
+        )
+
+    async def _file(self, request: web.Request) -> web.StreamResponse:
+        if self._offer is None or (path := self._offer.graph.files.get(request.match_info["name"])) is None:
+            raise web.HTTPNotFound(text="The gateway no longer offers this model.")
+        return web.FileResponse(path, headers={"Content-Type": "application/octet-stream"})
+
+    async def _receipts(self, request: web.Request) -> web.StreamResponse:
+        return web.json_response(await asyncio.to_thread(self._receipts_of, request.match_info["signer"]))
+
+    def _receipts_of(self, signer: str) -> list[dict[str, Any]]:
+        """Sign what the saved ledgers, and therefore the gateway's posts, owe for a key's work."""
+        client, receipts = self._client, []
+        escrow = f"{client.deployment.chain_id}:{client.escrow.address}"
+        for job_id, path in saved_ledgers(self._folder)[-RECEIPT_JOBS:]:
+            status = path.stat()
+            state = self._read(path, (status.st_ino, status.st_mtime_ns))
+            for browser in (each for each in state.accounts if each.signer == signer):
+                account = state.accounts[browser]
+                samples = account.released + account.held
+                wei = state.payroll.pay(samples, int(state.rate))
+                text = protocol.receipt(escrow, job_id, browser, samples, wei)
+                claims = client.history.find("Claimed", jobId=job_id)
+                paid = sum(each.args["amount"] for each in claims if each.args["account"].lower() == browser.payout)
+                fields = {"gateway": client.address, "paid": str(paid), "banned": account.banned}
+                receipts.append({"text": text, "signature": f"0x{self._sign(text.encode()).hex()}", **fields})
+        return receipts
+
+    async def _socket(self, request: web.Request) -> web.StreamResponse:
+        if (offer := self._offer) is None or offer.job.job_id != int(request.match_info["job"]):
+            raise web.HTTPNotFound(text="The gateway no longer offers this job.")
+        size = protocol.result_bytes(parameter_count(offer.job.spec))
+        limit = max(size, protocol.MAX_HELLO_BYTES) + 1
+        socket = web.WebSocketResponse(timeout=1.0, max_msg_size=limit, compress=False)
+        connection = _admit(offer, client_subnet(request), min(MAX_BROWSERS, max(1, BUFFER_BYTES // (4 * size))))
+        try:
+            await socket.prepare(request)
+            try:
+                code, reason = await self._serve(offer, connection, socket)
+            except protocol.InvalidMessageError as error:
+                code, reason = REJECTED, str(error)
+            except (TimeoutError, ConnectionError):
+                code, reason = WSCloseCode.TRY_AGAIN_LATER, "The connection is too slow."
+            finally:
+                if connection.browser:
+                    offer.pool.disconnect(connection.browser)
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(socket.close(code=code, message=reason.encode("ascii", "replace")[:120]), 2.0)
+        finally:
+            offer.connections.remove(connection)
+            if request.transport is not None:
+                request.transport.abort()  # a graceful close would keep unsent assignments in memory
+        return socket
+
+    async def _serve(self, offer: _Offer, connection: _Connection, socket: web.WebSocketResponse) -> tuple[int, str]:
+        """Authenticate a browser and exchange assignments for results. Return the close code and reason."""
+        gateway, job_id, nonce, pool = self._client.address, offer.job.job_id, secrets.token_hex(16), offer.pool
+        await socket.send_str(nonce)
+        async with asyncio.timeout(HELLO_SECONDS):
+            if (hello := await socket.receive()).type is not WSMsgType.TEXT:
+                raise protocol.InvalidMessageError("expected a greeting")
+        identity = protocol.read_hello(hello.data, gateway, job_id, nonce)
+        if not pool.ledger.admits(identity):
+            banned = identity in pool.ledger.state.accounts
+            return REJECTED, "This key returned a wrong result." if banned else "This gateway is full for this job."
+        browser = connection.browser = _browser(identity, connection)
+        pool.connect(browser)
+        session, size = protocol.session(gateway, job_id, nonce, identity.payout), parameter_count(offer.job.spec)
+
+        async def read() -> tuple[int, str]:
+            while (message := await socket.receive()).type is WSMsgType.BINARY:
+                if (assignment := browser.assignment) is None or browser.result is not None:
+                    raise protocol.InvalidMessageError("the result answers no assignment")
+                expected = session, identity.signer, assignment.number, size
+                pool.deliver(browser, *await asyncio.to_thread(protocol.read_result, message.data, *expected))
+                connection.answered.set()
+            return WSCloseCode.OK, ""
+
+        return await race(read(), _write(offer.graph, connection, socket), connection.closing())
+
+
+async def _write(graph: GradientGraph, connection: _Connection, socket: web.WebSocketResponse) -> NoReturn:
+    """Send assignments, and pings in between. Raises TimeoutError if one is not answered."""
+    while True:
+        try:
+            async with asyncio.timeout(PING_SECONDS):
+                (number, samples, *_), parameters = await connection.outbox.get()
+        except TimeoutError:
+            await socket.ping()
+            continue
+        encoded = await asyncio.to_thread(graph.encode, samples)
+        connection.answered.clear()
+        async with asyncio.timeout(ANSWER_SECONDS + (len(encoded) + 2 * parameters.nbytes) / MIN_LINK_SPEED):
+            await socket.send_bytes(protocol.assignment_message(number, len(samples), parameters, encoded))
+            await connection.answered.wait()
+
+
+def _browser(identity: BrowserId, connection: _Connection) -> Browser:
+    """Return the handle through which the training thread uses a connection."""
+    call = asyncio.get_running_loop().call_soon_threadsafe
+    return Browser(
+        identity,
+        send=lambda *work: call(connection.outbox.put_nowait, work),
+        reject=lambda reason: call(connection.close, REJECTED, reason),
+    )
+
+
+def _admit(offer: _Offer, subnet: str, limit: int) -> _Connection:
+    """Add a connection. At the limit, the subnet with the most untrusted ones loses its oldest."""
+    if sum(each.subnet == subnet for each in offer.connections) >= MAX_PER_SUBNET:
+        raise web.HTTPTooManyRequests(text="Too many devices of this network are computing.")
+    if len(staying := [each for each in offer.connections if not each.reason]) >= limit:
+        untrusted = [each for each in staying if not (each.browser and offer.pool.ledger.is_trusted(each.browser.id))]
+        if not (crowded := subnet_to_evict(Counter(each.subnet for each in untrusted), subnet)):
+            raise web.HTTPServiceUnavailable(text="The gateway is full.")
+        evicted = next(each for each in untrusted if each.subnet == crowded)
+        evicted.close(WSCloseCode.TRY_AGAIN_LATER, "The gateway is full.")
+    offer.connections.append(connection := _Connection(subnet))
+    return connection

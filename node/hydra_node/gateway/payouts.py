@@ -1,0 +1,103 @@
+"""Claims on behalf of a gateway's browsers, which have no ether, and the gateway's own result in each job."""
+
+import asyncio
+import logging
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NoReturn
+
+from hydra_node import settlements
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.events.logs import Event
+from hydra_node.chain.files import write_private
+from hydra_node.chain.rewards.tree import RewardTree, claim
+from hydra_node.errors import HydraError
+from hydra_node.gateway.ledger import LedgerState, saved_ledgers
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.trainer.posting import Reporter
+
+POLL_SECONDS = 3.0
+RETRY_SECONDS = 30.0
+INTERIM_PAYOUT = 10**18  # wei; smaller amounts wait for the end of the job, to save gas
+_PARALLEL_CLAIMS = 16
+_log = logging.getLogger(__name__)
+
+
+class Payouts:
+    """Sends browsers their settled pay, also after a restart.
+
+    Args:
+        client: Chain client with the gateway's wallet, which pays the gas.
+        ipfs: Fetches the settlements.
+        folder: The trainer's folder.
+        min_payout: Wei below which a browser's pay stays in the escrow, where anyone can claim it for the browser.
+        report: Receives a `gateway_result` event for each job that has ended.
+    """
+
+    def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path, min_payout: int, report: Reporter) -> None:
+        self._client, self._ipfs, self._folder, self._report = client, ipfs, folder, report
+        self._min_payout = min_payout
+        self._handled: dict[int, Event] = {}
+
+    async def run(self) -> NoReturn:
+        """Follow the settlements until canceled."""
+        while True:
+            delay = POLL_SECONDS
+            for job_id, path in await asyncio.to_thread(saved_ledgers, self._folder):
+                try:
+                    await asyncio.to_thread(self._update, job_id, path)
+                except (HydraError, OSError) as error:
+                    _log.warning("job %d: could not pay the browsers yet: %s", job_id, error)
+                    delay = RETRY_SECONDS
+            await asyncio.sleep(delay)
+
+    def _update(self, job_id: int, path: Path) -> None:
+        history, done = self._client.history, path.with_suffix(".paid")
+        if done.exists():
+            return
+        history.refresh()
+        ended, rounds = job_state(history, job_id).ended_at, settlements.settled_rounds(history, job_id)
+        if rounds and (ended or rounds[-1] != self._handled.get(job_id)):
+            state, document = LedgerState.read(path), settlements.read(self._ipfs, rounds[-1])
+            least = self._min_payout if ended else max(self._min_payout, INTERIM_PAYOUT)
+            self._claim_all(document.tree(rounds[-1]), {browser.payout for browser in state.accounts}, least)
+            self._handled[job_id] = rounds[-1]
+            if ended:
+                self._conclude(job_id, state, document)
+        if ended:
+            write_private(done, b"")
+
+    def _claim_all(self, tree: RewardTree, payees: set[str], least: int) -> None:
+        paid = Counter[str]()
+        for event in self._client.history.find("Claimed", jobId=tree.job_id):
+            paid[event.args["account"].lower()] += event.args["amount"]
+
+        def send(account: str) -> None:
+            try:
+                claim(self._client, tree, account)
+            except RevertedError as error:
+                if error.error_name != "NothingToClaim":  # anyone may have claimed first
+                    raise
+
+        due = (each.account for each in tree.rewards if each.cumulative - paid[each.account] >= max(1, least))
+        with ThreadPoolExecutor(_PARALLEL_CLAIMS, "payout") as threads:
+            list(threads.map(send, payees.intersection(due)))
+
+    def _conclude(self, job_id: int, state: LedgerState, document: settlements.SettlementDocument) -> None:
+        """Report the gateway's pay against what the samples that it computed would have earned any trainer."""
+        me, mine = self._client.address.lower(), document.statement(self._client.address)
+        own, browsers = document.rewards().get(me, 0), int(mine.for_browsers or 0)
+        gain, banned = own - state.computed * int(state.rate), sum(each.banned for each in state.accounts.values())
+        text = (
+            f"job {job_id}: browsers got {format_hydra(browsers)} and the gateway {format_hydra(own)}, which is"
+            f" {format_hydra(abs(gain))} {'more' if gain >= 0 else 'less'} than the job pays for its own computation;"
+            f" it checked {state.checked:,} of {state.delegated:,} delegated samples and banned {banned}"
+        )
+        fields = {"browsers_wei": browsers, "own_wei": own, "gain_wei": gain, "banned": banned, "unpaid": mine.unpaid}
+        self._report(
+            "gateway_result", text, {"job": job_id, "delegated": state.delegated, "checked": state.checked, **fields}
+        )

@@ -1,0 +1,159 @@
+"""Emulated phones and native trainers finish a paid, audited job, although one phone lies and one tab closes."""
+
+import asyncio
+import contextlib
+import json
+import re
+import sys
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import pytest
+from playwright.async_api import Browser, BrowserContext, Page, async_playwright, expect
+
+from hydra_node.chain.wallet.signatures import recover_signer
+from hydra_node.gateway.server import STATIC
+from hydra_node.jobs.final_checkpoint import final_checkpoint
+from hydra_node.training.engine.baseline import train_single
+from hydra_node.training.engine.evaluate import accuracy, read_checkpoint
+from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
+from tests.support.slow_devices import slow_link, slow_renderers
+from tests.support.training.trainers import TrainerProcess, at, is_, run, stop
+from tests.support.validator.audited_job import RATE, STAKE, audited_job
+from tests.support.validator.validators import World, running_world
+
+pytestmark = pytest.mark.timeout(900)
+TIMEOUT_MS = 180_000
+JOB = {
+    "model": {"family": "cnn", "channels": (16, 24)},
+    "optimizer": {"name": "adamw", "lr": 0.01, "schedule": "linear"},
+    "steps": 160, "global_batch": 144, "round_steps": 12, "audit_rate": 0.25, "validation_split": 0.4,
+    "min_trainers": 3, "shares": "equal", "browser_wait": 10,
+}  # fmt: skip
+LIAR = """
+export async function loadEngine(...options) {
+  const engine = await loadHonestEngine(...options);
+  let results = 0;
+  return {
+    async gradient(...inputs) {
+      const { gradient, loss } = await engine.gradient(...inputs);
+      return { gradient: ++results > 25 ? gradient.map((each) => -each) : gradient, loss };
+    },
+  };
+}
+"""
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path)
+
+
+@contextlib.asynccontextmanager
+async def nodes() -> AsyncIterator[list[TrainerProcess]]:
+    try:
+        yield (started := list[TrainerProcess]())
+    finally:
+        await stop(started)
+        for each in started:  # pytest shows this only if the test failed
+            print(*(event for event in each.events[-6:] if event["event"] != "step"), sep="\n")
+
+
+async def start(world: World, name: str, *arguments: str) -> TrainerProcess:
+    home = world.folder / name
+    command = [
+        *("env", f"HYDRA_HOME={home / 'home'}", "OMP_NUM_THREADS=1", sys.executable, "-m", "hydra_node", *arguments),
+        *("--json", "--yes", "--stake", f"{STAKE} wei", "--wallet", name, "--keystore", str(home / "keystore")),
+        *("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")),
+        *("--password-file", str(home / "password"), "--data-dir", str(home / "data")),
+    ]
+    return await run(command, home)
+
+
+async def phone(browser: Browser) -> BrowserContext:
+    """Return a fresh profile without a wallet."""
+    context = await browser.new_context(viewport={"width": 360, "height": 740}, is_mobile=True, has_touch=True)
+    context.set_default_timeout(TIMEOUT_MS)
+    return context
+
+
+async def compute(context: BrowserContext, url: str) -> Page:
+    """Open the link and start computing, with one tap."""
+    page = await context.new_page()
+    await page.goto(url)
+    await expect(page.locator("#compute-offer")).to_contain_text(re.compile(r"[\d.]+ MB once"), timeout=TIMEOUT_MS)
+    await page.get_by_role("button", name="Start computing").tap()
+    await shows(page, "#compute-status", "Waiting for samples|Computing")
+    return page
+
+
+async def shows(page: Page, selector: str, pattern: str) -> None:
+    await expect(page.locator(selector)).to_contain_text(re.compile(pattern), timeout=TIMEOUT_MS)
+
+
+async def set_hidden(page: Page, *, hidden: bool) -> None:
+    await page.evaluate(
+        """(value) => {
+            Object.defineProperty(document, "hidden", { value, configurable: true });
+            document.dispatchEvent(new Event("visibilitychange"));
+        }""",
+        hidden,
+    )
+
+
+async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> None:
+    chromium = require_browser()
+    async with contextlib.AsyncExitStack() as stack:
+        enter = stack.enter_async_context
+        job = await enter(audited_job(world, {"validator": ()}, "gateway", "ann", "ben", images=1500, **JOB))
+        started, peer = await enter(nodes()), ("--bootstrap", str(job.host.address))
+        started.append(gateway := await start(world, "gateway", "gateway", "--web", "127.0.0.1:0", *peer))
+        port = (await gateway.wait_for(is_("gateway")))["port"]
+        playwright = await enter(async_playwright())
+        browser = await enter(await playwright.chromium.launch(executable_path=chromium, args=FLAGS))
+        contexts = [await phone(browser) for _ in range(3)]
+        urls = [f"http://127.0.0.1:{await enter(slow_link(port))}/" for _ in contexts]
+        engine = (STATIC / "engine.js").read_text().replace("export async function load", "async function loadHonest")
+        engine += LIAR
+        await contexts[2].route("**/engine.js", lambda to: to.fulfill(body=engine, content_type="text/javascript"))
+        await gateway.wait_for(is_("joined"))
+
+        with slow_renderers(4):
+            steady, closed, liar = await asyncio.gather(*map(compute, contexts, urls))
+            await set_hidden(steady, hidden=True)
+            await shows(steady, "#compute-status", "Paused while this tab is hidden")
+            await set_hidden(steady, hidden=False)
+            started += [await start(world, name, "stake-and-train", *peer) for name in ("ann", "ben")]
+            await gateway.wait_for(at(40))
+            await steady.screenshot(path=SCREENSHOTS / "phone-computing.png")
+            await closed.close()
+            downloads: list[str] = []
+            contexts[1].on("request", lambda request: downloads.append(request.url))
+            reopened = await compute(contexts[1], urls[1])
+            await shows(reopened, "#compute-totals", "samples computed")
+            assert downloads and not any("/compute/files/" in url for url in downloads), "the model is cached"
+            await shows(liar, "#compute-status", "was wrong")
+            result = await gateway.wait_for(is_("gateway_result"))
+
+        paid = []
+        for page in (steady, reopened, liar):
+            await shows(page, "#compute-receipts", "forfeited" if page is liar else r"; [1-9][\d.]* HYDRA paid")
+            (receipt,) = json.loads(await page.evaluate("localStorage.getItem('hydra-receipts')")).values()
+            signer = recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:]))
+            *_, samples, wei = receipt["text"].split(":")
+            paid.append(job.sponsor.token.balance_of(await page.inner_text("#paid-to")))
+            assert signer == world.client("gateway").address and int(wei) == int(samples) * RATE * 85 // 100
+            assert page is liar or paid[-1] == int(wei)
+        assert paid[2] < min(paid[:2]) and result["banned"] == 1
+        assert not job.sponsor.history.find("TrainerBanned")
+        await steady.screenshot(path=SCREENSHOTS / "phone-paid.png", full_page=True)
+        await steady.evaluate(AXE.read_text(encoding="utf-8"))
+        assert [each["id"] for each in (await steady.evaluate("axe.run()"))["violations"]] == []
+
+        task, validation = job.job.task, job.job.validation
+        model = await asyncio.to_thread(job.host.ipfs.cat, await final_checkpoint(job.sponsor, job.host.ipfs, 1))
+        together = accuracy(task, read_checkpoint(task, model), validation)
+        alone = (await asyncio.to_thread(train_single, task, job.job.samples, validation)).test_accuracy
+        print(f"accuracy {together:.2%}, in one process {alone:.2%}; HYDRA paid:", *(wei / 1e18 for wei in paid))
+        print(result["message"])
+        assert alone > 0.95 and abs(together - alone) <= 0.01

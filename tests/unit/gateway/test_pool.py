@@ -1,0 +1,169 @@
+"""A gateway's gradients stay correct, and only correct work is paid, whatever its browsers do."""
+
+import random
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from hydra_node.gateway.ledger import PROBATION, BrowserAccount, BrowserId, Ledger
+from hydra_node.gateway.pool import Assignment, Browser, BrowserPool
+from hydra_node.training.engine.compute import FlatModel, gradient
+from hydra_node.training.engine.verification import relative_error
+from hydra_node.training.journal.payroll import MAX_PAYEES, Payroll, read_payroll
+from hydra_node.training.optim.optimizers import Vector
+from hydra_node.training.tasks.registry import load_task
+from tests.support.validator.training_round import samples, spec
+
+DATA, BATCH = samples(), 48
+
+
+def identity(number: int) -> BrowserId:
+    return BrowserId(f"0x{number:040x}", f"0x{number:040x}")
+
+
+class Phone:
+    """Answers at once, with what `behavior` makes of the correct gradient; None is no answer."""
+
+    def __init__(self, swarm: "Gateway", number: int) -> None:
+        self.swarm, self.rejected, self.sizes = swarm, "", list[int]()
+        self.behavior: Callable[[Vector], Vector | None] = lambda vector: vector
+        self.seconds_per_sample = 0.0
+        self.browser = Browser(identity(number), self._receive, self._reject)
+        swarm.pool.connect(self.browser)
+
+    @property
+    def account(self) -> BrowserAccount:
+        return self.swarm.pool.ledger.state.accounts.get(self.browser.id, BrowserAccount())
+
+    @property
+    def samples(self) -> int:
+        return self.account.released + self.account.held
+
+    def _receive(self, assignment: Assignment, parameters: Vector) -> None:
+        self.sizes.append(len(assignment.samples))
+        computed = gradient(self.swarm.remote_model, parameters, assignment.samples)
+        if (vector := self.behavior(computed.vector)) is not None:
+            seconds = self.seconds_per_sample * len(assignment.samples)
+            self.browser.assignment = assignment._replace(sent=assignment.sent - seconds)
+            self.swarm.pool.deliver(self.browser, computed._replace(vector=vector), seconds)
+
+    def _reject(self, reason: str) -> None:
+        self.rejected = reason
+        self.close()
+
+    def close(self, *_: object) -> None:
+        self.swarm.pool.disconnect(self.browser)
+
+
+class Gateway:
+    def __init__(self, folder: Path, phones: int = 3, **changes: Any) -> None:
+        made = spec(**{"browser_wait": 0.05, "shares": "equal", "steps": 1000, **changes})
+        self.path, self.rng, self.step = folder / "ledger", np.random.default_rng(1), 0
+        self.model, self.remote_model = (FlatModel.of(load_task(made)) for _ in range(2))
+        self.pool = BrowserPool(made, Ledger(self.path, Payroll(commission=1000), 10, 0.08), random.Random(1))
+        self.phones = [Phone(self, number + 1) for number in range(phones)]
+
+    def train(self, steps: int) -> list[float]:
+        """Return each step's error against computing alone."""
+        errors = []
+        for _ in range(steps):
+            batch = DATA.take(self.rng.integers(0, len(DATA), BATCH))
+            found = self.pool.gradient(self.step, self.model, batch)
+            errors.append(relative_error(found.vector, self.model.gradient(batch).vector))
+            self.step += 1
+        return errors
+
+
+def test_honest_browsers_are_paid_for_every_sample_and_rarely_checked(tmp_path: Path) -> None:
+    gateway = Gateway(tmp_path)
+    assert max(gateway.train(300)) < 1e-5
+    assert [phone.samples for phone in gateway.phones] == [sum(phone.sizes) for phone in gateway.phones]
+    state, posted = gateway.pool.ledger.state, read_payroll(gateway.path)
+    assert 0.05 < state.checked / state.delegated < 0.15
+    assert posted and sum(each.released + each.held for each in posted.payees) == state.delegated > 200 * BATCH
+
+
+@pytest.mark.parametrize("factor", [0.0, -1.0, 1.01, 1e9, np.nan])
+def test_a_newcomer_that_lies_earns_nothing_and_changes_nothing(tmp_path: Path, factor: float) -> None:
+    gateway = Gateway(tmp_path)
+    gateway.phones[0].behavior = lambda vector: vector * np.float32(factor)
+    assert max(gateway.train(60)) < 1e-5
+    assert gateway.phones[0].sizes and not gateway.phones[0].samples and gateway.phones[1].samples
+
+
+@pytest.mark.parametrize(("factor", "noticed"), [(0.0, True), (100.0, True), (np.inf, True), (-1.0, False)])
+def test_a_trusted_liar_forfeits_its_pay_and_outliers_never_reach_the_swarm(
+    tmp_path: Path, factor: float, noticed: bool
+) -> None:
+    gateway = Gateway(tmp_path)
+    gateway.train(60)
+    liar = gateway.phones[0]
+    liar.behavior, earned = lambda vector: (vector + np.float32(1e-30)) * np.float32(factor), liar.samples
+    errors = gateway.train(100)
+    assert liar.rejected and not liar.samples and liar.account.forfeited >= earned > 0
+    assert max(errors[-10:]) < 1e-5 and (max(errors) < 1e-5 or not noticed)
+    restarted = Ledger(gateway.path, Payroll(), 10, 0.08)
+    assert not restarted.admits(liar.browser.id) and restarted.state.payroll.commission == 1000
+    assert liar.browser.id.payout not in {each.account for each in restarted.state.payroll.payees}
+
+
+def test_a_vanished_tab_loses_only_its_unfinished_samples(tmp_path: Path) -> None:
+    gateway = Gateway(tmp_path, browser_wait=300)
+    gateway.train(40)
+    gone = gateway.phones[0]
+    gone.behavior, earned = gone.close, gone.samples
+    assert max(gateway.train(3)) < 1e-5 and gone.samples == earned
+    reopened = Phone(gateway, 1)
+    gateway.train(10)
+    assert reopened.samples == earned + sum(reopened.sizes) > earned
+
+
+def test_a_silent_browser_delays_one_step_and_a_silent_newcomer_none(tmp_path: Path) -> None:
+    gateway = Gateway(tmp_path, phones=1)
+    gateway.train(20)
+    gateway.phones[0].behavior, assigned = lambda _: None, len(gateway.phones[0].sizes)
+    assert max(gateway.train(5)) < 1e-5 and len(gateway.phones[0].sizes) == assigned + 1
+
+    patient = Gateway(tmp_path / "other", phones=20, browser_wait=300)
+    for phone in patient.phones:
+        phone.behavior = lambda _: None
+    assert max(patient.train(10)) < 1e-5
+
+
+def test_the_batch_policy_gives_a_slower_browser_fewer_samples(tmp_path: Path) -> None:
+    gateway = Gateway(tmp_path, phones=2, shares="rl")
+    gateway.phones[1].seconds_per_sample = 1.0
+    gateway.train(100)
+    assert 5 * sum(gateway.phones[1].sizes) < sum(gateway.phones[0].sizes)
+
+
+@pytest.mark.parametrize("sizes", [(10,), (1, 1, 1, 1, 1, 1, 1, 1, 1, 1000), (1000, 1)])
+def test_a_faked_result_always_pays_less_than_no_result(tmp_path: Path, sizes: tuple[int, ...]) -> None:
+    ledger, browser = Ledger(tmp_path / "ledger", Payroll(), 10, 0.08), identity(1)
+    for size in sizes * 50:
+        risk, account = ledger.check_probability(browser, size), ledger.state.accounts.get(browser, BrowserAccount())
+        assert (1 - risk) * size <= risk * account.held / 2 + 1e-9
+        ledger.credit(browser, size)
+
+
+def test_each_betrayal_doubles_the_probation_and_lying_newcomers_do_not(tmp_path: Path) -> None:
+    ledger = Ledger(tmp_path / "ledger", Payroll(), 10, 0.08)
+    for number, needed in enumerate((PROBATION, 2 * PROBATION, 4 * PROBATION), 1):
+        ledger.ban(identity(100 + number))
+        for _ in range(needed):
+            assert not ledger.is_trusted(identity(number))
+            ledger.credit(identity(number), 1)
+        assert ledger.is_trusted(identity(number))
+        ledger.ban(identity(number))
+
+
+def test_a_full_ledger_admits_nobody_whom_it_could_not_pay(tmp_path: Path) -> None:
+    ledger = Ledger(tmp_path / "ledger", Payroll(), 10, 0.08)
+    for number in range(MAX_PAYEES):
+        ledger.credit(identity(number + 1), 1)
+    ledger.save()
+    assert ledger.admits(identity(1)) and not ledger.admits(identity(MAX_PAYEES + 1))
+    assert read_payroll(tmp_path / "ledger") == ledger.state.payroll
