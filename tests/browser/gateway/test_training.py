@@ -155,5 +155,5 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
         together = accuracy(task, read_checkpoint(task, model), validation)
         alone = (await asyncio.to_thread(train_single, task, job.job.samples, validation)).test_accuracy
         print(f"accuracy {together:.2%}, in one process {alone:.2%}; HYDRA paid:", *(wei / 1e18 for wei in paid))
-        print(result["message"])
+        print("gateway:", result)
         assert alone > 0.95 and abs(together - alone) <= 0.01
