@@ -322,7 +322,7 @@ REPORT ?= build
 bench: export HYDRA_OTHERS := $(CURDIR)/$(OTHERS_VENV)/bin/python
 bench: $(NODE) $(OTHERS)
 	for name in chain storage swarm dht stream allreduce slow_links returning recovery training batch_sizing \
-		batch_decision batch_processes audit numeric_profile scale cost data_economics hate_speech; do \
+		batch_decision batch_processes audit numeric_profile scale cost data_economics hate_speech browser_speed; do \
 		$(PY) -m benchmarks.$$name --json build/bench-$$name.json || exit 1; done
 	[ ! -f $(TEXT) ] || $(PY) -m benchmarks.local_audits --text $(TEXT) --json build/bench-local_audits.json
 	[ ! -f $(TEXT) ] || [ ! -f $(LABELED) ] || \

@@ -5,15 +5,16 @@ import contextlib
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import numpy as np
 from playwright.sync_api import sync_playwright
 
+from hydra_node import gateway
 from hydra_node.gateway.graph import GradientGraph
 from hydra_node.training.engine.compute import Gradient
-from tests.support.paths import ROOT
 
-STATIC = ROOT / "node" / "hydra_node" / "gateway" / "static"
+STATIC = Path(gateway.__file__).parent / "static"
 POLICY = "default-src 'self'; script-src 'self' 'wasm-unsafe-eval'"
 WORKER = b"""
 import { loadEngine } from "/static/engine.js";
