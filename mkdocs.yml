@@ -51,6 +51,7 @@ nav:
       - how-to/contribute-data.md
       - how-to/run-a-trainer.md
       - how-to/run-a-node.md
+      - how-to/run-a-gateway.md
       - how-to/fine-tune.md
       - how-to/sponsor-a-job.md
       - how-to/run-a-validator.md

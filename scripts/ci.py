@@ -23,12 +23,12 @@ FULL_SCHEDULES = 18_000
 
 PACKAGE_SUITES = {
     "batching": "trainer training",
-    "campaigns": "attacks commands dashboard docs kubo validator",
+    "campaigns": "attacks commands dashboard docs gateway kubo validator",
     "chain": "chain commands devnet trainer validator",
     "collective": "collective schedules trainer training validator",
     "commands": "commands dashboard docs kubo",
     "console": "commands dashboard docs kubo validator",
-    "daemon": "commands dashboard demo docs kubo trainer validator",
+    "daemon": "commands dashboard demo docs gateway kubo trainer validator",
     "dashboard": "dashboard docs",
     "datasets": "commands docs kubo validator",
     "demo": "demo",
@@ -53,6 +53,7 @@ RULES = (
     (r"(contracts|node/hydra_node/chain/artifacts)/.*", "attacks chain contracts demo trainer validator"),
     (r"tests/(contracts|forge)/.*|foundry\.toml|scripts/(coverage|forge|planted_bugs|slither)\.py", "contracts"),
     (r"node/hydra_node/commands/demo\.py", "demo"),
+    (r"node/hydra_node/commands/gateway\.py", "commands gateway"),
     (r"node/hydra_node/devnet/embedded/.*", "chain contracts devnet"),
     *((rf"node/hydra_node/{package}/.*", suites) for package, suites in PACKAGE_SUITES.items()),
     (r"validator/.*", "attacks dashboard docs kubo validator"),

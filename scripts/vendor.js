@@ -15,9 +15,9 @@ const DASHBOARD = {
   "uplot.js": 'export { default } from "uplot";',
   "uplot.css": '@import "uplot/dist/uPlot.min.css";',
   "viem.js": `
-    export { createClient, custom, formatEther, hexToBytes, isAddressEqual } from "viem";
+    export { createClient, custom, formatEther, isAddressEqual } from "viem";
     export {
-      getAddresses, getChainId, requestAddresses, sendTransaction, signTypedData, switchChain, waitForTransactionReceipt,
+      getAddresses, getChainId, requestAddresses, sendTransaction, switchChain, waitForTransactionReceipt,
     } from "viem/actions";
     export { createStore } from "mipd";`,
 };

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 import pytest
+from playwright.sync_api import Page
 
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.campaigns.reading import read_items
@@ -147,7 +148,7 @@ async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
 
 
 @contextlib.contextmanager
-def dashboard(world: World, bootstrap: str, *options: str, home: str = "relayer") -> Iterator[str]:
+def dashboard(world: World, bootstrap: str, *options: str, home: str = "visitor") -> Iterator[str]:
     """Run `hydra-node dashboard` in a subprocess and yield its URL."""
     command = [
         *(sys.executable, "-m", "hydra_node", "dashboard", "--web", "127.0.0.1:0", "--json"),
@@ -172,3 +173,11 @@ def require_browser() -> str:
     if CHROMIUM is None:
         pytest.skip("Chromium is not installed; on Debian: sudo apt-get install -y chromium")
     return CHROMIUM
+
+
+def accessibility_issues(page: Page) -> list[str]:
+    """Return serious axe violations and horizontal overflow."""
+    wider = page.evaluate("document.documentElement.scrollWidth > innerWidth")
+    found = page.evaluate("axe.run()")["violations"]
+    serious = [each for each in found if each["impact"] in {"serious", "critical"}]
+    return ["too wide"] * wider + [f"{each['id']}: {each['nodes'][0]['html']}" for each in serious]

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -198,17 +198,21 @@ def prepare_table(policy: CampaignPolicy, table: Table, licence: str) -> Prepare
     """Pack the rows of a table as the campaign's items. Raises SubmissionRejectedError or InvalidDataError."""
     from hydra_node.campaigns.reading import to_items
 
+    return prepare_items(policy, to_items(table, policy.item_schema), licence, table.name)
+
+
+def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], licence: str, name: str) -> PreparedSubmission:
+    """Pack items, which errors call `name`. Raises SubmissionRejectedError or MalformedSubmissionError."""
     if licence not in policy.licences:
         raise SubmissionRejectedError(
             f"the campaign does not accept the license {licence!r}", expected=f"one of {', '.join(policy.licences)}"
         )
     schema = items.Schema.of(policy.item_schema)
-    found = to_items(table, policy.item_schema)
     if len(found) > policy.max_items:
-        raise SubmissionRejectedError(f"{table.name} has {len(found)} items", expected=f"at most {policy.max_items}")
+        raise SubmissionRejectedError(f"{name} has {len(found)} items", expected=f"at most {policy.max_items}")
     if len(found) < MIN_ITEMS:
         raise SubmissionRejectedError(
-            f"{table.name} has {len(found)} items, too few to earn a reward",
+            f"{name} has {len(found)} items, too few to earn a reward",
             expected=f"at least {MIN_ITEMS} valid items (20 or more recommended)",
             remedy="collect more items and submit them together",
         )

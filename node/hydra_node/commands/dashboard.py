@@ -54,8 +54,6 @@ def dashboard(
         Path | None, typer.Option("--demo", help="Watch a running demo, given the directory that it prints.")
     ] = None,
     unlock: Annotated[str, typer.Option(help="Wallet with which the page may cancel jobs and claim rewards.")] = "",
-    relayer: Annotated[str, typer.Option(help="Wallet that pays contributors' fees, bonds and gas.")] = "",
-    relay_budget: Annotated[str, typer.Option(help="Limit on the relayer's total fees and bonds.")] = "100 HYDRA",
     password_file: PasswordFileOption = None,
     rpc: RpcOption = "",
     deployment: DeploymentOption = None,
@@ -68,17 +66,13 @@ def dashboard(
 ) -> None:
     """Serve the web dashboard.
 
-    Shows every job and campaign on the chain, and lets you download models, cancel jobs, claim rewards and submit data.
+    Shows every job and campaign on the chain, and lets you download models, cancel jobs and claim rewards.
     Do not share the printed URL: it contains an access token.
 
     Example: hydra-node dashboard
     """
-    from hydra_node.campaigns.keys import KeyExchange
-    from hydra_node.chain.amounts import parse_hydra
     from hydra_node.dashboard.exports import Exporter
-    from hydra_node.dashboard.relayer import Relayer
     from hydra_node.dashboard.server import Dashboard
-    from hydra_node.dashboard.submissions import Submissions
     from hydra_node.dashboard.watcher import Watcher
     from hydra_node.devnet import network_file
     from hydra_node.host import parse_listen
@@ -94,10 +88,8 @@ def dashboard(
             raise session.NoNetworkError(f"no demo is running in {demo}", remedy="start one: hydra-node demo")
         rpc, deployment, bootstrap = running.rpc, demo / "deployment.json", list(running.bootstrap)
         nodes, keystores = demo, sorted(demo.glob("*/keystore"))
-    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=relayer, password_file=password_file)
-    payer = Relayer(client, parse_hydra(relay_budget)) if relayer else None
-    signer = client if unlock and unlock == relayer else None
-    if unlock and signer is None:
+    client, signer = session.open_chain(rpc, deployment), None
+    if unlock:
         signer = session.open_chain(rpc, deployment, keystore=keystore, wallet=unlock, password_file=password_file)
     options = NodeOptions(
         "dashboard", data_dir=data_dir, bootstrap=tuple(bootstrap), listen=listen, upload_limit=upload_limit
@@ -109,8 +101,7 @@ def dashboard(
             Watcher(client, host.ipfs, nodes, keystores, signer.address if signer else "") as watcher,
             contextlib.aclosing(Exporter(client, host.ipfs, host.directory / "export")) as exporter,
         ):
-            submissions = Submissions(host, client, KeyExchange(host, client).ring)
-            server = Dashboard(watcher, submissions, exporter, secret, payer, signer=signer)
+            server = Dashboard(watcher, exporter, secret, signer=signer)
             async with server.running(address, port) as chosen:
                 shown = f"[{address}]" if ":" in address else address
                 url = f"http://{shown}:{chosen}/" + ("" if password else f"login?secret={secret}")

@@ -1,6 +1,6 @@
 """Dashboard authentication and cross-site protections.
 
-The dashboard shows earnings and accepts uploads, so it requires a secret: a random token in the URL on loopback, a
+The dashboard shows earnings and can spend gas, so it requires a secret: a random token in the URL on loopback, a
 password otherwise. Three checks block other sites: the Host header (DNS rebinding), the Origin header of state-changing
 requests (CSRF), and an HttpOnly, SameSite cookie. The Content Security Policy allows only the dashboard's own scripts.
 """

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
-from hydra_node.campaigns.submit import commit_authorization
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.chain.contracts.actions import max_submission_fee
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rewards.tree import RewardTree
 from hydra_node.chain.tx.simulation import Simulation
 from hydra_node.chain.tx.transactions import ContractCall
-from hydra_node.dashboard.submissions import StoredSubmission
 from hydra_node.errors import HydraError
 
 
@@ -23,71 +19,12 @@ class NothingToDoError(HydraError):
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """A transaction for `account` to sign.
-
-    `deadlines` maps labels to chain timestamps. `has_next` means that the action needs another transaction.
-    """
+    """A transaction for `account` to sign."""
 
     account: str
     title: str
     description: tuple[str, ...]
     call: ContractCall
-    deadlines: Mapping[str, int] = field(default_factory=dict)
-    has_next: bool = False
-
-
-def submit(client: ChainClient, stored: StoredSubmission, title: str, *, sponsored: bool) -> Proposal:
-    """Propose the commit transaction, or first a token approval if the allowance does not cover bond and fee."""
-    registry = client.submissions
-    bond, limit = registry.terms(stored.campaign).bond, max_submission_fee(client, stored.campaign)
-    fee = registry.submission_fee(stored.campaign, registry.submission_count(stored.campaign) + 1)
-    if not sponsored and client.token.allowance(stored.account, registry.address) < bond + fee:
-        return Proposal(
-            stored.account,
-            "Approve the bond and fee",
-            (
-                f"You allow Hydra's submission contract to spend up to {format_hydra(bond + limit, 'up')}.",
-                "This covers the bond and fee of your submission. The next transaction submits the data.",
-            ),
-            client.token.call("approve", registry.address, bond + limit),
-            has_next=True,
-        )
-    description = [
-        f"You submit {stored.item_count} items from {stored.file} to campaign {stored.campaign}, “{title}”, "
-        f"under {stored.licence}.",
-        "Only a hash of the data is published now. Return here during the reveal window shown below to reveal the "
-        "data, and keep your node running from then on.",
-    ]
-    if not sponsored:
-        description.append(
-            f"The fee is {format_hydra(fee, 'up')}, or up to {format_hydra(limit, 'up')} if others submit first."
-        )
-    if bond and not sponsored:
-        description.append(f"You deposit a bond of {format_hydra(bond, 'up')}. You get it back if you serve the data.")
-    call = registry.call("commit", stored.campaign, stored.commitment, limit)
-    deadlines = dict(zip(("reveal from", "reveal until"), registry.deadlines(stored.campaign), strict=True))
-    return Proposal(stored.account, "Submit your data", tuple(description), call, deadlines)
-
-
-def reveal(client: ChainClient, stored: StoredSubmission, number: int) -> Proposal:
-    """Propose the reveal transaction for a committed submission."""
-    readers = "the selected validators" if stored.sealed else "anyone"
-    description = (
-        f"You reveal the {stored.item_count} items of submission {number}. From now on {readers} can read them.",
-        "Keep the node running until the campaign ends: data that validators cannot fetch forfeits its bond.",
-    )
-    return Proposal(
-        stored.account,
-        "Reveal your data",
-        description,
-        client.submissions.call("reveal", number, *stored.revealed, stored.salt),
-    )
-
-
-def withdraw(client: ChainClient, stored: StoredSubmission, number: int) -> Proposal:
-    """Propose the transaction that returns a submission's bond."""
-    description = (f"You get the bond of submission {number} back.",)
-    return Proposal(stored.account, "Withdraw your bond", description, client.submissions.call("settleBond", number))
 
 
 def claim(client: ChainClient, account: str, tree: RewardTree) -> Proposal:
@@ -119,13 +56,6 @@ def refund(client: ChainClient, account: str, number: int) -> Proposal:
     return Proposal(account, f"End job {number}", description, client.settlements.call("advance", number))
 
 
-def relayed(client: ChainClient, proposal: Proposal, stored: StoredSubmission, *, commit: bool) -> dict[str, Any]:
-    """Serialize a proposal that the relayer will send. Only a commitment needs the contributor's signature."""
-    message = commit_authorization(client, stored.campaign, stored.account, stored.commitment) if commit else None
-    words = (*proposal.description, "This dashboard's relayer pays all costs.")
-    return {"title": proposal.title, "words": words, "moments": proposal.deadlines, "authorization": message}
-
-
 def simulate(client: ChainClient, proposal: Proposal) -> dict[str, Any]:
     """Simulate the proposal against the latest state and serialize it for the browser.
 
@@ -138,10 +68,8 @@ def simulate(client: ChainClient, proposal: Proposal) -> dict[str, Any]:
     return {
         "title": proposal.title,
         "words": proposal.description,
-        "moments": proposal.deadlines,
         "contract": call.title,
         "fee_wei": str(gas * price),
-        "again": proposal.has_next,
         "gas": gas,
         "chain_id": client.rpc.chain_id,
         "transaction": {

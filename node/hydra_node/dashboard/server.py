@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-import tempfile
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import replace
 from importlib.resources import files
@@ -15,19 +14,15 @@ from typing import Any, Final
 import msgspec
 from aiohttp import hdrs, web
 
+from hydra_node.campaigns.documents import read_document
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.dashboard import proposals
 from hydra_node.dashboard.access_control import AccessControl, add_headers
-from hydra_node.dashboard.documents import read_document
 from hydra_node.dashboard.exports import Exporter
 from hydra_node.dashboard.metrics import CONTENT_TYPE, render_metrics
 from hydra_node.dashboard.pages import PAGES, examples, job
-from hydra_node.dashboard.pages.data import policy_of
-from hydra_node.dashboard.relayer import Relayer, RelayRefusedError
 from hydra_node.dashboard.snapshot import Snapshot
-from hydra_node.dashboard.submissions import Submissions, get_status
 from hydra_node.dashboard.watcher import Watcher
-from hydra_node.datasets.items import MAX_PAYLOAD_BYTES
 from hydra_node.errors import HydraError
 from hydra_node.storage.http_listener import listen
 
@@ -48,21 +43,10 @@ class InvalidRequestError(HydraError):
 class Dashboard:
     """The dashboard web application. If there is a `signer`, the page can cancel, refund and claim with it."""
 
-    def __init__(
-        self,
-        watcher: Watcher,
-        submissions: Submissions,
-        exporter: Exporter,
-        secret: str,
-        relayer: Relayer | None = None,
-        *,
-        signer: ChainClient | None = None,
-    ) -> None:
+    def __init__(self, watcher: Watcher, exporter: Exporter, secret: str, *, signer: ChainClient | None = None) -> None:
         self._exporter = exporter
         self._signer = signer
-        self._relayer = relayer
         self._watcher = watcher
-        self._submissions = submissions
         self._access = AccessControl(secret, signs=signer is not None)
         self._files = _static_files()
         self._streams = 0
@@ -95,8 +79,6 @@ class Dashboard:
                 web.get("/static/{name:.+}", self._static),
                 web.get("/events", self._events),
                 web.get("/metrics", self._metrics),
-                web.post("/submissions", self._upload),
-                web.post("/submissions/{key}/{action:submit|reveal|claim|withdraw}", self._propose),
                 web.post("/jobs/{job:[0-9]{1,18}}/{action:cancel|refund|claim}", self._propose_for_job),
                 web.post("/jobs/{job:[0-9]{1,18}}/model", self._export),
                 web.get("/jobs/{job:[0-9]{1,18}}/model.zip", self._download),
@@ -163,7 +145,6 @@ class Dashboard:
     def _encode(self, snapshot: Snapshot, number: int, submission: int) -> dict[str, bytes]:
         pages: dict[str, Any] = {"chain": {"id": snapshot.chain_id, "now": snapshot.now}}
         pages |= {name: page(snapshot) for name, page in PAGES.items()}
-        pages["mine"] = self._submissions.page(snapshot)
         if number:
             load = snapshot.load  # the viewed job's own cache, which other jobs' documents do not delay
             snapshot = replace(snapshot, document=lambda cid: load(read_document, cid).value)
@@ -195,55 +176,6 @@ class Dashboard:
 
     # Browser wallet endpoints
 
-    async def _upload(self, request: web.Request) -> web.StreamResponse:
-        """Validate and store an uploaded file. The browser then requests the commit transaction."""
-        account = _account(request, required=True)
-        campaign, licence = request.query.get("campaign", ""), request.query.get("licence", "")
-        if not (campaign.isascii() and campaign.isdecimal() and len(campaign) < 18):
-            raise InvalidRequestError("missing or invalid campaign ID")
-        with tempfile.TemporaryDirectory(prefix="hydra-upload-") as folder:
-            path = Path(folder) / sanitize_filename(request.query.get("name", ""))
-            await _receive(request, path)
-            try:
-                stored = await self._submissions.add(int(campaign), account, path, licence)
-            except HydraError as error:
-                # The temporary directory means nothing to the user.
-                raise InvalidRequestError(str(error).replace(f"{folder}/", "")) from None
-        return web.json_response(
-            {"key": stored.key, "items": stored.item_count, "size": stored.size, "cid": stored.cid}
-        )
-
-    async def _propose(self, request: web.Request) -> web.StreamResponse:
-        """Return a submission's next transaction and its description, or with `?send` have the relayer send it."""
-        stored = self._submissions.get(request.match_info["key"])
-        client, action = self._watcher.client, request.match_info["action"]
-        snapshot = await self._watcher.poll(stored.account)
-        status = get_status(stored, snapshot)
-        if status.action != action:
-            raise proposals.NothingToDoError(f"cannot {action} now: {status.words}")
-        relayer = self._relayer
-        sponsored = relayer is not None and await asyncio.to_thread(relayer.sponsors, stored, status.number)
-        if action == "claim":
-            proposal = await self._claim(stored.campaign, stored.account)
-        elif status.number is not None:
-            propose = proposals.reveal if action == "reveal" else proposals.withdraw
-            proposal = await asyncio.to_thread(propose, client, stored, status.number)
-        else:
-            policy = policy_of(snapshot, stored.campaign)
-            title = policy.title if policy else "untitled"
-            proposal = await asyncio.to_thread(proposals.submit, client, stored, title, sponsored=sponsored)
-        if "send" in request.query:
-            if relayer is None:
-                raise RelayRefusedError("this dashboard has no relayer")
-            await asyncio.to_thread(relayer.send, stored, status.number, proposal.call, await request.read())
-            return web.json_response({})
-        if sponsored:
-            commit = action == "submit"
-            return web.json_response(
-                await asyncio.to_thread(proposals.relayed, client, proposal, stored, commit=commit)
-            )
-        return web.json_response(await asyncio.to_thread(proposals.simulate, client, proposal))
-
     async def _propose_for_job(self, request: web.Request) -> web.StreamResponse:
         """Return a job's transaction and its description, or with `?send` have the unlocked wallet send it."""
         number, action = int(request.match_info["job"]), request.match_info["action"]
@@ -268,28 +200,6 @@ class Dashboard:
         if tree is None:
             raise proposals.NothingToDoError(f"the rewards of job {job} are not available yet", remedy="try again soon")
         return await asyncio.to_thread(proposals.claim, client, account, tree)
-
-
-def sanitize_filename(name: str) -> str:
-    """Return a safe base name, preserving the extension, which selects the file reader."""
-    plain = re.sub(r"[^A-Za-z0-9._ -]+", "_", name.replace("\\", "/").rpartition("/")[2])[-80:].lstrip(". ")
-    return plain or "data"
-
-
-async def _receive(request: web.Request, path: Path) -> None:
-    """Write the request body to `path`. Raises HTTPRequestEntityTooLarge above MAX_PAYLOAD_BYTES."""
-    size = request.content_length or 0
-    with path.open("wb") as file:
-        if size <= MAX_PAYLOAD_BYTES:
-            size = 0
-            async for chunk in request.content.iter_any():
-                size += len(chunk)
-                if size > MAX_PAYLOAD_BYTES:
-                    break
-                await asyncio.to_thread(file.write, chunk)
-    if size > MAX_PAYLOAD_BYTES:
-        text = f"The file exceeds the submission size limit of {MAX_PAYLOAD_BYTES >> 20} MB."
-        raise web.HTTPRequestEntityTooLarge(MAX_PAYLOAD_BYTES, size, text=text)
 
 
 def _number(request: web.Request, name: str) -> int:

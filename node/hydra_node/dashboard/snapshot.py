@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from hydra_node.campaigns.documents import Loaded
 from hydra_node.chain.contracts.projection import Projection
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import RewardTree
-from hydra_node.dashboard.documents import Loaded
 from hydra_node.dashboard.nodes import RunningNode
 from hydra_node.dashboard.progress import Progress
 from hydra_node.storage.ipld.dag import Node

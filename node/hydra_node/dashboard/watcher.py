@@ -11,13 +11,13 @@ from typing import Self
 
 import aiohttp
 
+from hydra_node.campaigns.documents import DocumentCache
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, project_events
 from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.dashboard import nodes
-from hydra_node.dashboard.documents import DocumentCache
 from hydra_node.dashboard.progress import ProgressReader
 from hydra_node.dashboard.snapshot import Balances, Snapshot
 from hydra_node.storage.kubo.client import IpfsClient

@@ -17,8 +17,8 @@ from hydra_node.chain.contracts import actions
 from hydra_node.host import Host
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.engine.evaluate import load_exported
-from tests.browser.dashboard.test_dashboard import TIMEOUT_MS, accessibility_issues, finish
-from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, dashboard, require_browser
+from tests.browser.dashboard.test_dashboard import TIMEOUT_MS, finish
+from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, dashboard, require_browser
 from tests.support.training import trainers
 from tests.support.validator.audited_job import publish_dataset
 from tests.support.validator.validators import HYDRA, World, digits_files, running_world

@@ -1,4 +1,4 @@
-"""Dashboard defenses against CSRF, DNS rebinding, path traversal, oversized uploads and password guessing."""
+"""Dashboard defenses against CSRF, DNS rebinding, path traversal and password guessing."""
 
 from __future__ import annotations
 
@@ -40,8 +40,7 @@ def raw(port: int, method: str, path: str, headers: dict[str, str], body: Any = 
 async def fetch(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fetch]:
     """A client for a running dashboard: (method, path, headers, body) -> (status, headers, text)."""
     monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 0.01)
-    monkeypatch.setattr(server, "MAX_PAYLOAD_BYTES", 100_000)
-    dashboard = server.Dashboard(NoChain(), None, None, SECRET)  # type: ignore[arg-type]
+    dashboard = server.Dashboard(NoChain(), None, SECRET)  # type: ignore[arg-type]
     async with dashboard.running("127.0.0.1", 0) as port:
 
         async def send(method: str, path: str, headers: dict[str, str] | None = None, body: Any = None) -> Response:
@@ -77,7 +76,7 @@ async def test_bearer_token_authentication(fetch: Fetch) -> None:
 
 async def test_disconnecting_does_not_bypass_the_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 3600)
-    async with server.Dashboard(NoChain(), None, None, SECRET).running("127.0.0.1", 0) as port, asyncio.timeout(30):
+    async with server.Dashboard(NoChain(), None, SECRET).running("127.0.0.1", 0) as port, asyncio.timeout(30):
         correct = partial(raw, port, "GET", "/metrics", {"Authorization": f"Bearer {SECRET}"})
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer guess\r\n\r\n")
@@ -114,16 +113,6 @@ async def test_dns_rebinding_is_rejected(fetch: Fetch) -> None:
 async def test_path_traversal_is_rejected(fetch: Fetch, path: str) -> None:
     status, _, text = await fetch("GET", path, await session(fetch))
     assert status in {403, 404} and "import" not in text and "root:" not in text
-
-
-async def test_upload_size_is_limited(fetch: Fetch) -> None:
-    cookie = await session(fetch)
-    path = f"/submissions?campaign=1&licence=CC0-1.0&name=a.npz&account=0x{'1' * 40}"
-    status, _, text = await fetch("POST", path, cookie, b"x" * 100_001)
-    assert status == 413 and "exceeds the submission size limit" in text
-    # A chunked request has no Content-Length.
-    status, _, _ = await fetch("POST", path, cookie, iter([b"x" * 50_000] * 3))
-    assert status == 413
 
 
 async def test_csp_allows_only_own_scripts(fetch: Fetch) -> None:

@@ -31,9 +31,7 @@ async def http(signer: MagicMock, tmp_path: Path) -> AsyncIterator[aiohttp.Clien
     watcher = MagicMock(poll=AsyncMock(return_value=snapshot()))
     async with (
         aclosing(Exporter(MagicMock(), MagicMock(), tmp_path / "export")) as exporter,
-        Dashboard(watcher, MagicMock(page=lambda _: {}), exporter, "secret", signer=signer).running(
-            "127.0.0.1", 0
-        ) as port,
+        Dashboard(watcher, exporter, "secret", signer=signer).running("127.0.0.1", 0) as port,
     ):
         url = f"http://127.0.0.1:{port}"
         async with aiohttp.ClientSession(url, headers={"Authorization": "Bearer secret", "Origin": url}) as session:

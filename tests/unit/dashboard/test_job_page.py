@@ -12,11 +12,11 @@ import msgspec
 import pytest
 from PIL import Image
 
+from hydra_node.campaigns.documents import DocumentCache, Loaded
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.chain.enums import Kind, SubmissionState
 from hydra_node.chain.rewards.tree import NO_ROOT
 from hydra_node.curves import StepMetrics
-from hydra_node.dashboard.documents import DocumentCache, Loaded
 from hydra_node.dashboard.pages import examples, job
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
@@ -58,7 +58,7 @@ def test_an_unconfirmed_post_does_not_pass_for_progress_for_long() -> None:
 
 @pytest.mark.timeout(60)
 def test_unavailable_documents_do_not_starve_a_new_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hydra_node.dashboard.documents.RETRY_DELAY", 0)
+    monkeypatch.setattr("hydra_node.campaigns.documents.RETRY_DELAY", 0)
     released, attempts = threading.Event(), Counter[int]()
 
     def fail(_ipfs: object, number: int) -> None:

@@ -1,4 +1,4 @@
-"""Validation of Host headers, file names and the dashboard password."""
+"""Validation of Host headers and the dashboard password."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.commands.dashboard import PasswordRequiredError, read_web_password
-from hydra_node.dashboard.access_control import is_allowed_host
-from hydra_node.dashboard.server import sanitize_filename
+from hydra_node.storage.http_listener import is_allowed_host
 
 
 @pytest.mark.parametrize(
@@ -21,22 +20,6 @@ def test_allowed_hosts(host: str) -> None:
 @pytest.mark.parametrize("host", ["", "evil.example", "evil.example:8470", "127.0.0.1.evil.example:1", "localhost.:1x"])
 def test_disallowed_hosts(host: str) -> None:
     assert not is_allowed_host(host)
-
-
-@pytest.mark.parametrize(
-    ("given", "plain"),
-    [
-        ("digits.npz", "digits.npz"),
-        ("../../etc/passwd", "passwd"),
-        ("C:\\data\\my digits.csv", "my digits.csv"),
-        ("<img src=x onerror=alert(1)>.npz", "_img src_x onerror_alert_1_.npz"),
-        ("..", "data"),
-        ("", "data"),
-        ("x" * 300 + ".csv", "x" * 76 + ".csv"),
-    ],
-)
-def test_sanitize_filename(given: str, plain: str) -> None:
-    assert sanitize_filename(given) == plain
 
 
 def test_non_loopback_address_requires_long_password(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from hydra_node.campaigns.documents import Loaded
 from hydra_node.chain.abi.artifacts import ARTIFACTS
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Result, TrainingTerms
 from hydra_node.chain.contracts import phases
@@ -18,21 +19,18 @@ from hydra_node.chain.enums import Kind, Review, Role, Stage, State, SubmissionS
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.dashboard.documents import Loaded
 from hydra_node.dashboard.metrics import render_metrics
 from hydra_node.dashboard.nodes import NodeFolder, RunningNode
-from hydra_node.dashboard.pages import PAGES, activity, data, money, overview, swarm
+from hydra_node.dashboard.pages import PAGES, activity, money, overview, swarm
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.progress import Progress, ProgressReader, Step, downsample
 from hydra_node.dashboard.snapshot import Balances, Snapshot
-from hydra_node.dashboard.submissions import StoredSubmission, get_status
 
 HYDRA = 10**18
 ADA, BOB = "0x" + "a" * 40, "0x" + "b" * 40
 TERMS = CampaignTerms(100, 100, 64, HYDRA)
 TRAINING = TrainingTerms(1, 1, 8, 4, 5, 1)
 RESULT = Result(b"root", 30 * HYDRA, 0, True, False, (), "")
-STORED = StoredSubmission(1, ADA, "a.csv", 1, "", b"", 40, "CC0-1.0", b"", b"", 0, b"", b"commitment")
 
 
 class History:
@@ -118,33 +116,9 @@ def test_job_phase(changed: dict[str, Any], stage: Stage, posted: int, label: st
     assert label.startswith(PAGES["training"](seen)["jobs"][0]["phase"])
 
 
-@pytest.mark.parametrize("changed", [{}, {"state": State.FORMING}, {"cancelled_at": 5}])
-def test_only_a_started_campaign_accepts_data(changed: dict[str, Any]) -> None:
-    seen = snapshot()
-    seen.projection.jobs[1] = job(**changed)
-    assert data.page(seen)["campaigns"][0]["takes_data"] == (not changed)
-    assert get_status(STORED, seen).action == ("" if changed else "submit")
-
-
 def committed(contributor: str) -> Event:
-    args = {"submissionId": 7, "jobId": 1, "contributor": contributor, "commitment": STORED.commitment}
+    args = {"submissionId": 7, "jobId": 1, "contributor": contributor, "commitment": b"commitment"}
     return event("SubmissionRegistry", "Committed", **args)
-
-
-def test_copied_commitment_is_not_taken_for_the_own() -> None:
-    assert get_status(STORED, snapshot(committed(BOB))).action == "submit"
-
-
-@pytest.mark.parametrize(
-    ("ended_at", "payer", "penalties", "action"),
-    [(300, ADA, (1 << 5,), "withdraw"), (0, ADA, (), ""), (300, BOB, (), ""), (300, ADA, (1 << 6,), "")],
-)
-def test_bond_is_offered_only_if_it_returns(ended_at: int, payer: str, penalties: tuple[int, ...], action: str) -> None:
-    seen = snapshot(committed(ADA))
-    seen.projection.jobs[1] = job(ended_at=ended_at)
-    seen.projection.rewards[1] = replace(RESULT, penalties=penalties)
-    seen.projection.submissions[7].payer = payer
-    assert get_status(STORED, seen).action == action
 
 
 @pytest.mark.parametrize(("ended_at", "expected"), [(0, [10, 20, 25, 0, 450]), (300, [10, 20, 25, 450, 0])])

@@ -8,7 +8,6 @@ from hydra_node.campaigns.policy import CampaignPolicy, InvalidPolicyError
 from hydra_node.campaigns.scores import InvalidScoresError, Scores, read_scores
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.contracts.projection import Submission
-from hydra_node.chain.enums import State
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.snapshot import Snapshot
 
@@ -34,12 +33,6 @@ def policy_of(snapshot: Snapshot, number: int) -> CampaignPolicy | None:
         return None
 
 
-def accepts_data(snapshot: Snapshot, number: int) -> bool:
-    """Return whether a campaign's commit window is open."""
-    job, campaign = snapshot.projection.jobs[number], snapshot.projection.campaigns[number]
-    return job.state == State.ACTIVE and not job.cancelled_at and snapshot.now < campaign.commit_end
-
-
 def _campaign(snapshot: Snapshot, number: int) -> dict[str, Any]:
     job, campaign = snapshot.projection.jobs[number], snapshot.projection.campaigns[number]
     policy = policy_of(snapshot, number)
@@ -48,9 +41,7 @@ def _campaign(snapshot: Snapshot, number: int) -> dict[str, Any]:
         **phase_of(snapshot, number),
         "reward_wei": str(job.reward),
         "bond_wei": str(campaign.terms.bond),
-        "takes_data": accepts_data(snapshot, number),
         "title": policy.title if policy else None,
-        "consent": policy.consent if policy else None,
         "licences": list(policy.licences) if policy else [],
         "max_items": policy.max_items if policy else None,
         "shape": list(policy.item_schema.shape) if policy else None,

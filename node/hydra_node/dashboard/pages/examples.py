@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 import numpy as np
 from PIL import Image
 
+from hydra_node.campaigns.documents import FETCH_TIMEOUT, Loaded
 from hydra_node.campaigns.policy import CampaignPolicy
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.enums import SubmissionState
-from hydra_node.dashboard.documents import FETCH_TIMEOUT, Loaded
 from hydra_node.dashboard.pages.data import policy_of, scores_of
 from hydra_node.dashboard.snapshot import Snapshot
 from hydra_node.datasets import features, items

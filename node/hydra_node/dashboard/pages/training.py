@@ -6,11 +6,11 @@ from itertools import islice
 from typing import Any
 
 from hydra_node import settlements
+from hydra_node.campaigns.documents import FETCH_TIMEOUT, Loaded
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.events.logs import Event
 from hydra_node.curves import SCALE, Curves, StepMetrics
-from hydra_node.dashboard.documents import FETCH_TIMEOUT, Loaded
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.progress import Progress
 from hydra_node.dashboard.snapshot import Snapshot

@@ -2,16 +2,14 @@
 
 import { at, h } from "./dom.js";
 import { tick } from "./format.js";
-import { setCampaigns } from "./give.js";
 import { clear, examples, job } from "./job.js";
 import * as pages from "./pages.js";
-import { act, open, sign } from "./signing.js";
+import { act, open } from "./signing.js";
 import { connect, explain, reconnect, wallet, wallets } from "./wallet.js";
 
 const views = [...document.querySelectorAll(".page")];
 const status = at("status");
-const NO_WALLET =
-  "This browser has no Ethereum wallet. Install one as an extension, or submit from the command line: hydra-node data submit --help";
+const NO_WALLET = "This browser has no Ethereum wallet. Install one as an extension, or start the dashboard with --unlock WALLET.";
 let events;
 let viewed = { job: "", submission: "" };
 
@@ -25,14 +23,10 @@ const draw = {
   overview: pages.overview,
   swarm: pages.swarm,
   training: pages.training,
-  data: (page) => {
-    pages.data(page);
-    setCampaigns(page.campaigns);
-  },
+  data: pages.data,
   money: (page) => pages.money(page, (number, account) => act(number, "claim", account)),
   job,
   examples,
-  mine: (page) => pages.mine(page, (key, action) => sign(`/submissions/${key}/${action}`)),
 };
 
 function showError(text) {

@@ -135,22 +135,3 @@ export function escrowBar(each) {
   parts.forEach(([, wei], place) => { bar.children[place].style.width = `${(Number(wei) / (Number(each.deposited_wei) || 1)) * 100}%`; });
   return [bar, facts(...parts.map(([name, wei], place) => [[h("i", { class: part(place) }), name], amount(wei)]))];
 }
-
-export function mine(page, act) {
-  document.getElementById("mine-section").hidden = page.submissions.length === 0;
-  const verbs = { submit: "Submit …", reveal: "Reveal …", claim: "Claim …", withdraw: "Withdraw the bond …" };
-  show(
-    "mine",
-    page.submissions.map((each) =>
-      h(
-        "section",
-        { class: "panel", id: each.key },
-        h("h3", {}, `${each.file}, for campaign ${each.campaign}`),
-        h("p", {}, each.words, each.until ? [", ", until(each.until)] : ""),
-        h("p", { class: "quiet" }, each.notes),
-        facts(["items", count(each.items)], ["size", size(each.size)], ["license", each.licence], ["CID", h("code", {}, each.cid)]),
-        each.action && h("button", { id: `act-${each.key}`, type: "button", click: () => act(each.key, each.action) }, verbs[each.action]),
-      ),
-    ),
-  );
-}

@@ -1,8 +1,8 @@
 // The dialog that explains a transaction before the wallet prompts for a signature.
 
 import { at, facts, h, show } from "./dom.js";
-import { amount, when } from "./format.js";
-import { explain, send, signTypedData, waitForReceipt } from "./wallet.js";
+import { amount } from "./format.js";
+import { explain, send, waitForReceipt } from "./wallet.js";
 
 const dialog = at("dialog");
 let go = () => {};
@@ -17,8 +17,8 @@ at("dialog-go").addEventListener("click", () => go());
 at("dialog-close").addEventListener("click", () => dialog.close());
 
 /** POST to the server. Errors carry its user-facing message. */
-export async function post(path, body) {
-  const response = await fetch(path, { method: "POST", body, headers: { "X-Signing-Key": localStorage.getItem("signing-key") ?? "" } });
+export async function post(path) {
+  const response = await fetch(path, { method: "POST", headers: { "X-Signing-Key": localStorage.getItem("signing-key") ?? "" } });
   if (!response.ok) throw new Error(await response.text());
   return response.json();
 }
@@ -38,8 +38,8 @@ export function open(title, body, verb, action) {
 /** Cancel, refund or claim as `account`. */
 export const act = (job, action, account) => sign(`/jobs/${job}/${action}?account=${account}`);
 
-/** Guide the user through signing the transaction proposed by `path` and any follow-up transactions. */
-export async function sign(path) {
+/** Guide the user through signing the transaction proposed by `path`. */
+async function sign(path) {
   let proposal;
   try {
     proposal = await post(path);
@@ -49,31 +49,27 @@ export async function sign(path) {
   }
   const body = [
     proposal.words.map((sentence) => h("p", {}, sentence)),
-    facts(...Object.entries(proposal.moments).map(([name, seconds]) => [name, when(seconds)])),
-    proposal.transaction && facts(
+    facts(
       ["estimated network fee", amount(proposal.fee_wei, "ETH")],
       ["from", h("code", {}, proposal.transaction.from)],
       ["contract call", h("code", {}, proposal.contract)],
     ),
   ];
-  open(proposal.title, body, (proposal.transaction && !proposal.unlocked) || proposal.authorization ? "Open the wallet" : "Send", () => execute(proposal, path));
+  open(proposal.title, body, proposal.unlocked ? "Send" : "Open the wallet", () => execute(proposal, path));
 }
 
 async function execute(proposal, path) {
   const status = at("dialog-status");
   at("dialog-go").disabled = true;
   try {
-    const { transaction, authorization, unlocked } = proposal;
     status.textContent = "Confirm in your wallet …";
-    const hash = transaction && !unlocked && (await send(proposal));
-    const signature = authorization && (await signTypedData(authorization.message.contributor, authorization));
+    const hash = !proposal.unlocked && (await send(proposal));
     status.textContent = "Waiting for the next block …";
-    await (hash ? waitForReceipt(hash) : post(`${path}${path.includes("?") ? "&" : "?"}send`, signature));
+    await (hash ? waitForReceipt(hash) : post(`${path}&send`));
   } catch (error) {
     status.textContent = explain(error);
     at("dialog-go").disabled = false;
     return;
   }
-  if (proposal.again) await sign(path);
-  else open("Done", h("p", {}, `${proposal.title}: transaction confirmed.`), "");
+  open("Done", h("p", {}, `${proposal.title}: transaction confirmed.`), "");
 }

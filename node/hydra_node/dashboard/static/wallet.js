@@ -50,12 +50,6 @@ export async function send({ transaction: { from, to, data }, gas, chain_id: id 
   return viem.sendTransaction(wallet.client, { account: from, to, data, gas: BigInt(gas), chain: { id } });
 }
 
-/** Prompt the wallet to sign an EIP-712 message, and return the signature's bytes. */
-export async function signTypedData(account, typed) {
-  await prepare(account, typed.domain.chainId);
-  return viem.hexToBytes(await viem.signTypedData(wallet.client, { account, ...typed }));
-}
-
 /** Wait for a transaction, even if the wallet speeds it up. Throws if it reverts, is canceled or times out. */
 export async function waitForReceipt(hash) {
   let replaced = false;

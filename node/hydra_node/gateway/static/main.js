@@ -1,5 +1,6 @@
 // The page's entry point and its wallet section.
 
+import "./data.js";
 import { at, h, reporting } from "./dom.js";
 import * as wallet from "./wallet.js";
 

@@ -74,7 +74,7 @@ class DocumentCache:
             loaded = Loaded(error=str(error)[:300])
         except Exception:
             log.exception("unexpected failure of %s", read.__name__)
-            loaded = Loaded(error="an unexpected error occurred; see the dashboard's log")
+            loaded = Loaded(error="an unexpected error occurred; see the log")
         with self._lock:
             self._cache[read, args] = loaded, time.monotonic() + RETRY_DELAY if loaded.error else math.inf
             self._pending.remove((read, args))

@@ -1,0 +1,184 @@
+"""HTTP endpoints for data contributions.
+
+An upload is a sequence of items in the campaign's own format: a little-endian uint32 label, then the feature bytes.
+The browser scales photos to raw pixels, so the gateway decodes no image. Unsigned uploads stay in bounded memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Iterator
+from typing import Annotated, Any, TypeVar
+
+import msgspec
+from aiohttp import web
+from cachetools import TTLCache
+
+from hydra_node.campaigns.policy import MIN_ITEMS, CampaignPolicy
+from hydra_node.chain.addresses import parse_address
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.datasets import items
+from hydra_node.datasets.features import encoded_columns
+from hydra_node.gateway.budget import RelayRefusedError
+from hydra_node.gateway.relayer import Draft, Relayer
+from hydra_node.gateway.server import IDLE_SECONDS, client_subnet
+
+MAX_UPLOAD_BYTES = 8 * 2**20
+MAX_BUFFERED_BYTES = 128 * 2**20
+"""Limit on all uploads in progress, and separately on all that await a signature."""
+MAX_PER_SUBNET = 4
+"""Limit on a subnet's requests in progress, and separately on its uploads that await a signature."""
+MAX_WORKERS = 2
+UPLOAD_SECONDS = DRAFT_SECONDS = 300.0
+LABEL_BYTES = 4
+T = TypeVar("T")
+Signature = Annotated[str, msgspec.Meta(pattern=r"\A0x([0-9a-fA-F]{130})?\Z")]
+
+
+class UploadQuery(msgspec.Struct):
+    campaign: int
+    licence: Annotated[str, msgspec.Meta(max_length=200)]
+    account: str
+    payout: str = ""
+
+
+class SignatureQuery(msgspec.Struct):
+    signature: Signature
+    permit: Signature = "0x"
+
+
+class DataApi:
+    """The routes under /data/."""
+
+    def __init__(self, relayer: Relayer) -> None:
+        self._relayer = relayer
+        self._drafts = TTLCache[str, Draft](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
+        self._requests: Counter[str] = Counter()
+        self._buffered = 0
+        self._workers = asyncio.Semaphore(MAX_WORKERS)
+
+    def routes(self) -> list[web.RouteDef]:
+        return [
+            web.get("/data/campaigns", self._campaigns),
+            web.post("/data/submissions", self._upload),
+            web.post("/data/submissions/{id}", self._sign),
+            web.get("/data/submissions/{id}", self._status),
+        ]
+
+    async def _campaigns(self, _request: web.Request) -> web.StreamResponse:
+        client = self._relayer.client
+        chain = {"chain_id": client.deployment.chain_id, "gateway": client.address}
+        chain |= {"registry": client.submissions.address, "token": client.token.address}
+        campaigns = [self._describe(*each) for each in self._relayer.open_campaigns().items()]
+        return web.json_response({"chain": chain, "campaigns": campaigns})
+
+    def _describe(self, number: int, policy: CampaignPolicy) -> dict[str, Any]:
+        schema = policy.item_schema
+        return policy.model_dump(include={"title", "licences", "consent", "sealed"}) | {
+            "number": number,
+            "kind": item_kind(policy),
+            "shape": schema.shape,
+            "labels": schema.class_names,
+            "min_items": MIN_ITEMS,
+            "max_items": _max_items(policy),
+            "reward_wei": str(job_state(self._relayer.client.history, number).reward),
+            "price_wei": policy.price_wei and str(policy.price_wei),
+            "seconds": self._relayer.commit_end(number) - self._relayer.now,
+        }
+
+    async def _upload(self, request: web.Request) -> web.StreamResponse:
+        """Receive items and return the values that the contributor must sign."""
+        query = _parse(request, UploadQuery)
+        account, payout = parse_address(query.account), query.payout and parse_address(query.payout)
+        policy = self._relayer.open_campaigns().get(query.campaign)
+        if policy is None or not item_kind(policy):
+            raise RelayRefusedError(f"campaign {query.campaign} is not accepting data through this gateway")
+        size, body = LABEL_BYTES + items.item_bytes(policy.item_schema), bytearray()
+        with self._turn(request) as subnet:
+            try:
+                await self._receive(request, body, size * _max_items(policy))
+                async with self._workers:
+                    found = [
+                        items.Item(
+                            bytes(body[start + LABEL_BYTES : start + size]),
+                            int.from_bytes(body[start : start + LABEL_BYTES], "little"),
+                        )
+                        for start in range(0, len(body), size)
+                    ]
+                    sender = {"account": account, "payout": payout, "subnet": subnet}
+                    draft = await asyncio.to_thread(self._relayer.draft, query.campaign, found, query.licence, **sender)
+            finally:
+                self._buffered -= len(body)
+        self._drafts[draft.submission.id] = draft
+        for key in [key for key, each in self._drafts.items() if each.submission.subnet == subnet][:-MAX_PER_SUBNET]:
+            self._drafts.pop(key, None)
+        return web.json_response({"id": draft.submission.id, **draft.authorization["message"]})
+
+    async def _receive(self, request: web.Request, body: bytearray, limit: int) -> None:
+        try:
+            async with asyncio.timeout(UPLOAD_SECONDS):
+                while chunk := await asyncio.wait_for(request.content.readany(), IDLE_SECONDS):
+                    if len(body) + len(chunk) > limit:
+                        raise web.HTTPRequestEntityTooLarge(limit, len(body) + len(chunk), text="Too many items.")
+                    if self._buffered + len(chunk) > MAX_BUFFERED_BYTES:
+                        raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
+                    self._buffered += len(chunk)
+                    body += chunk
+        except (TimeoutError, ConnectionError):
+            raise web.HTTPRequestTimeout(text="The upload stalled. Try again.") from None
+
+    async def _sign(self, request: web.Request) -> web.StreamResponse:
+        """Accept a signed upload. After the response, the contributor is no longer needed."""
+        query = _parse(request, SignatureQuery)
+        with self._turn(request):
+            if (draft := self._drafts.pop(request.match_info["id"], None)) is None:
+                raise web.HTTPNotFound(text="The upload has expired. Submit it again.")
+            signature, permit = bytes.fromhex(query.signature[2:]), bytes.fromhex(query.permit[2:])
+            async with self._workers:
+                await asyncio.to_thread(self._relayer.accept, draft, signature, permit)
+        return web.json_response({})
+
+    async def _status(self, request: web.Request) -> web.StreamResponse:
+        if (submission := self._relayer.submissions.get(request.match_info["id"])) is None:
+            raise web.HTTPNotFound(text="The gateway has no record of this submission.")
+        return web.json_response(self._relayer.status(submission))
+
+    @contextlib.contextmanager
+    def _turn(self, request: web.Request) -> Iterator[str]:
+        """Count a request toward its subnet's limit, and yield the subnet."""
+        subnet = client_subnet(request)
+        if self._requests[subnet] >= MAX_PER_SUBNET:
+            raise web.HTTPTooManyRequests(text="Too many uploads from your network. Try again in a moment.")
+        self._requests[subnet] += 1
+        try:
+            yield subnet
+        finally:
+            self._requests -= Counter([subnet])
+
+
+def item_kind(policy: CampaignPolicy) -> str:
+    """Return "photo" or "text" if the page can collect a campaign's items, and otherwise ""."""
+    schema = policy.item_schema
+    if schema.dtype != "u1" or _max_items(policy) < MIN_ITEMS:
+        return ""
+    if schema.is_picture:
+        return "photo"
+    return "text" if [column.kind for column in encoded_columns(schema.typed_columns())] == ["text"] else ""
+
+
+def _max_items(policy: CampaignPolicy) -> int:
+    return min(policy.max_items, MAX_UPLOAD_BYTES // (LABEL_BYTES + items.item_bytes(policy.item_schema)))
+
+
+def _footprint(draft: Draft) -> int:
+    """Estimate a draft's memory in bytes, including its fixed part."""
+    return len(draft.payload) + 8192
+
+
+def _parse(request: web.Request, kind: type[T]) -> T:
+    try:
+        return msgspec.convert(dict(request.query), kind, strict=False)
+    except msgspec.ValidationError as error:
+        raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None

@@ -1,0 +1,219 @@
+// The data form and the visitor's submissions. Both are kept in IndexedDB, because phones discard background tabs.
+
+import { at, h, reporting } from "./dom.js";
+import { encode, photoItem, textItem } from "./items.js";
+import { get, set, update } from "./vendor/idb-keyval.js";
+import { formatEther } from "./vendor/viem.js";
+import { contributor } from "./wallet.js";
+
+const POLL_MS = 3000;
+const STAGES = {
+  queued: "Received. You can close this page: the gateway does the rest.",
+  committed: "Submitted. You can close this page: the gateway does the rest.",
+  revealed: "Published to the validators, who score it.",
+  scored: "Scored. Fetching the verdicts …",
+  failed: "The gateway could not submit this in time.",
+  missed: "The gateway did not publish this in time, so it earns nothing.",
+  revoked: "You revoked this submission.",
+  unscored: "The validators reached no result, so nothing is paid.",
+  unknown: "The gateway has no record of this submission.",
+  offline: "The gateway does not answer. Trying again …",
+};
+const REASONS = {
+  "out-of-distribution": "unlike what the campaign wants",
+  "label-mismatch": "the label seems wrong",
+  "exact-duplicate": "a copy of another item",
+  "near-duplicate": "too similar to another item",
+  derived: "seems made from other items",
+  "poor-submission": "too many other items were rejected",
+  "too-few-items": "too few items were accepted",
+};
+let chain;
+let campaigns = [];
+let campaign;
+let items = [];
+let shown = "";
+
+const tokens = (wei) => `${Number(formatEther(BigInt(wei))).toLocaleString("en", { maximumSignificantDigits: 4 })} HYDRA`;
+const moment = (seconds) => new Date(Date.now() + 1000 * seconds).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+const options = (names, chosen = 0) => names.map((name, value) => h("option", { value, selected: value === chosen }, name));
+const preview = (item, index) => (item.thumbnail ? h("img", { src: item.thumbnail, alt: `Photo ${index + 1}` }) : h("div", {}, item.text));
+const draftKey = () => `draft ${chain.registry} ${campaign.number} ${campaign.shape}`;
+
+async function ask(path, query, body) {
+  const request = query ? fetch(`/data/${path}?${new URLSearchParams(query)}`, { method: "POST", body }) : fetch(`/data/${path}`);
+  const response = await request.catch(() => Promise.reject(new Error("The gateway cannot be reached.")));
+  if (!response.ok) throw Object.assign(new Error(await response.text()), { status: response.status });
+  return response.json();
+}
+
+// The form
+
+async function showCampaigns() {
+  const found = await ask("campaigns");
+  [chain, campaigns] = [found.chain, found.campaigns.filter((each) => each.kind)];
+  const others = found.campaigns.length > campaigns.length ? " Others want files, which need the command line." : "";
+  at("data-note").textContent = campaigns.length ? "" : `No campaign is collecting photos or texts right now.${others}`;
+  at("data-form").hidden = !campaigns.length;
+  const numbers = campaigns.map((each) => each.number).join();
+  if (numbers === at("campaign").dataset.numbers) return;
+  at("campaign").dataset.numbers = numbers;
+  const index = campaigns.findIndex((each) => each.number === (campaign?.number ?? Number(localStorage.getItem("hydra-campaign"))));
+  at("campaign").replaceChildren(...options(campaigns.map((each) => each.title), index));
+  if (campaigns.length && (index < 0 || !campaign)) await choose();
+}
+
+async function choose() {
+  campaign = campaigns[at("campaign").value];
+  localStorage.setItem("hydra-campaign", campaign.number);
+  const { kind, shape, labels, price_wei: price } = campaign;
+  const facts = {
+    Wanted: kind === "photo" ? `Photos, scaled to ${shape[1]} × ${shape[0]} pixels` : `Texts of up to ${shape[0]} bytes`,
+    Labels: labels.slice(0, 12).join(", ") + (labels.length > 12 ? ` and ${labels.length - 12} more` : ""),
+    Reward: `${tokens(campaign.reward_wei)}, shared by quality${price ? `; up to ${tokens(price)} an item` : ""}`,
+    Deadline: moment(campaign.seconds),
+    "Seen by": campaign.sealed ? "This gateway, the validators and the sponsor" : "Anyone, after the deadline",
+  };
+  at("wanted").replaceChildren(...Object.entries(facts).flatMap(([name, value]) => (value ? [h("dt", {}, name), h("dd", {}, value)] : [])));
+  at("label").replaceChildren(...options(labels));
+  at("licence").replaceChildren(...options(campaign.licences));
+  at("label-field").hidden = !labels.length;
+  at("add-photos").hidden = kind !== "photo";
+  at("add-texts").hidden = kind !== "text";
+  at("consent-text").textContent = campaign.consent;
+  at("consent").checked = false;
+  items = (await get(draftKey())) ?? [];
+  showItems();
+}
+
+function showItems() {
+  const { labels, min_items: least, max_items: most } = campaign;
+  const entry = (item, index) => {
+    const relabel = ({ target }) => {
+      item.label = Number(target.value);
+      return set(draftKey(), items);
+    };
+    return h(
+      "li",
+      { class: campaign.kind },
+      preview(item, index),
+      labels.length > 0 && h("select", { "aria-label": `Label of item ${index + 1}`, change: reporting("add-status", relabel) }, options(labels, item.label)),
+      h("button", { type: "button", "aria-label": `Remove item ${index + 1}`, click: reporting("add-status", () => keep(items.filter((each) => each !== item))) }, "×"),
+    );
+  };
+  at("items").replaceChildren(...items.map(entry));
+  at("count").textContent = `${items.length} added. Submit ${least} to ${most} at once; 20 or more different ones score best.`;
+  at("submit").disabled = items.length < least;
+}
+
+async function keep(next) {
+  items = next;
+  showItems();
+  await set(draftKey(), items);
+}
+
+/** Add what `convert` makes of each source, and return the sources that it refused. */
+async function add(sources, convert) {
+  const [target, label, refused, errors] = [campaign, Number(at("label").value), [], new Set()];
+  at("add-status").textContent = "Preparing …";
+  for (const source of sources) {
+    try {
+      const item = await convert(source, target.shape);
+      if (campaign !== target) break;
+      if (items.length >= target.max_items) throw new Error(`A submission has at most ${target.max_items} items.`);
+      items.push({ ...item, label });
+    } catch (error) {
+      refused.push(source);
+      errors.add(error.message);
+    }
+  }
+  await keep(items);
+  return { refused, message: [...errors].slice(0, 3).join(" ") };
+}
+
+async function submit() {
+  const [{ number, title, labels, licences }, sent, signer] = [campaign, [...items], contributor(chain)];
+  at("data-form").inert = true;
+  at("data-status").textContent = "Uploading …";
+  try {
+    const query = { campaign: number, licence: licences[at("licence").value], account: signer.address, payout: signer.payout };
+    const { id, ...values } = await ask("submissions", query, encode(sent));
+    at("data-status").textContent = "Signing …";
+    const signatures = { signature: await signer.signCommit(number, values), permit: await signer.signPermit() };
+    // Recorded first: the gateway may accept the submission even if its answer is lost.
+    const previews = sent.map(({ thumbnail, text, label }) => ({ thumbnail, text, label: labels[label] }));
+    await update("submissions", (all = []) => [{ id, title, to: signer.payout || signer.address, items: previews }, ...all]);
+    await ask(`submissions/${id}`, signatures).catch(async (error) => {
+      if (error.status < 500) await update("submissions", (all) => all.filter((each) => each.id !== id));
+      throw error;
+    });
+    if (campaign.number === number) await keep([]);
+    at("consent").checked = false;
+  } finally {
+    at("data-form").inert = false;
+  }
+  await showSubmissions();
+  at("submissions").scrollIntoView();
+  return "Thank you. Your submission is listed below.";
+}
+
+// Submissions
+
+function summary({ to, items: sent, status }) {
+  const { stage, scores, fault, amount_wei: amount, paid, seconds, error } = status;
+  if (stage === "failed" && error) return `The gateway could not submit this: ${error}`;
+  if (!scores) return STAGES[stage] + (stage === "committed" ? ` Scoring starts at ${moment(seconds)}.` : "");
+  const pay = error ? `The pay could not be forwarded: ${error}` : BigInt(amount) ? `${tokens(amount)} ${paid ? "paid" : "is being sent"} to ${to}.` : "Nothing is paid.";
+  return `${scores.filter(Boolean).length} of ${sent.length} accepted${fault && ` (${fault})`}. ${pay}`;
+}
+
+function verdict({ scores, reasons, fault }, index) {
+  if (!scores) return null;
+  if (scores[index]) return h("div", { class: "verdict good" }, `Accepted, score ${scores[index]} of 64`);
+  const reason = fault || reasons[index] || "no reason given";
+  return h("div", { class: "verdict bad" }, `Rejected: ${REASONS[reason] ?? reason.replaceAll("-", " ")}`);
+}
+
+async function showSubmissions() {
+  const all = (await get("submissions")) ?? [];
+  for (const each of all.filter(({ status }) => !status?.paid)) {
+    each.status = await ask(`submissions/${each.id}`).catch((error) => ({ stage: error.status === 404 ? "unknown" : "offline" }));
+    // The gateway deletes its record after a month.
+    if (each.status.paid && !each.status.error) await update("submissions", (now) => now.map((other) => (other.id === each.id ? each : other)));
+  }
+  const state = JSON.stringify(all.map(summary));
+  if (state === shown) return;
+  shown = state;
+  at("submissions").hidden = !all.length;
+  const entries = ({ items: sent, status }) => sent.map((item, index) => (
+    h("li", { class: item.thumbnail ? "photo" : "text" }, preview(item, index), item.label, verdict(status, index))
+  ));
+  at("submitted").replaceChildren(...all.map((each) => (
+    h("article", {}, h("h3", {}, each.title), h("p", {}, summary(each)), h("ul", { class: "items" }, entries(each)))
+  )));
+}
+
+async function poll() {
+  try {
+    if (!document.hidden) await Promise.all([showCampaigns(), showSubmissions()]);
+  } catch (error) {
+    at("data-note").textContent = error.message;
+  }
+  setTimeout(poll, POLL_MS);
+}
+
+at("campaign").addEventListener("change", reporting("add-status", choose));
+at("data-form").addEventListener("submit", reporting("data-status", submit));
+for (const id of ["camera", "photos"]) {
+  at(id).addEventListener("change", reporting("add-status", async ({ target }) => {
+    const { message } = await add([...target.files], photoItem);
+    target.value = "";
+    return message;
+  }));
+}
+at("add-text").addEventListener("click", reporting("add-status", async () => {
+  const { refused, message } = await add(at("texts").value.split("\n").map((line) => line.trim()).filter(Boolean), textItem);
+  at("texts").value = refused.join("\n");
+  return message;
+}));
+poll();

@@ -1,0 +1,215 @@
+"""Phones without ether or tokens submit real photos and texts, leave, and are paid although the gateway crashes."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import tarfile
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import numpy as np
+import pytest
+from PIL import Image
+from playwright.sync_api import Page, expect
+
+from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.campaigns.reading import infer_schema, to_items
+from hydra_node.campaigns.sponsor import Sponsor
+from hydra_node.campaigns.terms import Offer
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.datasets import images
+from hydra_node.datasets.items import pack
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.host import Host
+from tests.support.browser import ANNOUNCE, AXE, SCREENSHOTS, TITLE, Background, BrowserWallet, accessibility_issues
+from tests.support.gateway import TIMEOUT_MS, new_phone, open_page, phone_browser, running_gateway
+from tests.support.paths import SHARED_DATA
+from tests.support.validator.validators import HYDRA, TERMS, WINDOW, World, eventually, quiet, running_world
+
+PHOTOS, PLAYS = SHARED_DATA / "real" / "grocery.tar.gz", SHARED_DATA / "tinyshakespeare.txt"
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not (PHOTOS.exists() and PLAYS.exists()), reason="no photos or texts in ../shared/data"),
+]
+SHAPE = (48, 48, 3)
+OFFER = Offer(reward=200 * HYDRA, validator_fee=20 * HYDRA, duration=2 * WINDOW, window=WINDOW)
+CONSENT = "I made these myself."
+ORIENTATION, GPS = 0x0112, 0x8825
+RECORD_UPLOADS = """
+const send = fetch;
+window.uploads = [];
+window.fetch = (url, options) => (options?.body && uploads.push([...options.body]), send(url, options));
+"""
+
+
+def deal_photos(reference: Path) -> dict[str, list[bytes]]:
+    """Write a reference set of two classes, and return ten other photos of each."""
+    found: dict[str, list[bytes]] = {}
+    with tarfile.open(PHOTOS) as archive:
+        for member in archive:
+            name = Path(member.name).parent.name
+            if (file := archive.extractfile(member)) and (name in found or len(found) < 2):
+                found.setdefault(name, []).append(file.read())
+    for name, photos in found.items():
+        (reference / name).mkdir(parents=True)
+        np.random.default_rng(0).shuffle(photos)
+        for index, photo in enumerate(photos[10:70]):
+            (reference / name / f"{index}.jpg").write_bytes(photo)
+    return {name: photos[:10] for name, photos in found.items()}
+
+
+def from_camera(photo: bytes) -> bytes:
+    """Return a photo as a camera stores it: large, lying on its side, and with a location."""
+    exif, file = Image.Exif(), io.BytesIO()
+    exif[ORIENTATION], exif[GPS] = 6, {1: "N", 2: (59.0, 20.0, 50.0)}
+    images.decode(photo).resize((1200, 1600)).rotate(90, expand=True).save(file, "JPEG", exif=exif, quality=95)
+    return file.getvalue()
+
+
+@contextlib.asynccontextmanager
+async def sponsoring(world: World, references: dict[str, Path]) -> AsyncIterator[Host]:
+    """Open a campaign for each title and reference set. The first is sealed."""
+    async with Host.start(world.folder / "sponsor" / "data") as host:
+        await world.validator("validator", str(host.address)).wait_for("staked")
+        sponsor = Sponsor(host, world.client("sponsor"), quiet)
+        for index, (title, path) in enumerate(references.items()):
+            with open_table(path, ReadOptions(), print) as table:
+                schema = ItemSchema(**infer_schema(table, image_size=SHAPE[0]))
+                reference = str(await sponsor.add(pack(schema, to_items(table, schema))))
+            terms = {"licences": ("CC0-1.0", "CC-BY-4.0"), "consent": CONSENT, "max_items": 100, "sealed": not index}
+            policy = CampaignPolicy.from_fields(title=title, item_schema=schema, reference=reference, **terms)
+            await sponsor.open_campaign(policy, OFFER, TERMS)
+        yield host
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path)
+
+
+def wait_for_events(background: Background, client: ChainClient, name: str, count: int) -> None:
+    def has_all() -> bool:
+        client.history.refresh()
+        return len(client.history.find(name)) == count
+
+    background.run(eventually(has_all, f"{count} {name} events", 120), 130)
+
+
+def choose(page: Page, title: str) -> None:
+    expect(page.locator("#campaign option")).to_have_count(2, timeout=TIMEOUT_MS)
+    page.get_by_label("Campaign").select_option(label=title)
+
+
+def submit(page: Page) -> None:
+    page.get_by_label(CONSENT).check()
+    page.get_by_role("button", name="Submit").tap()
+    expect(page.locator("#data-status")).to_contain_text("Thank you", timeout=TIMEOUT_MS)
+    expect(page.locator("#submitted")).to_contain_text("You can close this page")
+
+
+def submit_texts(page: Page, lines: list[str]) -> None:
+    choose(page, TITLE)
+    page.get_by_label("Texts, one per line").fill("\n".join([*lines, "long " * 100]))
+    page.get_by_role("button", name="Add texts").tap()
+    expect(page.locator("#add-status")).to_contain_text("is too long")
+    check_layout(page, "texts")
+    submit(page)
+
+
+def check_layout(page: Page, name: str) -> None:
+    page.evaluate(AXE.read_text(encoding="utf-8"))
+    page.screenshot(path=SCREENSHOTS / f"gateway-{name}.png", full_page=True)
+    assert accessibility_issues(page) == []
+    assert page.evaluate("innerWidth") == 360, "a phone zooms out to fit a wider page"
+
+
+def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
+    choose(page, "Groceries")
+    for done, (label, originals) in enumerate(photos.items(), 1):
+        page.get_by_label("Label of what you add next").select_option(label=label)
+        files = [from_camera(photo) if index % 2 else photo for index, photo in enumerate(originals)]
+        picked = [{"name": "private.jpg", "mimeType": "image/jpeg", "buffer": file} for file in files]
+        page.get_by_label("Pick photos").set_input_files([*picked, {**picked[0], "buffer": b"no photo"}])
+        expect(page.locator("#items li")).to_have_count(10 * done, timeout=TIMEOUT_MS)
+        expect(page.locator("#add-status")).to_contain_text("is not a photo")
+    page.reload()  # as after a phone has discarded the tab for its camera
+    expect(page.locator("#items li")).to_have_count(20, timeout=TIMEOUT_MS)
+    check_layout(page, "photos")
+    page.evaluate(f"() => {{ {RECORD_UPLOADS} }}")
+    submit(page)
+
+    # The only body holds labels and upright pixels, and has no room for metadata.
+    (body,) = page.evaluate("uploads")
+    sent = np.array(body, np.uint8).reshape(20, 4 + np.prod(SHAPE))
+    assert sent[:, :4].tolist() == [[0, 0, 0, 0]] * 10 + [[1, 0, 0, 0]] * 10
+    wanted = np.array([images.to_pixels(images.decode(photo), SHAPE) for each in photos.values() for photo in each])
+    assert np.abs(sent[:, 4:] - wanted.reshape(20, -1).astype(int)).mean(axis=1).max() < 6
+
+
+def test_phones_submit_leave_and_are_paid(world: World) -> None:
+    photos = deal_photos(world.folder / "photos")
+    lines = list(dict.fromkeys(line.strip() for line in PLAYS.read_text().splitlines() if len(line) > 40))[::40]
+    np.random.default_rng(0).shuffle(lines)
+    (world.folder / "plays.jsonl").write_text("\n".join(json.dumps({"text": line}) for line in lines[40:240]))
+    references = {"Groceries": world.folder / "photos", TITLE: world.folder / "plays.jsonl"}
+    world.fund("sponsor", "validator", "gateway")
+    client, payout = world.client("gateway"), Wallet.create().address
+    extension, before = BrowserWallet(world.rpc, Wallet.create()), client.token.balance_of(client.address)
+    with (
+        contextlib.closing(Background()) as background,
+        background.entered(sponsoring(world, references)) as host,
+        running_gateway(world, "gateway", str(host.address)) as gateway,
+        phone_browser() as browser,
+    ):
+        phones = [new_phone(browser), new_phone(browser, color_scheme="dark"), new_phone(browser)]
+        phones[2].expose_function("askTheTest", extension.answer)
+        phones[2].add_init_script(ANNOUNCE)
+        fresh, forwarded, connected = pages = [open_page(phone, gateway.url) for phone in phones]
+        assert not fresh.evaluate("isSecureContext")
+        connected.get_by_role("button", name="Connect Test wallet").tap()
+        expect(connected.locator("#paid-to")).to_have_text(extension.wallet.address)
+        submit_texts(connected, lines[:20])
+        forwarded.get_by_label("Payout address").fill(payout)
+        forwarded.get_by_role("button", name="Save the address").tap()
+        submit_texts(forwarded, lines[20:40])
+        accounts = [fresh.locator("#paid-to").inner_text(), payout, extension.wallet.address]
+        submit_photos(fresh, photos)
+        gateway.kill()
+        for page in pages:
+            page.close()
+
+        gateway.start()
+        wait_for_events(background, client, "Committed", 3)
+        world.rpc.request("evm_increaseTime", WINDOW)
+        wait_for_events(background, client, "Revealed", 3)
+        gateway.kill()
+        gateway.start()
+        world.rpc.request("evm_increaseTime", WINDOW)
+        wait_for_events(background, client, "Claimed", 3)
+        wait_for_events(background, client, "BondSettled", 3)
+
+        pages = [open_page(phone, gateway.url) for phone in phones]
+        for page, account in zip(pages, accounts, strict=True):
+            expect(page.locator("#submitted")).to_contain_text(f"HYDRA paid to {account}", timeout=TIMEOUT_MS)
+            expect(page.locator(".verdict")).to_have_count(20)
+            assert page.locator(".verdict.good").count() >= 15
+        check_layout(pages[0], "verdicts")
+        balances = [client.token.balance_of(account) for account in accounts]
+        assert sorted(balances) == sorted(event.args["amount"] for event in client.history.find("Claimed"))
+        fees = sum(event.args["fee"] for event in client.history.find("Committed"))
+        assert client.token.balance_of(client.address) == before - fees
+        assert [each["primaryType"] for each in extension.signed] == ["Commit"]
+
+        with pages[0].expect_download() as download:
+            pages[0].get_by_role("button", name="Back up the key").tap()
+        pages[1].on("dialog", lambda dialog: dialog.accept())
+        pages[1].get_by_label("Restore a key").set_input_files(download.value.path())
+        expect(pages[1].locator("#paid-to")).to_have_text(accounts[0])
+        assert (
+            Wallet.from_key(bytes.fromhex(json.loads(download.value.path().read_text())["privateKey"][2:])).address
+            == accounts[0]
+        )

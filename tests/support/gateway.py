@@ -1,0 +1,106 @@
+"""A `hydra-node gateway` subprocess, and emulated phones that open it on an origin that is not secure."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from playwright.sync_api import Browser, BrowserContext, Page, sync_playwright
+
+from tests.support.browser import FLAGS, require_browser
+from tests.support.validator.validators import PASSWORD, World
+
+HOST = "gateway.test"
+"""A name for 127.0.0.1 that, like an address on a LAN, is no secure context."""
+TIMEOUT_MS = 120_000
+
+
+@dataclass
+class GatewayProcess:
+    """The gateway of a funded name. It keeps its URL across restarts."""
+
+    world: World
+    name: str
+    options: tuple[str, ...]
+    port: int
+    process: subprocess.Popen[bytes] | None = None
+
+    @property
+    def url(self) -> str:
+        return f"http://{HOST}:{self.port}/"
+
+    def events(self, kind: str) -> list[dict[str, Any]]:
+        lines = (self.world.folder / self.name / "events.jsonl").read_text().splitlines()
+        return [event for line in lines if line.endswith("}") and (event := json.loads(line))["event"] == kind]
+
+    def errors(self) -> str:
+        return (self.world.folder / self.name / "errors.txt").read_text()[-3000:]
+
+    def start(self) -> None:
+        """Start the process and wait until it serves."""
+        home = self.world.folder / self.name
+        command = [
+            *(sys.executable, "-m", "hydra_node", "gateway", "--json", "--wallet", self.name),
+            *("--rpc", self.world.chain.rpc_url, "--deployment", str(self.world.folder / "deployment.json")),
+            *("--keystore", str(home / "keystore"), "--data-dir", str(home / "data")),
+            *("--web", f"127.0.0.1:{self.port}", "--public-url", self.url, *self.options),
+        ]
+        environment = {**os.environ, "HYDRA_HOME": str(home / "home"), "HYDRA_PASSWORD": PASSWORD}
+        with (home / "events.jsonl").open("wb") as out, (home / "errors.txt").open("ab") as err:
+            self.process = subprocess.Popen(command, stdout=out, stderr=err, env=environment)
+        for _ in range(TIMEOUT_MS // 100):
+            if self.events("gateway"):
+                return
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self.process.wait(0.1)
+                break
+        raise AssertionError(f"the gateway did not start: {self.errors()}")
+
+    def kill(self) -> None:
+        """Simulate a crash with SIGKILL."""
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+
+
+@contextlib.contextmanager
+def running_gateway(world: World, name: str, bootstrap: str, *options: str) -> Iterator[GatewayProcess]:
+    """Run `hydra-node gateway` with the wallet of a funded name."""
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        gateway = GatewayProcess(world, name, ("--bootstrap", bootstrap, *options), probe.getsockname()[1])
+    try:
+        gateway.start()
+        yield gateway
+    finally:
+        gateway.kill()
+        print(gateway.errors())  # pytest shows this only if the test failed
+
+
+@contextlib.contextmanager
+def phone_browser() -> Iterator[Browser]:
+    """Run a Chromium that resolves `HOST`, or skip the test if there is none."""
+    chromium, flags = require_browser(), [*FLAGS, "--no-proxy-server", f"--host-resolver-rules=MAP {HOST} 127.0.0.1"]
+    with sync_playwright() as playwright, playwright.chromium.launch(executable_path=chromium, args=flags) as browser:
+        yield browser
+
+
+def new_phone(browser: Browser, **options: Any) -> BrowserContext:
+    """Return a fresh profile with a touch screen that is 360 pixels wide."""
+    phone = browser.new_context(viewport={"width": 360, "height": 740}, is_mobile=True, has_touch=True, **options)
+    phone.set_default_timeout(TIMEOUT_MS)
+    return phone
+
+
+def open_page(phone: BrowserContext, url: str) -> Page:
+    """Open a tab. `page.page_errors()` lists its uncaught exceptions."""
+    page = phone.new_page()
+    page.on("pageerror", lambda error: print(error.stack))
+    page.goto(url)
+    return page
