@@ -22,6 +22,7 @@ from hydra_node.campaigns.revocation import forget_submission
 from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.campaigns.submit import Submitter, prepare
 from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.console.node_options import NodeOptions
 from hydra_node.datasets import dataset, sealing
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.items import pack
@@ -43,11 +44,13 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
     world.fund("sponsor", "honest", "stranger", "validator-a", "validator-b")
     files = digits_files(world.folder)
     node = world.folder / "sponsor" / "node"
-    async with Host.start(node) as host, world.time_warp(contributors=1):
+    client = world.client("sponsor")
+    # The node of the command line, which is what serves the keys that a sponsor grants.
+    async with NodeOptions("sponsor", data_dir=node).node(client) as host, world.time_warp(contributors=1):
         bootstrap = [str(host.address)]
         for name in ("validator-a", "validator-b"):
             await world.validator(name, bootstrap[0]).wait_for("staked")
-        sponsor = Sponsor(host, world.client("sponsor"), quiet)
+        sponsor = Sponsor(host, client, quiet)
         reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
         policy = CampaignPolicy(
             title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",),
