@@ -65,6 +65,11 @@ class Watch:
     def first(self, name: str, contract: str = "", **args: Any) -> Event | None:
         return next(iter(self.find(name, contract, **args)), None)
 
+    def is_member(self, job_id: int) -> bool:
+        """Return whether this validator has accepted a job in its latest draw."""
+        draw = len(self.find("DrawRequested", jobId=job_id))
+        return bool(self.find("Accepted", jobId=job_id, validator=self.client.address, draw=draw))
+
     async def until(self, probe: Callable[[], T | None], what: str, deadline: int | None = None) -> T:
         """Return the first non-None result of `probe`; raise DeadlinePassedError after `deadline` (chain time)."""
         async with self._updated:

@@ -105,15 +105,12 @@ class JobAgent:
             return None
         return self._find("ResultProposed")[-1] if self._find("AppealDecided", voteId=latest.args["voteId"]) else latest
 
-    def _is_member(self) -> bool:
-        return bool(self._find("Accepted", validator=self._me, draw=len(self._find("DrawRequested"))))
-
     async def _prefetch(self) -> None:
-        if self._job.started_at and self._is_member():
+        if self._job.started_at and self._watch.is_member(self._job_id):
             await self._judge.prefetch()
 
     async def _attest(self) -> None:
-        for attestation in self._judge.attestations() if self._is_member() else ():
+        for attestation in self._judge.attestations() if self._watch.is_member(self._job_id) else ():
             await self._send(self._client.committees, "attest", self._job_id, *attestation)
 
     async def _advance(self) -> None:
@@ -186,20 +183,20 @@ class JobAgent:
 
     async def _as_voter(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work`, first making sure that a job which this validator never accepted fits its machine."""
-        if not self._is_member():
+        if not self._watch.is_member(self._job_id):
             await self._assess()
         return await work()
 
     async def _open_round(self) -> None:
         job, opened = self._job, self._find("RoundOpened")
         earliest = opened[-1].timestamp + job.appeal_seconds if opened else 0
-        allowed = job.has_work and earliest <= self._watch.now < job.work_end and self._is_member()
+        allowed = job.has_work and earliest <= self._watch.now < job.work_end and self._watch.is_member(self._job_id)
         if allowed and await self._judge.wants_round():
             await self._send(self._client.settlements, "openRound", self._job_id, len(opened) + 1, gas=4 * _GAS)
 
     async def _may_vote(self, opened: Event) -> bool:
         if not opened.args["vote"].snapshot:
-            return self._is_member()
+            return self._watch.is_member(self._job_id)
         if (vote_id := opened.args["voteId"]) not in self._weights:
             self._weights[vote_id] = await self._watch.call(self._client.voting.weight_of, vote_id, self._me)
         return self._weights[vote_id] > 0

@@ -50,7 +50,7 @@ def reserve(services: Services, job_id: int, size: int) -> None:
     write_private(folder / str(job_id), b"%d" % size)
     for file in filter(lambda each: each.name.isdecimal(), folder.iterdir()):
         job = job_state(client.history, int(file.name))
-        if job.ended_at or (job.started_at and not _is_member(services, int(file.name))):
+        if job.ended_at or (job.started_at and not services.watch.is_member(int(file.name))):
             file.unlink(missing_ok=True)
         else:
             with contextlib.suppress(FileNotFoundError):  # declined meanwhile
@@ -70,11 +70,6 @@ def _reservations(services: Services) -> Path:
     return private_directory(
         services.host.directory / "reserved" / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
     )
-
-
-def _is_member(services: Services, job_id: int) -> bool:
-    find = partial(services.watch.find, jobId=job_id)
-    return bool(find("Accepted", validator=services.watch.client.address, draw=len(find("DrawRequested"))))
 
 
 async def fetch_results(services: Services) -> None:
@@ -145,7 +140,7 @@ def _has_expired(services: Services, job_id: int) -> bool:
         return False
     voted = any(watch.find("BallotRevealed", voteId=each.args["voteId"], validator=me) for each in find("VoteOpened"))
     until = retained_until(watch.client.history, job_id) or 0
-    return not (find("RoundSettled") and (_is_member(services, job_id) or voted)) or watch.now > until
+    return not (find("RoundSettled") and (watch.is_member(job_id) or voted)) or watch.now > until
 
 
 def _final_document(services: Services, job_id: int) -> str:
