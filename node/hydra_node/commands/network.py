@@ -37,6 +37,10 @@ class AlreadyConfiguredError(HydraError):
     """This machine is set up for another network."""
 
 
+class NotFundedError(HydraError):
+    """The settings are saved, but the devnet's faucet has not funded the wallet."""
+
+
 def invite(
     public_rpc: Annotated[
         str, typer.Option("--public-rpc", help="JSON-RPC URL to put in the link, with any API key that it contains.")
@@ -117,12 +121,14 @@ def join(
     deployment.save(file)
     settings.update(wanted)
     chain = Rpc(url, chain_id=chain_id)
-    if chain_id in LOCAL_CHAINS:
-        _request_funds(chain, address, output)
+    refusal = _request_funds(chain, address) if chain_id in LOCAL_CHAINS else ""
     tokens = ChainClient(chain, deployment).token.balance_of(address)
     gas = int(chain.request("eth_getBalance", address, "latest"), 16)
-    if chain_id in LOCAL_CHAINS and not gas:
-        output.note(f"warning: the wallet has no funds; ask the operator to run: hydra-node devnet fund {address}")
+    if chain_id in LOCAL_CHAINS and not (gas and (tokens or not refusal)):
+        raise NotFundedError(
+            f"joined chain {chain_id}, but {wallet} has no funds ({refusal or 'the faucet tries once a day'})",
+            remedy=f"ask the operator to run: hydra-node devnet fund {address}",
+        )
     text = (
         f"joined chain {chain_id}; {wallet} ({address}) has {format_hydra(tokens)}, and {format_coin(gas)} for gas\n"
         f'to train: hydra-node stake-and-train --stake "100 HYDRA" --wallet {wallet}'
@@ -150,11 +156,13 @@ def _check_settings(wanted: Mapping[str, str | None], *, replace: bool) -> None:
         )
 
 
-def _request_funds(chain: Rpc, address: str, output: Output) -> None:
+def _request_funds(chain: Rpc, address: str) -> str:
+    """Ask the devnet's faucet for funds, and return the reason if it fails."""
     from hydra_node.chain.rpc.errors import RpcError
     from hydra_node.devnet import faucet
 
     try:
         chain.request(faucet.METHOD, address)
     except RpcError as error:
-        output.note(f"warning: no funds from the faucet: {' '.join(error.message.split())[:300]}")
+        return " ".join(error.message.split())[:300]
+    return ""

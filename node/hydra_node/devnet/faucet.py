@@ -34,9 +34,8 @@ def admit(earlier: Sequence[Grant], wanted: Grant) -> list[Grant] | None:
     recent = [grant for grant in earlier if wanted.at - grant.at < PERIOD_SECONDS]
     if any(grant.account == wanted.account for grant in recent):
         return None
-    remedy = f"ask the operator to run: hydra-node devnet fund {wanted.account}"
     if sum(grant.host == wanted.host for grant in recent) >= MAX_PER_HOST:
-        raise FaucetLimitError(f"the faucet funds {MAX_PER_HOST} accounts a day for each machine", remedy=remedy)
+        raise FaucetLimitError(f"the faucet funds {MAX_PER_HOST} accounts a day for each machine")
     if len(recent) >= MAX_TOTAL:
-        raise FaucetLimitError(f"the faucet funds {MAX_TOTAL} accounts a day", remedy=remedy)
+        raise FaucetLimitError(f"the faucet funds {MAX_TOTAL} accounts a day")
     return [*recent, wanted]

@@ -107,3 +107,6 @@ def test_join_funds_once_and_overwrites_nothing_unasked(link: JoinLink, tmp_path
         Rpc(link.rpc).request(faucet.METHOD, Wallet.create().address)
     with pytest.raises(RpcError, match="for each machine"):
         Rpc(link.rpc).request(faucet.METHOD, Wallet.create().address)
+    refused = run_in(tmp_path, *join, "--wallet", "late")
+    assert (refused.returncode, refused.stdout) == (2, "")
+    assert "for each machine" in refused.stderr and "hydra-node devnet fund 0x" in refused.stderr

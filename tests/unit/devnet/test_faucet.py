@@ -1,8 +1,16 @@
 """The faucet's rate limits."""
 
-import pytest
+import contextlib
+from pathlib import Path
+from unittest.mock import MagicMock
 
+import pytest
+from aiohttp import web
+
+from hydra_node.devnet import lifecycle
+from hydra_node.devnet.embedded.encoding import RpcError
 from hydra_node.devnet.faucet import MAX_PER_HOST, MAX_TOTAL, PERIOD_SECONDS, FaucetLimitError, Grant, admit
+from hydra_node.devnet.gateway import Gateway
 
 
 def test_an_account_is_funded_once_per_period() -> None:
@@ -16,5 +24,24 @@ def test_new_accounts_and_hosts_are_limited() -> None:
     with pytest.raises(FaucetLimitError, match="for each machine"):
         admit(earlier, Grant("new", "here", 1))
     assert admit(earlier, Grant("new", "there", 1))
-    with pytest.raises(FaucetLimitError, match="devnet fund new"):
+    with pytest.raises(FaucetLimitError, match=f"{MAX_TOTAL} accounts a day"):
         admit([Grant(str(n), str(n), 0) for n in range(MAX_TOTAL)], Grant("new", "there", 1))
+
+
+@pytest.mark.parametrize(
+    ("pattern", "funded"), [("8.8.8.{}", MAX_PER_HOST), ("2606:4700::{}", MAX_PER_HOST), ("192.168.1.{}", 5)]
+)
+async def test_a_public_subnet_counts_as_one_machine(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pattern: str, funded: int
+) -> None:
+    monkeypatch.setattr(lifecycle, "fund", fund := MagicMock())
+    gateway = Gateway(MagicMock(), "", tmp_path)
+
+    async def handler(request: web.Request) -> web.Response:
+        with contextlib.suppress(RpcError):
+            await gateway._fund(request.path)
+        return web.Response()
+
+    for n in range(1, 6):
+        await gateway._limit(MagicMock(remote=pattern.format(n), path=f"0x{n:040x}"), handler)
+    assert fund.call_count == funded
