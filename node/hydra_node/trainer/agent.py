@@ -248,15 +248,17 @@ class Trainer:
         if self._options.job_id is not None:
             self._shared.take(self._options.job_id)
             return await self._load(self._options.job_id)
-        reported = False
+        options, reported = self._options, ""
         try:
-            async with asyncio.timeout(None if self._options.follow else self._options.job_timeout):
-                while (job := await retry_rpc(self._open_job, self._report)) is None:
-                    if not reported:
-                        self._report("waiting", "waiting for a training job", {})
-                        reported = True
+            async with asyncio.timeout(None if options.follow else options.job_timeout):
+                while True:
+                    reason = options.availability.current_pause_reason() if options.follow else ""
+                    if not reason and (job := await retry_rpc(self._open_job, self._report)):
+                        return job
+                    text = f"taking no job while {reason}" if reason else "waiting for a training job"
+                    if text != reported:
+                        self._report("waiting", reported := text, {})
                     await asyncio.sleep(POLL_SECONDS)
-                return job
         except TimeoutError:
             raise NoOpenJobError(
                 f"no training job was opened in {self._options.job_timeout:.0f} s", remedy="see: hydra-node job list"
@@ -264,8 +266,6 @@ class Trainer:
 
     async def _open_job(self) -> Job | None:
         """Return the first open job that loads, so that a broken job cannot starve the others."""
-        if self._options.follow and self._options.availability.current_pause_reason():
-            return None
         await asyncio.to_thread(self._history.refresh)
         jobs = await asyncio.to_thread(registration.open_jobs, self._client, self._host.identity)
         for job_id in sorted(jobs, key=lambda each: self._shared.retry_at.get(each, 0)):
@@ -392,8 +392,9 @@ class Trainer:
             ):
                 self._report("left", f"left job {job.job_id} before it began; the stake is unallocated again", fields)
                 return
+            option = "" if self._options.follow else f" with --job {job.job_id}"  # the two cannot be combined
             text = (
-                f"to resume, rerun this command with --job {job.job_id} before the job ends. Work is paid only if"
+                f"to resume, rerun this command{option} before the job ends. Work is paid only if"
                 f" validators have its evidence: check with `hydra-node job show {job.job_id}`, rerun if any is"
                 " unposted or missing, and collect with `hydra-node claim`"
             )

@@ -16,11 +16,12 @@ from hydra_node.training.journal.journal import Journal
 from tests.unit.trainer.test_posting import FakeBackend, fill
 
 
+@pytest.mark.parametrize("follow", [False, True])
 @pytest.mark.parametrize(("unposted", "outage"), [(2, False), (2, True), (0, False)])
 async def test_partial_round_is_posted_and_resume_hint_names_the_job(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, unposted: int, outage: bool
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, unposted: int, outage: bool, follow: bool
 ) -> None:
-    """With `--job auto` a newer job could be taken instead."""
+    """With `--job auto` a newer job could be taken instead. `--follow` refuses `--job`."""
     reported: dict[str, str] = {}
     busy = asyncio.Event()
     job = SimpleNamespace(job_id=7, spec=digits_spec("x", seed=1, steps=9), terms=SimpleNamespace(rate_per_sample=1))
@@ -50,13 +51,14 @@ async def test_partial_round_is_posted_and_resume_hint_names_the_job(
     client: Any = SimpleNamespace(history=None, training=backend, rpc=None)
     host: Any = SimpleNamespace(identity=None, peer_id="peer", ipfs=backend)
     host.exchange = SimpleNamespace(uploads=SimpleNamespace(sent=0))
-    trainer = Trainer(host, client, TrainerOptions(tmp_path), lambda kind, text, _fields: reported.update({kind: text}))
+    options = TrainerOptions(tmp_path, follow=follow)
+    trainer = Trainer(host, client, options, lambda kind, text, _fields: reported.update({kind: text}))
     trainer._journal_folder = tmp_path / "job-7"
     running = asyncio.create_task(trainer.run())
     await busy.wait()
     running.cancel()
     await asyncio.wait([running])
     assert running.cancelled()
-    assert "to resume, rerun this command with --job 7" in reported["interrupted"]
+    assert f"to resume, rerun this command {'' if follow else 'with --job 7 '}before" in reported["interrupted"]
     assert [post[:2] for post in backend.posts] == ([(0, 1)] if unposted and not outage else [])
     assert ("handover_failed" in reported) == outage
