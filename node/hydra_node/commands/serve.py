@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 import typer
 
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.console import session
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import (
@@ -29,6 +30,7 @@ from hydra_node.console.options import (
 from hydra_node.console.output import Output
 
 if TYPE_CHECKING:
+    from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.daemon.duties import Duties
     from hydra_node.host import Host
 
@@ -63,7 +65,6 @@ def serve(
 
     Example: hydra-node serve --listen 127.0.0.1:4001
     """
-    from hydra_node.chain.finality import LOCAL_CHAINS
     from hydra_node.daemon.election import Candidate
     from hydra_node.daemon.registry import Rank, register
     from hydra_node.p2p.node.peer import NodeOptions as PeerOptions
@@ -91,12 +92,6 @@ def serve(
             yield host
         current.clear()
 
-    def is_finished() -> bool:
-        # A devnet on this machine that has stopped leaves no duty. Any other outage is waited out.
-        local = client is not None and client.deployment.chain_id in LOCAL_CHAINS and _is_loopback(rpc)
-        cutoff = time.monotonic() - DEVNET_GRACE_SECONDS
-        return until_idle and any(each.idle or (local and 0 < each.delayed_at < cutoff) for each in current)
-
     async def main() -> None:
         with register(node.folder, Rank.SERVICE, unlocked=unlock) as me:
             me.update(until_idle=until_idle)
@@ -107,11 +102,14 @@ def serve(
                     tasks.start(gate.run())
                 while True:
                     await asyncio.sleep(POLL_SECONDS)
-                    if is_finished():
+                    if until_idle and client and any(is_finished(each, client, rpc) for each in current):
                         return
 
     session.run(main())
 
 
-def _is_loopback(rpc: str) -> bool:
-    return not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
+def is_finished(duties: Duties, client: ChainClient, rpc: str) -> bool:
+    """Return whether no duty is left, or a devnet on this machine has stopped. Any other outage is waited out."""
+    loopback = not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
+    stopped = 0 < duties.delayed_at < time.monotonic() - DEVNET_GRACE_SECONDS
+    return duties.idle or (stopped and loopback and client.deployment.chain_id in LOCAL_CHAINS)

@@ -128,3 +128,12 @@ def test_a_request_waits_while_its_job_is_examined_and_does_not_outlive_the_trai
     assert (take_request(tmp_path, {1}), take_request(tmp_path, {1})) == ((2, 5), None)
     clear_requests(tmp_path)
     assert take_request(tmp_path, ()) is None
+
+
+async def test_making_room_spares_a_download_that_is_not_pinned_yet(tmp_path: Path) -> None:
+    async with Host.start(tmp_path) as host:
+        downloading = await asyncio.to_thread(host.ipfs.add, bytes(9000), pin=False)
+        host.store.set_quota(15_000)
+        with pytest.raises(InsufficientDiskError):
+            disk.require_quota(host.store, 9000)
+        assert host.store.has(downloading)
