@@ -122,7 +122,7 @@ def dashboard(
                     await asyncio.to_thread(webbrowser.open, url)
                 await asyncio.Event().wait()
 
-    session.run(main())
+    session.run(main(), exit_grace=0)  # an export's thread cannot be interrupted, and its output is discarded
 
 
 def _has_desktop() -> bool:

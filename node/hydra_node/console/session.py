@@ -147,8 +147,8 @@ def _cancel_on_signals(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any])
         loop.add_signal_handler(number, task.cancel)
 
 
-def _schedule_exit() -> None:
-    """Force an exit after a grace period, even if a thread is blocked on an unresponsive RPC endpoint.
+def _schedule_exit(seconds: float) -> None:
+    """Force an exit after `seconds`, even if a thread is blocked on an unresponsive RPC endpoint.
 
     The interpreter would otherwise join that thread. All work done in threads is crash-safe.
     """
@@ -158,13 +158,16 @@ def _schedule_exit() -> None:
         sys.stderr.flush()
         os._exit(INTERRUPTED)
 
-    timer = threading.Timer(EXIT_GRACE_SECONDS, force_exit)
+    timer = threading.Timer(seconds, force_exit)
     timer.daemon = True
     timer.start()
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
-    """Run a command's coroutine and return its result. SIGINT and SIGTERM cancel it so that it can clean up."""
+def run(main: Coroutine[Any, Any, T], *, exit_grace: float = EXIT_GRACE_SECONDS) -> T:
+    """Run a command's coroutine and return its result. SIGINT and SIGTERM cancel it so that it can clean up.
+
+    After that cleanup, threads that still run get `exit_grace` seconds.
+    """
     from hydra_node.p2p import event_loop
 
     async def cancellable() -> T:
@@ -173,7 +176,7 @@ def run(main: Coroutine[Any, Any, T]) -> T:
         try:
             return await task
         except asyncio.CancelledError:
-            _schedule_exit()
+            _schedule_exit(exit_grace)
             raise SystemExit(INTERRUPTED) from None
 
     return event_loop.run(cancellable())

@@ -2,6 +2,8 @@
 
 import errno
 import os
+import subprocess
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -55,3 +57,19 @@ def test_preset_options_conflict_with_spec(option: str, tmp_path: Path) -> None:
 def test_preset_defaults_do_not_conflict_with_spec(tmp_path: Path) -> None:
     result = CliRunner().invoke(app, ["job", "create", "--spec", str(tmp_path / "absent")])
     assert f"cannot read {tmp_path / 'absent'}" in str(result.exception)
+
+
+def test_an_interrupted_command_abandons_its_threads_after_the_grace_period() -> None:
+    script = """
+import asyncio, os, signal, threading
+from hydra_node.console import session
+
+def export():
+    os.kill(os.getpid(), signal.SIGINT)
+    threading.Event().wait(session.EXIT_GRACE_SECONDS - 1)
+    print("waited for", flush=True)
+
+session.run(asyncio.to_thread(export), exit_grace=0)
+"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stdout) == (130, "")
