@@ -174,6 +174,7 @@ def create(
         async with node.shared(client) as host:
             sponsor = Sponsor(host, client, output.reporter())
             number = opening if isinstance(opening, int) else await opening(sponsor)
+            await asyncio.to_thread(publish_inputs, client, host.ipfs, number)
             if wait:
                 await serve_until_settled(sponsor, output, number, timeout)
             else:
@@ -230,9 +231,7 @@ def create(
 
     async def open_job(sponsor: Sponsor) -> int:
         job = plan.spec
-        number = await sponsor.open_job(job.canonical_bytes(), job.digest(), offer, terms, job.global_batch, key=key)
-        await asyncio.to_thread(publish_inputs, sponsor.host.ipfs, job)
-        return number
+        return await sponsor.open_job(job.canonical_bytes(), job.digest(), offer, terms, job.global_batch, key=key)
 
     session.run(serve(open_job))
 

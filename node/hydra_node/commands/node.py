@@ -111,6 +111,10 @@ def logs(
 
     Example: hydra-node node logs -n 20
     """
-    with (NodeOptions(wallet, data_dir=data_dir).folder / background.LOG_FILE).open(errors="replace") as file:
+    if not (path := NodeOptions(wallet, data_dir=data_dir).folder / background.LOG_FILE).exists():
+        raise background.NodeError(
+            f"no background node has run in {path.parent}", remedy="trainers and other commands log to their terminal"
+        )
+    with path.open(errors="replace") as file:
         for line in deque(file, lines):
             Output(as_json).event("log", line.rstrip(), line=line.rstrip())

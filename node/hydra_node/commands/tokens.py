@@ -219,12 +219,13 @@ def claim(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Claim your rewards from all campaigns and jobs, and the bonds of ended campaigns.
+    """Claim your rewards from all campaigns and jobs, and recover the bonds and trainer stake of ended ones.
 
     Example: hydra-node claim --wallet me
     """
     from hydra_node.campaigns.claims import claim_everything
     from hydra_node.chain.contracts.phases import display_name
+    from hydra_node.jobs.registration import release_ended
 
     client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
 
@@ -236,11 +237,13 @@ def claim(
         for job, amount in paid.amounts.items():
             text = f"{display_name(client.escrow.job(job).kind, job)}: {format_hydra(amount)}"
             Output(as_json).event("claimed", text, job=job, amount_wei=amount)
+        if bonds := await asyncio.to_thread(release_ended, client):
+            Output(as_json).event("bonds_returned", f"takeover bonds: {format_hydra(bonds)}", amount_wei=bonds)
         for each in await asyncio.to_thread(_pending_results, client, client.address):
             Output(as_json).event("pending", each["message"], **each)
         if paid.unreadable:
             raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
-        if not paid.amounts:
+        if not (paid.amounts or bonds):
             Output(as_json).event("nothing_to_claim", "nothing to claim")
 
     session.run(main())

@@ -24,7 +24,7 @@ _DETACHED_ON_WINDOWS = 0x208  # DETACHED_PROCESS | CREATE_NEW_PROCESS_GROUP
 
 
 class NodeError(HydraError):
-    """The background node failed to start or to stop."""
+    """The background node failed to start or to stop, or has never run."""
 
 
 def start(options: NodeOptions, *, until_idle: bool) -> Record:

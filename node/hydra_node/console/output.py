@@ -1,7 +1,7 @@
 """Command output: human-readable text, or JSON Lines with `--json`.
 
-A field's suffix gives its unit: `paid_wei` is an amount, `exit_at` a chain timestamp, `commit_seconds` a duration.
-JSON output has the raw integers; text output has "1.5 HYDRA", a date, or "60 s".
+A field's suffix gives its unit: `paid_wei` is an amount, `exit_at` a chain timestamp, `commit_seconds` a duration,
+`used_bytes` a size. JSON output has the raw integers; text output has "1.5 HYDRA", a date, "60 s" or "1.2 GB".
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -94,11 +95,13 @@ class Output:
 
 
 def label(name: str) -> str:
-    return name.removesuffix("_wei").removesuffix("_at").removesuffix("_seconds").replace("_", " ")
+    return re.sub("_(wei|at|seconds|bytes)$", "", name).replace("_", " ")
 
 
 def format_value(name: str, value: Any) -> str:
     """Format a field for text output, using the unit suffix of its name."""
+    from rich.filesize import decimal
+
     from hydra_node.chain.rpc.clock import format_timestamp
 
     value = value.label if isinstance(value, Labeled) else value
@@ -106,10 +109,10 @@ def format_value(name: str, value: Any) -> str:
         return "" if value is None else "yes" if value else "no"
     if isinstance(value, list | tuple):
         return ", ".join(str(part) for part in value) or "none"
-    if name.endswith("_wei"):
-        return format_hydra(value)
-    if name.endswith("_at"):
-        return format_timestamp(value)
-    if name.endswith("_seconds"):
-        return f"{value} s"
-    return str(value)
+    units: dict[str, Callable[[Any], str]] = {
+        "_wei": format_hydra,
+        "_at": format_timestamp,
+        "_bytes": decimal,
+        "_seconds": "{} s".format,
+    }
+    return next((show for suffix, show in units.items() if name.endswith(suffix)), str)(value)

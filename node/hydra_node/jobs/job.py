@@ -91,10 +91,13 @@ def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None
     ipfs.pin(ipfs.put_node(tags.node(f"{tag}/{name}", cid), pin=False) if tag else cid, max_bytes=max_bytes)
 
 
-def publish_inputs(ipfs: IpfsClient, spec: TrainingSpec) -> None:
-    """Mark an open job's dataset and initial weights as public. Blocking; raises StorageError."""
+def publish_inputs(client: ChainClient, ipfs: IpfsClient, job_id: int) -> None:
+    """Mark a job's dataset and initial weights as public, unless it has ended. Blocking; raises StorageError."""
     from hydra_node.datasets.sharded import CampaignDataset, open_dataset
 
+    if client.escrow.job(job_id).ended_at:  # the sponsor may have deleted them since
+        return
+    spec, _ = load_spec(client, ipfs, job_id)
     data = open_dataset(ipfs, Cid.parse(spec.dataset))
     # A later version links to the earlier ones, whose payloads may be sealed or revoked.
     if not (isinstance(data, CampaignDataset) and data.manifest.previous):

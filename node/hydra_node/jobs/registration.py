@@ -141,19 +141,21 @@ def leave(client: ChainClient, job_id: int) -> None:
         client.training.leave(job_id)
 
 
-def release_ended(client: ChainClient) -> None:
+def release_ended(client: ChainClient) -> int:
     """Recover this wallet's stake and takeover bonds from jobs that have ended or that it has left.
 
-    The jobs follow from the cached history.
+    The jobs follow from the cached history. Returns the sum of the bonds, in wei.
     """
-    history, me = client.history, client.address
+    history, me, bonds = client.history, client.address, 0
     for job_id in {event.args["jobId"] for event in history.find("TrainerJoined", trainer=me)}:
         find, ended = partial(history.find, jobId=job_id), job_state(history, job_id).ended_at
         if ended and find("TakeoverProposed", proposer=me) and client.arbiter.takeover(job_id).proposer == me:
             client.arbiter.complete_takeover(job_id)
+            bonds += client.arbiter.bond()
         allocated = len(find("TrainerJoined", trainer=me)) > len(find("Released", role=Role.TRAINER, operator=me))
         if allocated and (ended or find("TrainerLeft", trainer=me)) and client.training.is_releasable(job_id, me):
             client.training.release(job_id, me)
+    return bonds
 
 
 def require_stake(client: ChainClient, job_id: int, planned: int = 0) -> None:

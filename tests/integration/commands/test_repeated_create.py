@@ -15,7 +15,8 @@ import pytest
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Kind
-from hydra_node.console.jobs import cancel_job
+from hydra_node.console.jobs import cancel_job, require_job
+from hydra_node.storage.blockstore.store import BlockStore
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
 from tests.support.chain.crashing_sender import CRASH_POINTS, CrashingOutbox
 from tests.support.commands import PASSWORD, Command, client_of, save, stored_digits
@@ -81,6 +82,8 @@ def test_canceling_an_unused_job_refunds_it_at_once(world: World, kind: Kind, ac
     job = client.escrow.job(number)
     waiting_fee = JOB.validator_fee * (job.ended_at - job.started_at) // JOB.duration // 2 if accepted else 0
     assert client.token.balance_of(client.address) - before == JOB.reward - waiting_fee
+    shown = require_job(client, number, kind)
+    assert (shown["refundable_at"], shown["canceled_at"], shown["ended_at"]) == (None, job.ended_at, job.ended_at)
 
 
 @pytest.mark.slow
@@ -105,6 +108,8 @@ def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: 
     event = json.loads(done.stdout.splitlines()[0])
     assert (event["event"], event[noun], event["resumed"]) == (f"{noun}_created", number, True)
     assert before - client.token.balance_of(client.address) == 50 * HYDRA + client.escrow.opening_fee(50 * HYDRA)
+    if noun == "job":
+        assert inputs[1] in map(str, BlockStore(home / "nodes" / "me" / "store").public())
     for _ in range(2):
         assert hydra(*command, "--request-id", "second", "--yes").returncode == 0
         assert client.escrow.job_count() == number + 1

@@ -372,7 +372,7 @@ class TrainingJudge(Judge):
         if self._loaded:
             await self._loaded[1].forget(lambda file: obsolete(*file[:3]))
         if freed := await asyncio.to_thread(tags.discard, store, matches):
-            self._report("evidence_deleted", f"freed {freed:,} bytes", bytes=freed, ended=ended)
+            self._report("evidence_deleted", f"freed {freed / 1e6:,.1f} MB", bytes=freed, ended=ended)
 
     async def _repeat(
         self, work: Callable[[], Awaitable[None]], inputs: Callable[[], object], paused: Callable[[], bool]

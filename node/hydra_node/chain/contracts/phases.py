@@ -66,7 +66,7 @@ def _work_phase(history: EventStore, projection: Projection, now: int, number: i
     rollbacks = [event for event in history.find("RoundSettled", jobId=number) if event.args["result"].rollback]
     if posts and (not rollbacks or posts[-1].block > rollbacks[-1].block):
         return None
-    return Phase("canceled; training", job.work_end) if job.cancelled_at else Phase("training")
+    return Phase("canceled; waiting for the last posts", job.work_end) if job.cancelled_at else Phase("training")
 
 
 def _round_phase(projection: Projection, number: int) -> Phase:

@@ -184,7 +184,7 @@ function configuration({ spec, rate_wei: rate, stake_wei: stake }) {
     ["codec", spec.codec],
     ["audit rate", percent(spec.audit_rate)],
     ["validation split", percent(spec.validation_split)],
-    ["dataset", h("code", {}, spec.dataset)],
+    ["dataset", h("code", {}, spec.provenance?.dataset || spec.dataset)],
   ] : [];
   return panel(
     "Configuration",

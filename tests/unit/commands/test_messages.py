@@ -1,0 +1,42 @@
+"""Commands that must tell the user what happened to their funds and their node."""
+
+import contextlib
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from hydra_node.campaigns.claims import Rewards
+from hydra_node.commands import node, tokens
+from hydra_node.console import session
+from hydra_node.console.background import NodeError
+from hydra_node.console.output import Output
+from hydra_node.jobs import registration
+
+
+def test_claim_recovers_the_takeover_bond_and_the_stake_of_an_ended_job(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    client, events = MagicMock(address="0xMe"), ("TrainerJoined", "TakeoverProposed")
+    client.history.find = lambda name, **_: [SimpleNamespace(args={"jobId": 3})] if name in events else []
+    client.arbiter.takeover(3).proposer, client.settlements.round(3).appeal_end = "0xMe", 0
+    client.arbiter.bond.return_value = 50 * 10**18
+    monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
+    monkeypatch.setattr(tokens, "ephemeral_host", lambda *_: contextlib.nullcontext(MagicMock()))
+    monkeypatch.setattr("hydra_node.campaigns.claims.claim_everything", AsyncMock(return_value=Rewards({}, ())))
+    monkeypatch.setattr(registration, "job_state", lambda *_: SimpleNamespace(ended_at=1))
+    tokens.claim()
+    client.arbiter.complete_takeover.assert_called_once_with(3)
+    client.training.release.assert_called_once_with(3, "0xMe")
+    assert capsys.readouterr().out == "takeover bonds: 50 HYDRA\n"
+
+
+def test_a_missing_log_is_explained(tmp_path: Path) -> None:
+    with pytest.raises(NodeError, match="no background node has run"):
+        node.logs(data_dir=tmp_path)
+
+
+def test_sizes_are_shown_with_a_unit(capsys: pytest.CaptureFixture[str]) -> None:
+    Output(as_json=False).details("node", {"used_bytes": 92_489_036, "quota_bytes": None})
+    assert capsys.readouterr().out == "used: 92.5 MB\n"
