@@ -209,9 +209,9 @@ class ComputeService:
             if (hello := await socket.receive()).type is not WSMsgType.TEXT:
                 raise protocol.InvalidMessageError("expected a greeting")
         identity = protocol.read_hello(hello.data, gateway, job_id, nonce)
-        if not pool.ledger.admits(identity):
+        if not pool.ledger.admits(identity, connection.subnet):
             banned = identity in pool.ledger.state.accounts
-            return REJECTED, "This key returned a wrong result." if banned else "This gateway is full for this job."
+            return REJECTED, "This key returned a wrong result." if banned else "This job takes no more keys from here."
         browser = connection.browser = _browser(identity, connection)
         pool.connect(browser)
         session, size = protocol.session(gateway, job_id, nonce, identity.payout), parameter_count(offer.job.spec)
@@ -249,6 +249,7 @@ def _browser(identity: BrowserId, connection: _Connection) -> Browser:
     call = asyncio.get_running_loop().call_soon_threadsafe
     return Browser(
         identity,
+        connection.subnet,
         send=lambda *work: call(connection.outbox.put_nowait, work),
         reject=lambda reason: call(connection.close, REJECTED, reason),
     )

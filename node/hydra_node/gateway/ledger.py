@@ -1,7 +1,8 @@
 """A gateway's record of its browsers' work in one job, from which it derives whom to check and whom to pay.
 
 A browser that fakes a result of n samples while `held` samples of its pay are at stake is checked with probability
-p >= 2n / (2n + held) and then forfeits them all, so it expects less pay than for not answering (decision 0101).
+p >= Mn / (Mn + held) and then forfeits them all. With a margin M of at least 2, it expects less pay than for not
+answering (decision 0101).
 """
 
 from collections import Counter
@@ -13,9 +14,9 @@ from hydra_node.chain.files import private_directory, write_private
 from hydra_node.training.config.deterrence import required_rate
 from hydra_node.training.journal.payroll import MAX_PAYEES, Payee, Payroll, PayrollFile, payroll_path
 
-PROBATION = 8  # results that are all checked, before any trusted browser has been caught
-MARGIN = 2  # of the expected forfeit over the pay for a faked result
-_MAX_DOUBLINGS = 16
+PROBATION = 8  # results that are all checked
+MIN_MARGIN, MAX_MARGIN = 2, 64  # of the expected forfeit over the pay for a faked result
+SUBNET_SHARE = 8  # a subnet may open one in this many of the accounts that the others leave
 
 
 class BrowserId(msgspec.Struct, frozen=True, array_like=True):
@@ -28,10 +29,12 @@ class BrowserId(msgspec.Struct, frozen=True, array_like=True):
 class BrowserAccount(msgspec.Struct):
     """A browser's samples: `released` for payment, `held` as collateral, or `forfeited`. `streak` counts results."""
 
+    subnet: str = ""
     released: int = 0
     held: int = 0
     forfeited: int = 0
     streak: int = 0
+    warned: bool = False
     banned: bool = False
 
 
@@ -72,43 +75,62 @@ class Ledger:
     def __init__(self, path: Path, terms: Payroll, rate: int, check_rate: float) -> None:
         self.state = LedgerState.read(path) if path.exists() else LedgerState(terms, str(rate))
         self._path, self._check_rate = path, check_rate
+        self._subnets = Counter(account.subnet for account in self.state.accounts.values())
         private_directory(path.parent)
         self.save()
 
-    def admits(self, browser: BrowserId) -> bool:
-        """Return whether a browser is neither banned nor beyond the number that one gateway can pay."""
-        account = self.state.accounts.get(browser)
-        return not account.banned if account else len(self.state.accounts) < MAX_PAYEES
+    def admits(self, browser: BrowserId, subnet: str) -> bool:
+        """Return whether a browser is not banned, and has an account or may open one of the few that can be paid."""
+        if account := self.state.accounts.get(browser):
+            return not account.banned
+        own = self._subnets[subnet]
+        return SUBNET_SHARE * own < MAX_PAYEES - (len(self.state.accounts) - own)
+
+    def streak(self, browser: BrowserId) -> int:
+        return self.state.accounts.get(browser, BrowserAccount()).streak
 
     def is_trusted(self, browser: BrowserId) -> bool:
-        """Return whether a browser's probation is over. Each betrayal doubles it, which prices out repeated attacks."""
-        account = self.state.accounts.get(browser)
-        return account is not None and account.streak >= PROBATION << min(self.state.caught, _MAX_DOUBLINGS)
+        return self.streak(browser) >= PROBATION
+
+    @property
+    def _margin(self) -> int:
+        """Doubles whenever a trusted browser is caught, which raises the price of each lie that gets through."""
+        return min(MAX_MARGIN, MIN_MARGIN << self.state.caught)
 
     def check_probability(self, browser: BrowserId, samples: int) -> float:
         """Return the probability with which to recompute a result of `samples` samples."""
         if not self.is_trusted(browser):
             return 1.0
-        return max(self._check_rate, required_rate(MARGIN * samples, self.state.accounts[browser].held))
+        return max(self._check_rate, required_rate(self._margin * samples, self.state.accounts[browser].held))
 
-    def credit(self, browser: BrowserId, samples: int) -> None:
+    def credit(self, browser: BrowserId, subnet: str, samples: int) -> None:
         """Credit an accepted result, and release the pay that the lowest check rate does not need as collateral."""
-        account = self.state.accounts.setdefault(browser, BrowserAccount())
-        collateral = max(account.held, round(MARGIN * samples * (1 / self._check_rate - 1)))
+        self._subnets[subnet] += browser not in self.state.accounts
+        account = self.state.accounts.setdefault(browser, BrowserAccount(subnet))
+        collateral = max(account.held, round(self._margin * samples * (1 / self._check_rate - 1)))
         release = max(0, account.held + samples - collateral)
         account.held, account.released = account.held + samples - release, account.released + release
         account.streak += 1
 
-    def demote(self, browser: BrowserId, *, fully: bool = False) -> None:
-        """Move a browser toward probation, or `fully` back to its start, without touching its pay."""
+    def demote(self, browser: BrowserId) -> None:
+        """Move a browser that has not answered toward probation, without touching its pay."""
         if account := self.state.accounts.get(browser):
-            account.streak = 0 if fully else account.streak // 2
+            account.streak //= 2
+
+    def warn(self, browser: BrowserId) -> bool:
+        """Restart the probation for an inconclusive result. Return False if it was trusted and had been warned."""
+        if account := self.state.accounts.get(browser):
+            if (trusted := self.is_trusted(browser)) and account.warned:
+                return False
+            account.streak, account.warned = 0, account.warned or trusted
+        return True
 
     def ban(self, browser: BrowserId) -> None:
         """Forfeit a liar's unsettled pay. One without any needs no record, since new keys are free."""
         self.state.caught += self.is_trusted(browser)
         if account := self.state.accounts.get(browser):
-            self.state.accounts[browser] = BrowserAccount(forfeited=account.released + account.held, banned=True)
+            forfeited = account.released + account.held
+            self.state.accounts[browser] = BrowserAccount(account.subnet, forfeited=forfeited, banned=True)
 
     def save(self) -> None:
         """Durably store the state with its payroll, which the next post carries. Raises OSError."""

@@ -22,7 +22,7 @@ from hydra_node.trainer.posting import Reporter
 
 POLL_SECONDS = 3.0
 RETRY_SECONDS = 30.0
-INTERIM_PAYOUT = 10**18  # wei; smaller amounts wait for the end of the job, to save gas
+INTERIM_GROWTH = 2  # a claim before the end of the job adds at least 1/this to a browser's pay, to save gas
 _PARALLEL_CLAIMS = 16
 _log = logging.getLogger(__name__)
 
@@ -63,15 +63,15 @@ class Payouts:
         ended, rounds = job_state(history, job_id).ended_at, settlements.settled_rounds(history, job_id)
         if rounds and (ended or rounds[-1] != self._handled.get(job_id)):
             state, document = LedgerState.read(path), settlements.read(self._ipfs, rounds[-1])
-            least = self._min_payout if ended else max(self._min_payout, INTERIM_PAYOUT)
-            self._claim_all(document.tree(rounds[-1]), {browser.payout for browser in state.accounts}, least)
+            payees = {browser.payout for browser in state.accounts}
+            self._claim_all(document.tree(rounds[-1]), payees, final=bool(ended))
             self._handled[job_id] = rounds[-1]
             if ended:
                 self._conclude(job_id, state, document)
         if ended:
             write_private(done, b"")
 
-    def _claim_all(self, tree: RewardTree, payees: set[str], least: int) -> None:
+    def _claim_all(self, tree: RewardTree, payees: set[str], *, final: bool) -> None:
         paid = Counter[str]()
         for event in self._client.history.find("Claimed", jobId=tree.job_id):
             paid[event.args["account"].lower()] += event.args["amount"]
@@ -83,7 +83,10 @@ class Payouts:
                 if error.error_name != "NothingToClaim":  # anyone may have claimed first
                     raise
 
-        due = (each.account for each in tree.rewards if each.cumulative - paid[each.account] >= max(1, least))
+        def least(account: str) -> int:
+            return max(1, self._min_payout, 0 if final else paid[account] // INTERIM_GROWTH)
+
+        due = (each.account for each in tree.rewards if each.cumulative - paid[each.account] >= least(each.account))
         with ThreadPoolExecutor(_PARALLEL_CLAIMS, "payout") as threads:
             list(threads.map(send, payees.intersection(due)))
 

@@ -19,13 +19,15 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.gateway.ledger import BrowserId, Ledger
 from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import Samples
-from hydra_node.training.engine.compute import FlatModel, Gradient
+from hydra_node.training.engine.compute import FlatModel, Gradient, cancellation_check
+from hydra_node.training.engine.profiler import InsufficientMemoryError
 from hydra_node.training.engine.verification import GROSS_ERROR, Submission, relative_error, verify
 from hydra_node.training.optim.optimizers import Vector
 
 PROBATION_SHARE = 0.25  # of a batch at most, because the gateway pays for those samples and also computes them
 NORM_SLACK = 2.0  # beyond the range of recent correct results
 _NORM_HISTORY = 32
+_CANCEL_SECONDS = 0.2
 _GATEWAY = "gateway"
 _log = logging.getLogger(__name__)
 
@@ -58,13 +60,16 @@ class Browser:
         reject: Ends the connection with a reason. Must not block.
         assignment: The unanswered or unjudged work. Only the pool sets it.
         result: The answer to it. Set by `BrowserPool.deliver`.
+        window: The most samples to assign on probation. It doubles with each timely answer.
     """
 
     id: BrowserId
+    subnet: str
     send: Callable[[Assignment, Vector], object]
     reject: Callable[[str], object]
     assignment: Assignment | None = None
     result: Result | None = None
+    window: int = 1
 
     @property
     def name(self) -> str:
@@ -147,20 +152,22 @@ class BrowserPool:
         self, work: _Step, samples: Samples, *, probation: bool
     ) -> tuple[Samples, list[tuple[Browser, Samples]]]:
         """Send trusted browsers their samples, and return the gateway's own and those of browsers on probation."""
-        browsers = {each.name: each for each in list(self.browsers.values()) if self.ledger.admits(each.id)}
-        self._telemetry = {name: each for name, each in self._telemetry.items() if name in browsers or name == _GATEWAY}
-        sizes = self._planner.plan(len(samples), (_GATEWAY, *browsers), self._telemetry).sizes
-        budget, start, newcomers = math.ceil(PROBATION_SHARE * len(samples)) * probation, 0, []
-        for browser in self._random.sample(list(browsers.values()), len(browsers)):
-            trusted = self.ledger.is_trusted(browser.id)
-            size = sizes[browser.name] if trusted else min(budget, sizes[browser.name])
-            if size and browser.assignment is None:
-                part, start = samples.take(np.arange(start, start + size)), start + size
-                if trusted:
-                    self._send(work, browser, part)
-                else:
-                    newcomers.append((browser, part))
-                    budget -= size
+        ledger, connected = self.ledger, list(self.browsers.values())
+        names = {_GATEWAY, *(each.name for each in connected)}
+        self._telemetry = {name: each for name, each in self._telemetry.items() if name in names}
+        idle = [each for each in connected if each.assignment is None and ledger.admits(each.id, each.subnet)]
+        trusted = [each for each in idle if ledger.is_trusted(each.id)]
+        # Those closest to being trusted go first, so that sockets that never answer cannot displace them.
+        waiting = sorted(set(idle) - set(trusted), key=lambda each: (-ledger.streak(each.id), self._random.random()))
+        budget, newcomers, start = round(PROBATION_SHARE * len(samples)) * probation, [], 0
+        for browser in waiting:
+            if size := min(browser.window, budget - start, math.ceil(len(samples) / (len(idle) + 1))):
+                newcomers.append((browser, samples.take(np.arange(start, start := start + size))))
+        members = (_GATEWAY, *(each.name for each in trusted))
+        sizes = self._planner.plan(len(samples) - start, members, self._telemetry).sizes
+        for browser in trusted:
+            if size := sizes[browser.name]:
+                self._send(work, browser, samples.take(np.arange(start, start := start + size)))
         return samples.take(np.arange(start, len(samples))), newcomers
 
     def _send(self, work: _Step, browser: Browser, samples: Samples, reference: Vector | None = None) -> None:
@@ -182,7 +189,8 @@ class BrowserPool:
             late = time.monotonic() >= deadline
             done = [each for each in work.awaited if late or each.result or not self._is_connected(each)]
             if not done:
-                self._news.wait(deadline - time.monotonic())
+                cancellation_check.get()()
+                self._news.wait(min(_CANCEL_SECONDS, deadline - time.monotonic()))
             for browser in done:
                 work.awaited.remove(browser)
                 assert browser.assignment is not None
@@ -214,11 +222,20 @@ class BrowserPool:
             work.add(result.gradient, len(samples))
             self._apply(browser, len(samples), "correct")
             return
-        reference, submitted = self._compute(work, samples).vector, Submission(result.gradient.vector)
         state.checked += len(samples)
-        found = verify(work.model, samples, submitted, secrets.token_bytes(16), reference).verdict
-        verdict: Verdict = "correct" if found == "verified" else "false" if found == "contradicted" else "inconclusive"
-        self._apply(browser, len(samples), verdict)
+        self._apply(browser, len(samples), self._check(work, samples, result.gradient.vector))
+
+    def _check(self, work: _Step, samples: Samples, vector: Vector) -> Verdict:
+        """Recompute a result for the step, and judge it as an auditor would."""
+        reference = self._compute(work, samples).vector
+        if relative_error(vector, reference) <= self._spec.tolerance.accept:
+            return "correct"
+        try:
+            found = verify(work.model, samples, Submission(vector), secrets.token_bytes(16), reference).verdict
+        except InsufficientMemoryError as error:
+            _log.warning("cannot judge a browser's result in float64: %s", error)
+            return "inconclusive"
+        return "correct" if found == "verified" else "false" if found == "contradicted" else "inconclusive"
 
     def _judge_unawaited(self) -> None:
         """Compare the answers that have arrived with the gateway's own gradients, which the swarm got instead."""
@@ -245,17 +262,19 @@ class BrowserPool:
         compute = min(elapsed, max(elapsed / 100, result.seconds))
         count = len(browser.assignment.samples)
         self._telemetry[browser.name] = Telemetry(count, compute, overhead_seconds=elapsed - compute)
-        browser.assignment = None
+        browser.assignment, browser.window = (
+            None,
+            2 * count if elapsed < self._spec.browser_wait else max(1, count // 2),
+        )
 
     def _apply(self, browser: Browser, count: int, verdict: Verdict) -> None:
-        if verdict == "false":
+        if verdict == "correct":
+            if self.ledger.admits(browser.id, browser.subnet):
+                self.ledger.credit(browser.id, browser.subnet, count)
+        elif verdict == "false" or not self.ledger.warn(browser.id):
             _log.info("browser %s returned a false gradient and forfeits its unsettled pay", browser.id.signer)
             self.ledger.ban(browser.id)
             browser.reject("A result of this device was wrong, so its unsettled pay is forfeited.")
-        elif verdict == "inconclusive":
-            self.ledger.demote(browser.id, fully=True)
-        elif self.ledger.admits(browser.id):
-            self.ledger.credit(browser.id, count)
 
     def _is_connected(self, browser: Browser) -> bool:
         return self.browsers.get(browser.id) is browser

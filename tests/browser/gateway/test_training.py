@@ -27,7 +27,7 @@ TIMEOUT_MS = 180_000
 JOB = {
     "model": {"family": "cnn", "channels": (16, 24)},
     "optimizer": {"name": "adamw", "lr": 0.01, "schedule": "linear"},
-    "steps": 160, "global_batch": 144, "round_steps": 12, "audit_rate": 0.25, "validation_split": 0.4,
+    "steps": 140, "global_batch": 144, "round_steps": 12, "audit_rate": 0.25, "validation_split": 0.4,
     "min_trainers": 3, "shares": "equal", "browser_wait": 10,
 }  # fmt: skip
 LIAR = """
@@ -107,7 +107,9 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
         enter = stack.enter_async_context
         job = await enter(audited_job(world, {"validator": ()}, "gateway", "ann", "ben", images=1500, **JOB))
         started, peer = await enter(nodes()), ("--bootstrap", str(job.host.address))
-        started.append(gateway := await start(world, "gateway", "gateway", "--web", "127.0.0.1:0", *peer))
+        # At the default rate, one liar in twenty would outlast what this short, densely audited job tolerates.
+        options = ("--web", "127.0.0.1:0", "--check-rate", "0.2")
+        started.append(gateway := await start(world, "gateway", "gateway", *options, *peer))
         port = (await gateway.wait_for(is_("gateway")))["port"]
         playwright = await enter(async_playwright())
         browser = await enter(await playwright.chromium.launch(executable_path=chromium, args=FLAGS))

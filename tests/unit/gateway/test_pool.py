@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable
+from concurrent.futures import CancelledError
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +11,7 @@ import pytest
 
 from hydra_node.gateway.ledger import PROBATION, BrowserAccount, BrowserId, Ledger
 from hydra_node.gateway.pool import Assignment, Browser, BrowserPool
-from hydra_node.training.engine.compute import FlatModel, gradient
+from hydra_node.training.engine.compute import FlatModel, cancellation_check, gradient
 from hydra_node.training.engine.verification import relative_error
 from hydra_node.training.journal.payroll import MAX_PAYEES, Payroll, read_payroll
 from hydra_node.training.optim.optimizers import Vector
@@ -31,7 +32,7 @@ class Phone:
         self.swarm, self.rejected, self.sizes = swarm, "", list[int]()
         self.behavior: Callable[[Vector], Vector | None] = lambda vector: vector
         self.seconds_per_sample = 0.0
-        self.browser = Browser(identity(number), self._receive, self._reject)
+        self.browser = Browser(identity(number), "", self._receive, self._reject)
         swarm.pool.connect(self.browser)
 
     @property
@@ -106,7 +107,7 @@ def test_a_trusted_liar_forfeits_its_pay_and_outliers_never_reach_the_swarm(
     assert liar.rejected and not liar.samples and liar.account.forfeited >= earned > 0
     assert max(errors[-10:]) < 1e-5 and (max(errors) < 1e-5 or not noticed)
     restarted = Ledger(gateway.path, Payroll(), 10, 0.08)
-    assert not restarted.admits(liar.browser.id) and restarted.state.payroll.commission == 1000
+    assert not restarted.admits(liar.browser.id, "") and restarted.state.payroll.commission == 1000
     assert liar.browser.id.payout not in {each.account for each in restarted.state.payroll.payees}
 
 
@@ -146,24 +147,61 @@ def test_a_faked_result_always_pays_less_than_no_result(tmp_path: Path, sizes: t
     for size in sizes * 50:
         risk, account = ledger.check_probability(browser, size), ledger.state.accounts.get(browser, BrowserAccount())
         assert (1 - risk) * size <= risk * account.held / 2 + 1e-9
-        ledger.credit(browser, size)
+        ledger.credit(browser, "", size)
 
 
-def test_each_betrayal_doubles_the_probation_and_lying_newcomers_do_not(tmp_path: Path) -> None:
+def test_each_betrayal_doubles_the_price_of_an_unchecked_lie_and_lying_newcomers_do_not(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path / "ledger", Payroll(), 10, 0.08)
-    for number, needed in enumerate((PROBATION, 2 * PROBATION, 4 * PROBATION), 1):
+    for number, price in enumerate((2, 4, 8, 16, 32, 64, 64), 1):
         ledger.ban(identity(100 + number))
-        for _ in range(needed):
+        for _ in range(PROBATION):
             assert not ledger.is_trusted(identity(number))
-            ledger.credit(identity(number), 1)
-        assert ledger.is_trusted(identity(number))
+            ledger.credit(identity(number), "", 1)
+        risk = ledger.check_probability(identity(number), 1)
+        assert risk / (1 - risk) * PROBATION == pytest.approx(price)
         ledger.ban(identity(number))
 
 
-def test_a_full_ledger_admits_nobody_whom_it_could_not_pay(tmp_path: Path) -> None:
-    ledger = Ledger(tmp_path / "ledger", Payroll(), 10, 0.08)
-    for number in range(MAX_PAYEES):
-        ledger.credit(identity(number + 1), 1)
+def test_errors_between_the_thresholds_end_in_a_ban(tmp_path: Path) -> None:
+    gateway = Gateway(tmp_path, phones=1)
+    gateway.train(20)
+    (liar,), ledger = gateway.phones, gateway.pool.ledger
+    liar.behavior = lambda vector: vector * np.float32(1.0007 if ledger.is_trusted(liar.browser.id) else 1)
+    gateway.train(100)
+    assert liar.rejected and not liar.samples
+
+
+def test_silent_sockets_take_no_work_from_others(tmp_path: Path) -> None:
+    gateway = Gateway(tmp_path, phones=1)
+    gateway.train(2)
+    for step in range(40):
+        for number in range(60):
+            Phone(gateway, 2 + number).behavior = lambda _: None
+        gateway.train(1)
+        assert step < PROBATION + 2 or gateway.phones[0].sizes[-1] >= BATCH / 3
+
+
+def test_waiting_for_a_browser_can_be_canceled(tmp_path: Path) -> None:
+    gateway = Gateway(tmp_path, phones=1, browser_wait=300)
+    gateway.train(20)
+
+    def cancel() -> None:
+        if gateway.phones[0].browser.assignment and gateway.pool.ledger.state.computed > computed:
+            raise CancelledError
+
+    gateway.phones[0].behavior, computed = lambda _: None, gateway.pool.ledger.state.computed
+    token = cancellation_check.set(cancel)
+    with pytest.raises(CancelledError):
+        gateway.train(1)
+    cancellation_check.reset(token)
+
+
+def test_one_subnet_cannot_fill_the_ledger_and_all_together_only_what_can_be_paid(tmp_path: Path) -> None:
+    ledger, opened = Ledger(tmp_path / "ledger", Payroll(), 10, 0.08), []
+    for subnet in map(str, range(100)):
+        while ledger.admits(browser := identity(len(ledger.state.accounts) + 1), subnet):
+            ledger.credit(browser, subnet, 1)
+        opened.append(len(ledger.state.accounts))
     ledger.save()
-    assert ledger.admits(identity(1)) and not ledger.admits(identity(MAX_PAYEES + 1))
+    assert (opened[0], opened[-1]) == (125, MAX_PAYEES) and opened[20] < MAX_PAYEES and ledger.admits(identity(1), "0")
     assert read_payroll(tmp_path / "ledger") == ledger.state.payroll

@@ -94,12 +94,13 @@ class Account(Struct):
         lost: Forfeited samples, by a key of `settlements.REASONS`.
         claimed: The step after the latest one that it claimed.
         applied: The same, counting only claims from the recorded state.
-        strikes: Drawn sums that it left unclaimed or owned a false shard of, drawn gradients from a wrong state, and
-            pay periods with a false result of a browser.
+        strikes: Drawn sums that it left unclaimed or owned a false shard of, and drawn gradients from a wrong state
+            or with a false result of a browser.
         redrawn: Whether it posted a step that was then replaced, after which all its work is audited.
         left_out: How often each leader excluded its assigned work. This exposes censorship.
         payroll: Its latest payroll, if it is a gateway.
         payees: The wei of its pay that went to each browser, in decimal.
+        kept: The wei that went to its own wallet as a gateway, in decimal.
         withheld: The wei of its pay that went to nobody yet, in decimal.
     """
 
@@ -121,6 +122,7 @@ class Account(Struct):
     left_out: dict[str, int] = {}
     payroll: Payroll | None = None
     payees: dict[str, str] = {}
+    kept: str = "0"
     withheld: str = "0"
 
 

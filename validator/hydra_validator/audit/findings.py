@@ -416,19 +416,21 @@ class Findings:
         if not (verdict := self._verdict(auditor, step, peer)):
             return False
         inconclusive = account.verdicts.get("inconclusive", 0) + (verdict == "inconclusive")
-        if verdict in {"inconclusive", "undrawn"} and inconclusive + ("capped" in account.verdicts) > MAX_INCONCLUSIVE:
+        if account.payroll and verdict == "inconclusive" and inconclusive > MAX_INCONCLUSIVE:
+            verdict = "forwarded"  # a browser can choose the size of its error
+        elif (
+            verdict in {"inconclusive", "undrawn"} and inconclusive + ("capped" in account.verdicts) > MAX_INCONCLUSIVE
+        ):
             verdict, account.ejected = "capped", True
         count(account.verdicts, verdict)
-        account.strikes += verdict == "diverged" or (verdict == "unposted" and step.sum_drawn)
+        account.strikes += verdict in _FORFEITING or (verdict == "unposted" and step.sum_drawn)
         if verdict == "contradicted":
             self._convict(peer, f"sent a false gradient in step {step.record.step}")
         if verdict in _PAID | _FORFEITING:
             period = account.periods.setdefault(str(step.claims[peer].period), Period())
             period.accepted += samples
             # Anyone can claim to have had another state or a lying browser, so that must cost as much as withholding.
-            if verdict in _FORFEITING and not period.forfeited:
-                period.forfeited = verdict
-                account.strikes += verdict == "forwarded"
+            period.forfeited = verdict if verdict in _FORFEITING else period.forfeited
         else:
             count(account.lost, verdict, samples)
         return True

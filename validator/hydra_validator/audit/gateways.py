@@ -9,7 +9,7 @@ from hydra_validator.rewards import split
 MAX_JOB_PAYEES = 4 * MAX_PAYEES  # their leaves must fit into the result's document
 
 
-def distribute(account: Account, wallet: str, earned: int, rate: int, *, last: bool, free: int) -> Counter[str]:
+def distribute(account: Account, wallet: str, earned: int, rate: int, *, last: bool, work: int) -> Counter[str]:
     """Pay out a trainer's new earnings and what was withheld before, and update `account`.
 
     Args:
@@ -18,7 +18,7 @@ def distribute(account: Account, wallet: str, earned: int, rate: int, *, last: b
         earned: Wei that it earned in this round.
         rate: Wei per sample.
         last: Whether the job ends, so that nothing is withheld.
-        free: How many more payees the job admits.
+        work: The most samples that all gateways can be paid for. They share MAX_JOB_PAYEES by their paid samples.
 
     Returns:
         The wei to add, by address.
@@ -30,13 +30,16 @@ def distribute(account: Account, wallet: str, earned: int, rate: int, *, last: b
         owed[payee.account] += payroll.pay(payee.released + payee.held * last, rate)
         total[payee.account] += payroll.pay(payee.released + payee.held, rate)
     paid = Counter({payee: int(wei) for payee, wei in account.payees.items()})
-    newcomers = [payee for payee, _ in total.most_common() if payee not in paid]
-    for payee in newcomers[max(0, min(free, MAX_PAYEES - len(paid))) :]:
-        del owed[payee], total[payee]
+    slots = min(MAX_PAYEES, MAX_JOB_PAYEES * account.paid // max(1, work))
+    for payee in [payee for payee, _ in owed.most_common() if payee not in paid][max(0, slots - len(paid)) :]:
+        del owed[payee]
     due = owed - paid
     payments = +Counter(dict(zip(due, split(min(funds, due.total()), list(due.values())), strict=True)))
-    reserved = (total - paid).total() + (0 if last else payroll.deposit * rate)
     account.payees = {payee: str(wei) for payee, wei in (paid + payments).items()}
-    payments[wallet] += max(0, funds - reserved)
-    account.withheld = str(funds - payments.total())
+
+    own = max(0, int(account.kept) + funds - (due if last else total - paid).total())
+    # Half is paid at once, because claimed pay is a trainer's weight in takeovers.
+    own = max(int(account.kept), own - (0 if last else min(payroll.deposit * rate, own // 2)))
+    payments[wallet] += own - int(account.kept)
+    account.kept, account.withheld = str(own), str(funds - payments.total())
     return payments

@@ -21,7 +21,7 @@ from hydra_validator.audit.carryover import Account, Branch, Carryover, Source, 
 from hydra_validator.audit.certified_log import advanced, steps_of
 from hydra_validator.audit.evidence import Evidence, Fetch, Store
 from hydra_validator.audit.findings import Findings
-from hydra_validator.audit.gateways import MAX_JOB_PAYEES, distribute
+from hydra_validator.audit.gateways import distribute
 from hydra_validator.audit.rounds import Facts, Post
 from hydra_validator.rewards import split
 
@@ -168,7 +168,9 @@ class Settlement:
             payrolls = filter(None, (account.payroll, *posted)) if self.found.spec.browser_wait else ()
             payees = {payee.account for payroll in payrolls for payee in payroll.payees}
             total += unpaid
-            most.update(dict.fromkeys({each.account, *payees}, unpaid))
+            # Another verdict can also change whether the job ends, and thus how all of a gateway's pay is divided.
+            divided = int(each.for_browsers or 0) + int(account.kept) + self.rewards.get(each.account, 0)
+            most.update(dict.fromkeys({each.account, *payees}, unpaid + divided * bool(payees)))
         return total, most
 
     def publish(self, auditor: Auditor, add: Callable[[Iterable[memoryview]], str]) -> tuple[Result, bytes]:
@@ -235,11 +237,12 @@ class Settlement:
             self._carry.voided, self._carry.head = self._carry.head, Branch(first_step=self.found.steps)
             earned += self._compensate()
         accounts, rate, payments = self._carry.accounts, facts.terms.rate_per_sample, Counter[str]()
-        free = MAX_JOB_PAYEES - sum(len(account.payees) for account in accounts.values())
-        for peer, account in sorted(accounts.items()):
-            wei, known = earned[peer] + self._close_periods(peer, account) * rate, len(account.payees)
-            payments += distribute(account, facts.wallets[peer], wei, rate, last=self.last, free=free)
-            free -= len(account.payees) - known
+        for peer, account in accounts.items():
+            earned[peer] += self._close_periods(peer, account) * rate
+        planned = self.found.spec.steps * self.found.spec.global_batch
+        work = sum(account.paid for account in accounts.values() if account.payroll) if self.last else planned
+        for peer, account in accounts.items():
+            payments += distribute(account, facts.wallets[peer], earned[peer], rate, last=self.last, work=work)
         rewards = Counter(self.previous.rewards())
         funds = facts.job.reward - facts.job.validator_fee + self._compensation - rewards.total()
         rewards.update(_within(funds, payments))

@@ -6,7 +6,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import CancelledError, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, Protocol, Self, TypeVar
@@ -26,7 +26,7 @@ from hydra_node.training.config.spec import vector_format
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.sampler_state import InvalidPlanError, length
 from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine.compute import FlatModel, Gradient, model_errors, single_threaded
+from hydra_node.training.engine.compute import FlatModel, Gradient, cancellation_check, model_errors, single_threaded
 from hydra_node.training.engine.diloco import contribution, inner_batches, local_batch, typical_share
 from hydra_node.training.engine.evaluate import EvalResult, evaluate_batch
 from hydra_node.training.engine.planner import Planner, SamplerPlanValidator
@@ -153,7 +153,7 @@ class TrainingWorkload:
         self._me = me
         self._options = options or WorkerOptions()
         self._journal = journal
-        self._journal_failed = False
+        self._journal_failed = self._closed = False
         self._observer = observer
         self._sampler = Sampler.after_rollbacks(spec.seed, len(samples), rollbacks)
         self._planner = Planner(spec.shares, spec.global_batch)
@@ -175,6 +175,7 @@ class TrainingWorkload:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._closed = True
         self._thread.shutdown(wait=True, cancel_futures=True)
 
     @property
@@ -288,11 +289,17 @@ class TrainingWorkload:
         samples = local_batch(self.spec, self._samples, self._sampler, ranges)
         step, adversary = self.training.step, self._options.adversary
         self._model.load(self.training.parameters)
+        if remote:  # closing must not wait for other devices
+            cancellation_check.set(self._require_open)
         honest = partial(contribution, gradient=remote and partial(remote, step, self._model))
         vector, loss = (adversary.contribution if adversary else honest)(self._model, samples, step)
         if self._options.self_audit and not (adversary or remote):
             vector = self._self_audit.confirm(samples, vector, step)
         return Gradient(quantize(vector, self._format.codec, rounding_key(step, ranges)), loss)
+
+    def _require_open(self) -> None:
+        if self._closed:
+            raise CancelledError
 
     def _save_contribution(self, step: int, vector: Vector) -> None:
         """Keep a contribution, because the swarm may commit it after this trainer is killed or disconnected."""

@@ -25,7 +25,7 @@ class Payroll(msgspec.Struct, frozen=True):
     Attributes:
         payees: Whom to pay.
         commission: The gateway's share of their samples' pay, in basis points.
-        deposit: Samples of the gateway's own pay that are withheld until the job ends, to cover forfeited periods.
+        deposit: Samples of the gateway's own pay, up to half, that are withheld to cover forfeited periods.
     """
 
     payees: Annotated[tuple[Payee, ...], msgspec.Meta(max_length=MAX_PAYEES)] = ()

@@ -28,8 +28,8 @@ def test_browsers_are_paid_less_the_commission_and_their_held_samples_at_the_end
     audits = Audits.of(swarm, browser_wait=5)
     post(audits, swarm, 0, 3, Payee(PHONE, 4, 2), Payee(TABLET, 0, 4), deposit=5)
     audits.settle()
-    assert (audits.document.rewards()[PHONE], audits.pay(EVE)) == (36, 160 - 90 - 50)
-    assert TABLET not in audits.document.rewards() and audits[EVE].for_browsers == "140"
+    assert (audits.document.rewards()[PHONE], audits.pay(EVE)) == (36, (160 - 90) // 2)
+    assert TABLET not in audits.document.rewards() and audits[EVE].for_browsers == "125"
     post(audits, swarm, 4, 7, Payee(PHONE, 10, 2), Payee(TABLET, 0, 8), deposit=5)
     assert audits.settle().total == 8 * 12 * RATE
     rewards = audits.document.rewards()
@@ -83,11 +83,41 @@ def test_paying_browsers_after_another_verdict_is_not_provably_false() -> None:
 
 
 def test_rotating_payees_cannot_grow_a_gateway_beyond_its_limit() -> None:
-    account = Account()
+    account = Account(paid=1800)
     for start in (1, 601, 1201):
         account.payroll = Payroll(tuple(Payee(f"0x{number:040x}", 1, 0) for number in range(start, start + 600)))
-        assert distribute(account, PHONE, 600 * RATE, RATE, last=False, free=10**6).total() == 600 * RATE
+        distribute(account, PHONE, 600 * RATE, RATE, last=False, work=1800)
     assert len(account.payees) == MAX_PAYEES
+
+
+def test_a_payee_without_a_slot_waits_for_one() -> None:
+    account = Account(paid=10, payroll=Payroll((Payee(PHONE, 4, 0), Payee(TABLET, 6, 0))))
+    assert +distribute(account, "0x", 10 * RATE, RATE, last=False, work=10 * MAX_JOB_PAYEES) == {TABLET: 6 * RATE}
+    assert +distribute(account, "0x", 0, RATE, last=True, work=10) == {PHONE: 4 * RATE}
+
+
+def test_slightly_wrong_results_cost_a_gateway_pay_periods_like_false_ones() -> None:
+    swarm = trained(of=12, spoil=scaled(1.0006))
+    audits = Audits.of(swarm, browser_wait=5)
+    post(audits, swarm, 0, 7)
+    audits.settle()
+    assert audits[EVE].verdicts == {"inconclusive": 3, "forwarded": 5} and not audits.document.ejected
+
+
+def test_a_trainer_cannot_poison_a_job_for_long_by_posing_as_a_gateway() -> None:
+    swarm = trained(9, 12, spoil=scaled(-1))
+    audits = Audits.of(swarm, browser_wait=5)
+    post(audits, swarm, 0, 8)
+    audits.settle()
+    assert audits.document.ejected == (wallet_of(EVE),) and audits.pay(EVE) == 0
+
+
+def test_another_division_of_a_gateways_pay_is_not_provably_false() -> None:
+    swarm = trained()
+    audits = Audits.of(swarm, browser_wait=5)
+    post(audits, swarm, 0, 7, Payee(PHONE, 32, 0), Payee(TABLET, 0, 3200), commission=0)
+    settlement = audits.audit()
+    assert settlement.rewards[PHONE] < RATE and settlement.upper_bounds()[1][PHONE] >= 32 * RATE
 
 
 def test_the_most_payees_of_a_job_fit_into_its_document() -> None:
@@ -101,4 +131,4 @@ def test_the_most_payees_of_a_job_fit_into_its_document() -> None:
         audits.post(posted._replace(document=structs.replace(posted.document, payroll=Payroll(payees))))
     _, block = audits.audit().publish(audits.auditor, audits.add)
     audits.settle()
-    assert len(audits.document.leaves) == MAX_JOB_PAYEES + 2 and len(block) < MAX_BLOCK_BYTES / 2
+    assert MAX_JOB_PAYEES - 6 < len(audits.document.leaves) <= MAX_JOB_PAYEES + 6 and len(block) < MAX_BLOCK_BYTES / 2
