@@ -47,7 +47,7 @@ help:
 	@echo "make install-dev     also install the test tools, Ganache and brownie"
 	@echo "make docs            build the documentation into build/site"
 	@echo "make contracts       compile the contracts and regenerate artifacts and bindings"
-	@echo "make vendor          rebuild the dashboard's bundled libraries from package-lock.json"
+	@echo "make vendor          rebuild the web pages' bundled libraries from package-lock.json"
 	@echo "make gas             regenerate docs/reference/gas.md"
 	@echo "make bench           run all benchmarks and write build/benchmarks.md (an hour)"
 	@echo "make release         build dist/ with an SBOM and test the wheel in a clean environment"

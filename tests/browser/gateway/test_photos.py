@@ -175,7 +175,7 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
         submit_texts(connected, lines[:20])
         forwarded.get_by_label("Payout address").fill(payout)
         forwarded.get_by_role("button", name="Save the address").tap()
-        submit_texts(forwarded, lines[20:40])
+        submit_texts(forwarded, [*lines[20:39], lines[20]])
         accounts = [fresh.locator("#paid-to").inner_text(), payout, extension.wallet.address]
         submit_photos(fresh, photos)
         gateway.kill()
@@ -197,6 +197,7 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
             expect(page.locator("#submitted")).to_contain_text(f"HYDRA paid to {account}", timeout=TIMEOUT_MS)
             expect(page.locator(".verdict")).to_have_count(20)
             assert page.locator(".verdict.good").count() >= 15
+        expect(pages[1].locator(".verdict").last).to_have_text("Rejected: a copy of another item")
         check_layout(pages[0], "verdicts")
         balances = [client.token.balance_of(account) for account in accounts]
         assert sorted(balances) == sorted(event.args["amount"] for event in client.history.find("Claimed"))
@@ -205,9 +206,9 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
         assert [each["primaryType"] for each in extension.signed] == ["Commit"]
 
         with pages[0].expect_download() as download:
-            pages[0].get_by_role("button", name="Back up the key").tap()
+            pages[0].get_by_role("button", name="Back up key").tap()
         pages[1].on("dialog", lambda dialog: dialog.accept())
-        pages[1].get_by_label("Restore a key").set_input_files(download.value.path())
+        pages[1].get_by_label("Restore key").set_input_files(download.value.path())
         expect(pages[1].locator("#paid-to")).to_have_text(accounts[0])
         assert (
             Wallet.from_key(bytes.fromhex(json.loads(download.value.path().read_text())["privateKey"][2:])).address
