@@ -3,6 +3,7 @@
 Both compute the same batches of random samples on one thread, in alternating turns. Speeds are per CPU second; the
 browser's includes all of Chromium's processes and decoding the samples. `speed_ratio` is browser over native. The
 browser runs on the same processor as torch: no phone is measured. Random pixels are the worst case for `sample_bytes`.
+`relative_error` is against torch, for pairs of samples and the whole batch; a ReLU input near zero can raise it.
 """
 
 import argparse
@@ -77,9 +78,10 @@ def _measure(
     yield "browser", "sample_bytes", "B", [len(graph.encode(samples)) / len(samples)]
     model = FlatModel(task)
     engine.load(graph)
-    error = relative_error(engine.gradient(model.vector(), samples).vector, model.gradient(samples).vector)
-    yield "browser", "relative_error", "", [error]
-    engine.call("run", 2)  # lets the optimizing compiler finish
+    batches = [*samples.take(np.arange(min(len(samples), 8))).batches(2), samples]
+    errors = [relative_error(engine.gradient(model.vector(), b).vector, model.gradient(b).vector) for b in batches]
+    yield "browser", "relative_error", "", errors
+    engine.call("run", 1)  # lets the optimizing compiler finish
     browser, native = [], []
     for _ in range(turns):
         browser.append(len(samples) / _seconds(_chromium_seconds, lambda: engine.call("run", 1)))

@@ -65,12 +65,9 @@ function vendor(page, bundles) {
   fs.writeFileSync(path.join(out, "LICENSES.txt"), notices.join(`\n${"-".repeat(80)}\n\n`));
 }
 
-vendor("dashboard", DASHBOARD);
-vendor("gateway", GATEWAY);
-
-// The gateway's compute runtime: ort.js, ort.wasm.gz and their licenses. A second argument selects another folder.
-if (process.argv.length !== 3) {
-  const out = process.argv[3] ?? path.join(ROOT, "node/hydra_node/gateway/static/vendor");
+// The gateway's compute runtime: ort.js, ort.wasm.gz and their licenses.
+function vendorRuntime() {
+  const out = path.join(OUT, "gateway/static/vendor");
   const read = (name) => fs.readFileSync(path.join(ROOT, "node_modules", name));
   fs.mkdirSync(out, { recursive: true });
   esbuild.buildSync({
@@ -111,3 +108,7 @@ Notices of the libraries in ort.wasm: https://github.com/microsoft/onnxruntime/b
   });
   fs.writeFileSync(path.join(out, "ort.LICENSES.txt"), texts.join(`\n${"-".repeat(80)}\n\n`));
 }
+
+vendor("dashboard", DASHBOARD);
+vendor("gateway", GATEWAY);
+vendorRuntime();

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -25,12 +25,13 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import cancellation_check
+from hydra_node.training.models.dropout import MissingRngKeysError
 from hydra_node.training.tasks.base import Task
 
 MAX_MODEL_BYTES = 1 << 29  # loading takes several copies, and WebAssembly addresses 4 GiB
 EXPORT_SECONDS = 1800
 _PART_BYTES = 1 << 22  # an interrupted download loses at most one part
-_ACTIVATION_BYTES = 1 << 25
+_MIN_ACTIVATION_BYTES, _MAX_ACTIVATION_BYTES = 1 << 23, 1 << 25
 _MAX_MICRO_BATCH_SIZE = 64
 _RUNTIME_MEMORY_BYTES = 128 << 20
 _RUNTIME = Path(__file__).parent / "static" / "vendor" / "ort.wasm.gz"
@@ -56,11 +57,20 @@ class GradientGraph:
         """Serialize at least one sample, without loss, for `engine.gradient`.
 
         The format is gzip of: a header's length (uint32), the JSON header, then the values of each input.
+
+        Raises:
+            MissingRngKeysError: The model has dropout, and the samples have no keys.
         """
+        if samples.keys is None:
+            if getattr(self.task.spec.model, "dropout", 0):
+                raise MissingRngKeysError("dropout requires RNG keys", expected="samples from Samples.draw")
+            samples = replace(samples, keys=np.zeros(len(samples), np.uint64))
         batches = list(map(self.task.pad, self.task.micro_batches(samples, self.manifest["micro_batch_size"])))
-        arrays = {"features": [each.features for each in batches], "labels": [each.labels for each in batches]}
-        if samples.keys is not None and getattr(self.task.spec.model, "dropout", True):
-            arrays["keys"] = [np.asarray(each.keys).view(np.int64) for each in batches]
+        arrays = {
+            "features": [each.features for each in batches],
+            "labels": [each.labels for each in batches],
+            "keys": [np.asarray(each.keys).view(np.int64) for each in batches],
+        }
         inputs, body = {}, b""
         for name, parts in arrays.items():
             entries, data = _pack(np.concatenate(parts, axis=None))
@@ -136,7 +146,9 @@ def _trace(task: Task, samples: SampleSource, scratch: Path) -> int:
     np.savez(scratch / "probe.npz", features=probe.features, labels=probe.labels, keys=np.arange(3, dtype=np.uint64))
     command = [sys.executable, "-P", "-m", "hydra_node.gateway.tracing", str(scratch)]
     deadline = time.monotonic() + EXPORT_SECONDS
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:  # noqa: S603
+    with subprocess.Popen(  # noqa: S603  this package's own command, no shell
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+    ) as process:
         try:
             output = _wait(process, deadline)
         finally:
@@ -170,7 +182,9 @@ def _write_files(spec: TrainingSpec, graph: Path, activations: int, folder: Path
     with graph.open("rb") as file:
         model = [store(gzip.compress(part, 1, mtime=0)) for part in iter(lambda: file.read(_PART_BYTES), b"")]
     size, parameters = graph.stat().st_size, parameter_count(spec)
-    micro_batch_size = max(1, min(_MAX_MICRO_BATCH_SIZE, _ACTIVATION_BYTES // max(1, activations)))
+    # Small micro-batches save memory, but each one copies the parameters and the gradient.
+    budget = min(max(_MIN_ACTIVATION_BYTES, 8 * 4 * parameters), _MAX_ACTIVATION_BYTES)
+    micro_batch_size = max(1, min(_MAX_MICRO_BATCH_SIZE, budget // max(1, activations)))
     manifest = {
         "runtime": runtime,
         "model": model,
@@ -178,6 +192,6 @@ def _write_files(spec: TrainingSpec, graph: Path, activations: int, folder: Path
         "parameters": parameters,
         "micro_batch_size": micro_batch_size,
         "download_bytes": sum(part["bytes"] for part in (*runtime, *model)),
-        "memory_bytes": _RUNTIME_MEMORY_BYTES + 5 * size + 8 * 4 * parameters + 4 * micro_batch_size * activations,
+        "memory_bytes": _RUNTIME_MEMORY_BYTES + 4 * size + 8 * 4 * parameters + 4 * micro_batch_size * activations,
     }
     write_private(folder / "manifest.json", json.dumps(manifest).encode())

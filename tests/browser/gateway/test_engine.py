@@ -20,6 +20,7 @@ from hydra_node.gateway.graph import export_graph
 from hydra_node.training.config.spec import LocalSteps
 from hydra_node.training.engine.compute import FlatModel, cancellation_check
 from hydra_node.training.engine.verification import relative_error
+from hydra_node.training.models.dropout import MissingRngKeysError
 from hydra_node.training.tasks.registry import load_task
 from tests.support.browser import require_browser
 from tests.support.training.pretrained import save_model
@@ -77,7 +78,8 @@ def test_mlp_with_dropout_matches_torch(engine, mlp):
 def test_builtin_family_matches_torch(engine, tmp_path, family):
     shape, settings = FAMILIES[family]
     task, samples = builtin_job(shape, 10, 67, family=family, **settings)
-    assert_matches_torch(engine, export_graph(task, samples, tmp_path), samples)
+    exported = export_graph(task, samples, tmp_path)
+    assert_matches_torch(engine, exported, samples if "dropout" in settings else replace(samples, keys=None))
 
 
 @pytest.mark.usefixtures("in_process")
@@ -106,6 +108,11 @@ def test_only_synchronous_fp32_jobs_are_exported(tmp_path, change):
     task, samples = builtin_job((4,), 2, 4, family="mlp")
     with pytest.raises(UnsupportedModelError, match="only fp32 jobs without local steps"):
         export_graph(load_task(task.spec.model_copy(update=change)), samples, tmp_path)
+
+
+def test_dropout_needs_rng_keys(mlp):
+    with pytest.raises(MissingRngKeysError):
+        mlp[0].encode(replace(mlp[1], keys=None))
 
 
 def test_restart_reuses_the_export(mlp, monkeypatch):

@@ -68,13 +68,12 @@ function decode(bytes) {
   const take = (count) => bytes.slice(offset, (offset += count)); // a copy, and therefore aligned
   const { divisor, inputs } = JSON.parse(new TextDecoder().decode(take(new Uint32Array(take(4).buffer)[0])));
   const microBatches = inputs.features.shapes.map(() => ({}));
-  inputs.keys ??= { type: "int64", shapes: inputs.features.shapes.map(([count]) => [count]), unused: true };
-  for (const [name, { type, shapes, entries, unused }] of Object.entries(inputs)) {
+  for (const [name, { type, shapes, entries }] of Object.entries(inputs)) {
     const Values = ARRAYS[type];
     const read = (count) => new Values(take(count * Values.BYTES_PER_ELEMENT).buffer);
     const sizes = shapes.map((shape) => shape.reduce((a, b) => a * b));
     const count = sizes.reduce((a, b) => a + b);
-    const values = entries || unused ? new Values(count) : read(count);
+    const values = entries ? new Values(count) : read(count);
     if (entries) {
       const [table, low, high] = [read(entries), take(count), entries > 256 ? take(count) : new Uint8Array(count)];
       for (let i = 0; i < count; i++) values[i] = table[low[i] | (high[i] << 8)];
