@@ -61,7 +61,7 @@ class SleepingWorkload(TrainingWorkload):
         self._seconds = seconds
         self._vector: np.ndarray[Any, np.dtype[np.float32]] | None = None
 
-    def _compute(self, ranges: Ranges) -> Gradient:
+    def _compute(self, ranges: Ranges, remote: object = None) -> Gradient:
         # As with a GPU, the CPU stays free, which isolates the interference from the state transfer.
         time.sleep(self._seconds * min(1.0, sampler_state.length(ranges) * self._peers / BATCH))
         if self._vector is None:

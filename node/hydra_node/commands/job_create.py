@@ -284,7 +284,7 @@ class _Payment:
         limits, needs = client.escrow.limits(), estimate(spec, samples_per_s, input_bytes, _auditors(client) or 1)
         window = default_window(client, with_margin(audit_window(spec, samples_per_s, input_bytes), limits.max_window))
         duration = _JOIN_SECONDS + with_margin(
-            needs.slow_link_seconds + spec.steps * spec.browser_wait, limits.max_duration - _JOIN_SECONDS
+            needs.slow_link_seconds + round(spec.steps * spec.browser_wait), limits.max_duration - _JOIN_SECONDS
         )
         offer = Offer(self.reward, self.validator_fee, self.duration or duration, self.window or window)
         check_training(client, offer, terms, spec.steps * spec.global_batch)

@@ -25,6 +25,7 @@ from hydra_node.training.engine.verification import GROSS_ERROR, Submission, rel
 from hydra_node.training.optim.optimizers import Vector
 
 PROBATION_SHARE = 0.25  # of a batch at most, because the gateway pays for those samples and also computes them
+PROBATION_ERROR = 0.05  # allows for a ReLU flip; these results only prove work and never reach the swarm
 NORM_SLACK = 2.0  # beyond the range of recent correct results
 _NORM_HISTORY = 32
 _CANCEL_SECONDS = 0.2
@@ -250,9 +251,9 @@ class BrowserPool:
             if reference is not None:
                 self.ledger.state.delegated += len(samples)
                 self.ledger.state.checked += len(samples)
-                # The parameters are gone, so an error that rounding might explain convicts nobody.
-                error, accept = relative_error(result.gradient.vector, reference), self._spec.tolerance.accept
-                verdict: Verdict = "correct" if error <= accept else "inconclusive" if error <= GROSS_ERROR else "false"
+                error = relative_error(result.gradient.vector, reference)
+                doubtful: Verdict = "inconclusive" if error <= GROSS_ERROR else "false"
+                verdict: Verdict = "correct" if error <= PROBATION_ERROR else doubtful
                 self._apply(browser, len(samples), verdict)
 
     def _finish(self, browser: Browser, result: Result) -> None:

@@ -87,7 +87,7 @@ def test_honest_browsers_are_paid_for_every_sample_and_rarely_checked(tmp_path: 
     assert posted and sum(each.released + each.held for each in posted.payees) == state.delegated > 200 * BATCH
 
 
-@pytest.mark.parametrize("factor", [0.0, -1.0, 1.01, 1e9, np.nan])
+@pytest.mark.parametrize("factor", [0.0, -1.0, 1.1, 1e9, np.nan])
 def test_a_newcomer_that_lies_earns_nothing_and_changes_nothing(tmp_path: Path, factor: float) -> None:
     gateway = Gateway(tmp_path)
     gateway.phones[0].behavior = lambda vector: vector * np.float32(factor)

@@ -31,8 +31,8 @@ def distribute(account: Account, wallet: str, earned: int, rate: int, *, last: b
         total[payee.account] += payroll.pay(payee.released + payee.held, rate)
     paid = Counter({payee: int(wei) for payee, wei in account.payees.items()})
     slots = min(MAX_PAYEES, MAX_JOB_PAYEES * account.paid // max(1, work))
-    for payee in [payee for payee, _ in owed.most_common() if payee not in paid][max(0, slots - len(paid)) :]:
-        del owed[payee]
+    for address in [address for address, _ in owed.most_common() if address not in paid][max(0, slots - len(paid)) :]:
+        del owed[address]
     due = owed - paid
     payments = +Counter(dict(zip(due, split(min(funds, due.total()), list(due.values())), strict=True)))
     account.payees = {payee: str(wei) for payee, wei in (paid + payments).items()}
