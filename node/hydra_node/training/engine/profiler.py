@@ -178,11 +178,14 @@ def _inner_step_seconds(model: FlatModel) -> float:
 def is_overhead_bound(model: FlatModel, samples: SampleSource) -> bool:
     """Return whether a local step with one sample takes more than half as long as one with a typical batch."""
     spec = model.task.spec
-    update, times = _inner_step_seconds(model), []
-    for count in (1, min(len(samples), -(-typical_share(spec) // spec.inner_steps))):
-        work = partial(model.gradient, samples.draw_first(spec, count))
-        times.append(update + min(timeit.repeat(work, timer=time.thread_time, repeat=2, number=1)))
-    return 2 * times[0] > times[1]
+    counts = (1, min(len(samples), -(-typical_share(spec) // spec.inner_steps)))
+    works = [partial(model.gradient, samples.draw_first(spec, count)) for count in counts]
+    times: list[list[float]] = []
+    # Alternating exposes both sizes to the same load, and short steps need many repetitions to outlast the warmup.
+    while len(times) < 2 or (len(times) < 20 and np.sum(times) < MEASURE_SECONDS):
+        times.append([timeit.timeit(work, timer=time.thread_time, number=1) for work in works])
+    single, typical = _inner_step_seconds(model) + np.min(times, axis=0)
+    return bool(2 * single > typical)
 
 
 def measure(model: FlatModel, spec: TrainingSpec, samples: SampleSource) -> Profile:
