@@ -10,8 +10,8 @@ from importlib.metadata import packages_distributions
 
 from tests.support.paths import ROOT
 
-NEVER_IMPORTED = {"coincurve"}
-"""Loaded by eth-keys as a much faster signing backend."""
+NEVER_IMPORTED = {"coincurve", "onnx", "onnxscript"}
+"""eth-keys loads coincurve as a much faster signing backend, and torch.onnx.export loads the others."""
 OPTIONAL = {"ray"}
 """Optional dependencies, imported on demand."""
 

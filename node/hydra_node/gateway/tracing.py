@@ -88,9 +88,8 @@ def _symbolic_trace(function: Callable[..., Any], inputs: Sequence[Tensor], axes
     for tensor, dynamic in zip(inputs, axes, strict=True):
         sizes = [DimDynamic.DYNAMIC if axis in dynamic else DimDynamic.STATIC for axis in range(tensor.ndim)]
         fakes.append(mode.from_tensor(tensor, symbolic_context=StatelessSymbolicContext(dynamic_sizes=sizes)))
-    decompositions: dict[Any, Any] = {
-        operator: rule for operator, rule in core_aten_decompositions().items() if "backward" in str(operator)
-    }
+    core: dict[Any, Any] = core_aten_decompositions()
+    decompositions = {operator: rule for operator, rule in core.items() if "backward" in str(operator)}
     decompositions |= {
         _aten.convolution_backward.default: _convolution_backward,
         _aten.max_pool2d_with_indices_backward.default: _max_pool_backward,
@@ -121,7 +120,7 @@ class _Objective(nn.Module):
             if isinstance(layer, Dropout) and layer.rate and layer.training:
                 vars(layer)["forward"] = functools.partial(_dropout, layer, keys)
         shapes = self.task.shapes()
-        parts = parameters.requires_grad_().split([shape.numel() for shape in shapes.values()])
+        parts = torch.split(parameters.requires_grad_(), [shape.numel() for shape in shapes.values()])
         named = {f"module.{name}": part.view(shape) for (name, shape), part in zip(shapes.items(), parts, strict=True)}
         loss = torch.func.functional_call(self, named, (features, labels))
         return torch.autograd.grad(loss, parameters)[0], loss
