@@ -21,7 +21,7 @@ from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.datasets import items
 from hydra_node.datasets.features import encoded_columns
-from hydra_node.gateway.budget import RelayRefusedError
+from hydra_node.gateway.budget import SHARE, RelayRefusedError
 from hydra_node.gateway.relayer import Draft, Relayer
 from hydra_node.gateway.server import IDLE_SECONDS, client_subnet
 
@@ -56,7 +56,7 @@ class DataApi:
         self._relayer = relayer
         self._drafts = TTLCache[str, Draft](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
         self._requests: Counter[str] = Counter()
-        self._buffered = 0
+        self._buffered: Counter[str] = Counter()
         self._workers = asyncio.Semaphore(MAX_WORKERS)
 
     def routes(self) -> list[web.RouteDef]:
@@ -98,7 +98,7 @@ class DataApi:
         size, body = LABEL_BYTES + items.item_bytes(policy.item_schema), bytearray()
         with self._turn(request) as subnet:
             try:
-                await self._receive(request, body, size * _max_items(policy))
+                await self._receive(request, subnet, body, size * _max_items(policy))
                 async with self._workers:
                     found = [
                         items.Item(
@@ -110,21 +110,32 @@ class DataApi:
                     sender = {"account": account, "payout": payout, "subnet": subnet}
                     draft = await asyncio.to_thread(self._relayer.draft, query.campaign, found, query.licence, **sender)
             finally:
-                self._buffered -= len(body)
-        self._drafts[draft.submission.id] = draft
-        for key in [key for key, each in self._drafts.items() if each.submission.subnet == subnet][:-MAX_PER_SUBNET]:
-            self._drafts.pop(key, None)
+                self._buffered -= Counter({subnet: len(body)})
+        self._hold(draft)
         return web.json_response({"id": draft.submission.id, **draft.authorization["message"]})
 
-    async def _receive(self, request: web.Request, body: bytearray, limit: int) -> None:
+    def _hold(self, draft: Draft) -> None:
+        """Keep an upload until it is signed. It replaces its subnet's oldest, but never another subnet's."""
+        subnet, used = draft.submission.subnet, Counter[str]()
+        for key in [key for key, each in self._drafts.items() if each.submission.subnet == subnet][
+            : 1 - MAX_PER_SUBNET
+        ]:
+            self._drafts.pop(key, None)
+        for each in self._drafts.values():
+            used[each.submission.subnet] += _footprint(each)
+        if not _fits(used, subnet, _footprint(draft)):
+            raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
+        self._drafts[draft.submission.id] = draft
+
+    async def _receive(self, request: web.Request, subnet: str, body: bytearray, limit: int) -> None:
         try:
             async with asyncio.timeout(UPLOAD_SECONDS):
                 while chunk := await asyncio.wait_for(request.content.readany(), IDLE_SECONDS):
                     if len(body) + len(chunk) > limit:
                         raise web.HTTPRequestEntityTooLarge(limit, len(body) + len(chunk), text="Too many items.")
-                    if self._buffered + len(chunk) > MAX_BUFFERED_BYTES:
+                    if not _fits(self._buffered, subnet, len(chunk)):
                         raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
-                    self._buffered += len(chunk)
+                    self._buffered[subnet] += len(chunk)
                     body += chunk
         except (TimeoutError, ConnectionError):
             raise web.HTTPRequestTimeout(text="The upload stalled. Try again.") from None
@@ -170,6 +181,11 @@ def item_kind(policy: CampaignPolicy) -> str:
 
 def _max_items(policy: CampaignPolicy) -> int:
     return min(policy.max_items, MAX_UPLOAD_BYTES // (LABEL_BYTES + items.item_bytes(policy.item_schema)))
+
+
+def _fits(used: Counter[str], subnet: str, size: int) -> bool:
+    """Return whether `size` more bytes keep a subnet within its share of the memory that the others leave."""
+    return SHARE * (used[subnet] + size) <= MAX_BUFFERED_BYTES - (used.total() - used[subnet])
 
 
 def _footprint(draft: Draft) -> int:

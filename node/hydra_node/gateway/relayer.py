@@ -52,6 +52,7 @@ RETRY_SECONDS = 5.0
 CLOSING_SECONDS = 30
 """Time before the end of a commit window from which a commitment might be mined too late."""
 MAX_CAMPAIGNS = 20
+MAX_LABELS = 1000
 CONCURRENCY = 32
 COMMIT_GAS = 400_000
 """A fixed limit, because a contributor with code could make its signature check burn a whole block."""
@@ -128,10 +129,12 @@ class Relayer:
     # State, as of the last poll
 
     def open_campaigns(self) -> dict[int, CampaignPolicy]:
-        """Return the newest campaigns that accept data and whose policies have been fetched."""
+        """Return the best-funded campaigns that accept data and whose policies have been fetched."""
         numbers = [event.args["jobId"] for event in self._history.find("CampaignOpened")]
         found = {}
-        for number in [each for each in reversed(numbers) if self._is_open(each)][:MAX_CAMPAIGNS]:
+        # Opening burns a share of the reward, so hiding another campaign is not cheap.
+        rewards = {each: lifecycle.job_state(self._history, each).reward for each in numbers if self._is_open(each)}
+        for number in sorted(rewards, key=lambda each: (rewards[each], each), reverse=True)[:MAX_CAMPAIGNS]:
             terms = lifecycle.opening(self._history, number).args["terms"]
             if policy := self._documents.load(_read_policy, terms.spec_cid, terms.spec_hash).value:
                 limit = min(policy.max_items, self._terms(number).max_items)
@@ -171,7 +174,9 @@ class Relayer:
     def _commit_event(self, each: Submission) -> Event | None:
         # Anyone may send the signed commitment first, or copy it under another name.
         query: dict[str, Any] = {"jobId": each.campaign, "contributor": each.account, "commitment": each.commitment}
-        return next(iter(self._history.find("Committed", "SubmissionRegistry", **query)), None)
+        events = self._history.find("Committed", "SubmissionRegistry", **query)
+        # The contributor can also commit a decoy, which must not hide the one that holds the gateway's bond.
+        return min(events, key=lambda event: event.args["payer"] != self.client.address, default=None)
 
     def _number(self, submission: Submission) -> int:
         event = self._commit_event(submission)
@@ -375,7 +380,8 @@ class Relayer:
         if each.payout and (balance := token.balance_of(each.account)):
             if not token.nonces(each.account):
                 r, s, v = each.permit[:32], each.permit[32:64], each.permit[64]
-                token.permit(each.account, spender, MAX_AMOUNT, MAX_AMOUNT, v, r, s, key=f"permit-{each.id}")
+                with contextlib.suppress(RevertedError):  # anyone may send it first; the transfer shows if it holds
+                    token.permit(each.account, spender, MAX_AMOUNT, MAX_AMOUNT, v, r, s, key=f"permit-{each.id}")
             token.transfer_from(each.account, each.payout, balance, key=f"forward-{each.id}")
 
     def _delete(self, each: Submission) -> None:
@@ -403,8 +409,15 @@ def permit_message(client: ChainClient, owner: str) -> dict[str, Any]:
     }
 
 
-def _read_policy(ipfs: IpfsClient, cid: str, digest: bytes) -> CampaignPolicy:
-    return CampaignPolicy.from_bytes(ipfs.cat(Cid.parse(cid), MAX_POLICY_BYTES, timeout=FETCH_TIMEOUT), digest=digest)
+def _read_policy(ipfs: IpfsClient, cid: str, digest: bytes) -> CampaignPolicy | None:
+    """Return a policy, or None if it has too many labels for a page. Raises HydraError if its schema is invalid."""
+    document = ipfs.cat(Cid.parse(cid), MAX_POLICY_BYTES, timeout=FETCH_TIMEOUT)
+    policy = CampaignPolicy.from_bytes(document, digest=digest)
+    if policy.item_schema.classes > MAX_LABELS:
+        return None
+    items.Schema.of(policy.item_schema)
+    policy.item_schema.typed_columns()
+    return policy
 
 
 def _read_result(ipfs: IpfsClient, campaign: int, cid: str, root: bytes) -> tuple[Scores, RewardTree | None]:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.campaigns.submit import commit_for
-from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import Item
@@ -128,3 +128,20 @@ async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
             accept(relayer, second, signer=1)
         skip_time(scene.client, WINDOW)
         await scene.reach(relayer, "revealed")
+
+
+async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scene) -> None:
+    attacker = scene.world.client("sponsor")
+    async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
+        await scene.opened(relayer)
+    found = [Item(bytes([1, index] * 32), 0) for index in range(12)]
+    draft = relayer.draft(scene.campaign, found, "CC0-1.0", account=attacker.address, payout="", subnet="a")
+    await asyncio.to_thread(relayer.accept, draft, signature := attacker.sign_typed_data(draft.authorization), b"")
+    with actions.ensure_allowance(attacker, attacker.submissions.address, 50 * HYDRA):
+        decoy = attacker.submissions.commit(scene.campaign, draft.submission.commitment, 10 * HYDRA).event("Committed")
+    own = commit_for(scene.client, scene.campaign, attacker.address, draft.submission.commitment, signature)
+    attacker.submissions.revoke(decoy.args["submissionId"])
+    skip_time(attacker, WINDOW)
+    async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
+        await scene.reach(relayer, "revealed")
+    assert scene.client.history.find("Revealed", submissionId=own)

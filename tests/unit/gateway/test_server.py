@@ -21,8 +21,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from hydra_node.campaigns.policy import CampaignPolicy
-from hydra_node.gateway import data, server
+from hydra_node.errors import HydraError
+from hydra_node.gateway import data, relayer, server
 from hydra_node.p2p import event_loop
+from hydra_node.storage.ipld.unixfs import cid_of
 
 SCHEMA = {"modality": "image", "dtype": "u1", "shape": (24, 24), "scale": 255, "classes": 2}
 POLICY = CampaignPolicy.from_fields(
@@ -123,7 +125,7 @@ def test_a_connection_flood_evicts_only_itself(monkeypatch: pytest.MonkeyPatch) 
 
 
 async def test_uploads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(data, "MAX_BUFFERED_BYTES", 100_000)
+    monkeypatch.setattr(data, "MAX_BUFFERED_BYTES", 140_000)
     async with serving() as (http, _):
         for _ in range(20):  # refused bytes are released
             assert await status(http.post(UPLOAD, data=FULL + b"x")) == 413
@@ -134,6 +136,24 @@ async def test_uploads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             assert await status(http.post(path, data=FULL)) == 400
         monkeypatch.setattr(data, "MAX_BUFFERED_BYTES", 100)
         assert await status(http.post(UPLOAD, data=FULL)) == 503
+
+
+async def test_unsigned_uploads_of_others_do_not_displace_a_draft(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(data, "MAX_BUFFERED_BYTES", 140_000)
+    async with serving(behind_proxy=True) as (http, _):
+        assert await status(http.post(UPLOAD, data=FULL)) == 200
+        flood = [{"X-Forwarded-For": f"8.8.{subnet}.8"} for subnet in range(4) for _ in range(8)]
+        assert 503 in [await status(http.post(UPLOAD, data=FULL, headers=each)) for each in flood]
+        assert await status(http.post(UPLOAD, data=FULL, headers={"X-Forwarded-For": "9.9.9.9"})) == 200
+        assert await status(http.post("/data/submissions/0?signature=0x")) == 200
+
+
+@pytest.mark.parametrize("changes", [{"shape": (-4,)}, {"shape": (0,)}, {"classes": 100_000}])
+def test_a_policy_that_would_break_the_page_is_not_offered(changes: dict[str, Any]) -> None:
+    policy = POLICY.model_copy(update={"item_schema": POLICY.item_schema.model_copy(update=changes)})
+    with contextlib.suppress(HydraError):
+        ipfs = MagicMock(cat=lambda *_, **__: policy.to_bytes())
+        assert relayer._read_policy(ipfs, str(cid_of(b"")), policy.digest()) is None
 
 
 async def test_stalled_uploads_block_only_their_subnet_until_they_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
