@@ -99,7 +99,7 @@ async def served(task: Task, samples: Samples, folder: Path) -> AsyncIterator[Se
         escrow=SimpleNamespace(address="0xe5c0"),
         history=SimpleNamespace(find=lambda *_, **__: []),
     )
-    service = _WithoutExport(cast(ChainClient, client), folder, ComputeOptions())
+    service = _WithoutExport(cast(ChainClient, client), folder, ComputeOptions(), lambda *_: None)
     job = Job(JOB_ID, task, TrainingTerms(RATE, 1, task.spec.steps, 1, 1, 1), samples, samples)
     server = Gateway(service.routes(), behind_proxy=True)
     async with server.running("127.0.0.1", 0) as port, service.serving(job) as remote:

@@ -6,6 +6,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, retained_until
 from hydra_node.chain.events.logs import Event
@@ -56,6 +57,10 @@ class TrainerStatement(msgspec.Struct, frozen=True):
     def explain(self, *, last: bool) -> str:
         """Say what was paid, why the rest was not, and what to do about it."""
         parts = [f"{self.samples_paid} of {self.samples} samples paid"]
+        if self.for_browsers:
+            parts.append(
+                f"{format_hydra(int(self.for_browsers))} of that {'went to' if last else 'is for'} its browsers"
+            )
         if self.offence:
             parts.append(f"banned and slashed: {self.offence}")
         for key, (reason, remedy) in REASONS.items():

@@ -98,6 +98,8 @@ def gateway(
 
     if public_url and not public_url.startswith(("http://", "https://")):
         raise typer.BadParameter("expected a URL such as https://hydra.example.org", param_hint="--public-url")
+    if ":" not in web:
+        raise typer.BadParameter("expected HOST:PORT, such as 0.0.0.0:8480", param_hint="--web")
     (address, port), tls = parse_listen(web), load_certificate(certificate, key)
     budget = Cost(parse_hydra(relay_budget), round(gas_budget * 10**18), disk_budget * 2**20)
     options = NodeOptions(
@@ -105,9 +107,9 @@ def gateway(
     )
     client, output = options.client(), Output(as_json)
     wei, folder = confirm_stake(client, stake, yes=yes, as_json=as_json), options.folder / "training"
-    compute = ComputeService(client, folder, ComputeOptions(round(100 * commission), check_rate))
-    trainer = TrainerOptions(folder, job or None, wei, follow=not job, remote=compute)
     least, screen = positive_amount(min_payout), TrainingScreen(output)
+    compute = ComputeService(client, folder, ComputeOptions(round(100 * commission), check_rate), screen.report)
+    trainer = TrainerOptions(folder, job or None, wei, follow=not job, remote=compute)
 
     async def work(host: Host, me: Registration) -> None:
         if wei or job:

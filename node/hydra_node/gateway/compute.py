@@ -12,6 +12,7 @@ from typing import Any, NoReturn
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
+from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.gateway import protocol
@@ -20,8 +21,9 @@ from hydra_node.gateway.ledger import BrowserId, Ledger, LedgerState, saved_ledg
 from hydra_node.gateway.pool import Assignment, Browser, BrowserPool
 from hydra_node.gateway.server import client_subnet
 from hydra_node.jobs.job import Job
-from hydra_node.p2p.tasks import race
+from hydra_node.p2p.tasks import TaskOwner, race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
+from hydra_node.trainer.posting import Reporter
 from hydra_node.training.config.deterrence import period_steps
 from hydra_node.training.config.spec import TrainingSpec, describe_model, parameter_count
 from hydra_node.training.engine.workload import RemoteGradient
@@ -35,6 +37,7 @@ HELLO_SECONDS = 20.0
 PING_SECONDS = 25.0  # proxies close idle sockets
 MIN_LINK_SPEED = 50_000  # bytes per second, below which a browser is disconnected
 ANSWER_SECONDS = 300.0  # in addition to the transfers
+REPORT_SECONDS = 20.0
 RECEIPT_JOBS = 20  # the latest ones, for which receipts are issued
 REJECTED = 4000  # a close code after which the page does not reconnect
 
@@ -92,10 +95,11 @@ class ComputeService:
         client: Chain client with the trainer's wallet, which signs the receipts.
         folder: The trainer's folder.
         options: Commission and check rate.
+        report: Receives progress events.
     """
 
-    def __init__(self, client: ChainClient, folder: Path, options: ComputeOptions) -> None:
-        self._client, self._folder, self._options = client, folder, options
+    def __init__(self, client: ChainClient, folder: Path, options: ComputeOptions, report: Reporter) -> None:
+        self._client, self._folder, self._options, self._report = client, folder, options, report
         self._offer: _Offer | None = None
         self._sign = lru_cache(maxsize=4 * MAX_BROWSERS)(client.sign_message)
         self._read = lru_cache(maxsize=2 * RECEIPT_JOBS)(lambda path, _version: LedgerState.read(path))
@@ -114,6 +118,7 @@ class ComputeService:
             raise BrowsersNotAdmittedError("the job does not admit browsers", remedy="train it with stake-and-train")
 
     async def prepare(self, job: Job) -> None:
+        self._report("exporting", f"job {job.job_id}: exporting the model for browsers", {"job": job.job_id})
         await self._export(job)
 
     async def _export(self, job: Job) -> GradientGraph:
@@ -127,12 +132,27 @@ class ComputeService:
         path = payroll_path(self._folder, job.job_id)
         ledger = await asyncio.to_thread(Ledger, path, terms, job.terms.rate_per_sample, options.check_rate)
         offer = self._offer = _Offer(job, await self._export(job), BrowserPool(spec, ledger))
+        (tasks := TaskOwner()).start(self._report_progress(offer))
         try:
             yield offer.pool.gradient
         finally:
             self._offer = None
             for connection in offer.connections:
                 connection.close(WSCloseCode.GOING_AWAY, "The job has paused or ended.")
+            await tasks.close()
+
+    async def _report_progress(self, offer: _Offer) -> None:
+        state, job_id, shown = offer.pool.ledger.state, offer.job.job_id, ""
+        while True:
+            await asyncio.sleep(REPORT_SECONDS)
+            connected, owed = len(offer.pool.browsers), sum(each.released + each.held for each in state.payroll.payees)
+            text = (
+                f"job {job_id}: {pluralize(connected, 'browser')} connected; {state.delegated:,} samples delegated,"
+                f" {state.checked:,} checked; {format_hydra(state.payroll.pay(owed, int(state.rate)))} of the earnings"
+                " goes to browsers"
+            )
+            if text != shown:
+                self._report("browsers", shown := text, {"job": job_id, "connected": connected, "samples": owed})
 
     async def _describe(self, _request: web.Request) -> web.StreamResponse:
         if (offer := self._offer) is None:

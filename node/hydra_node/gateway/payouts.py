@@ -96,9 +96,10 @@ class Payouts:
         own, browsers = document.rewards().get(me, 0), int(mine.for_browsers or 0)
         gain, banned = own - state.computed * int(state.rate), sum(each.banned for each in state.accounts.values())
         text = (
-            f"job {job_id}: browsers got {format_hydra(browsers)} and the gateway {format_hydra(own)}, which is"
-            f" {format_hydra(abs(gain))} {'more' if gain >= 0 else 'less'} than the job pays for its own computation;"
-            f" it checked {state.checked:,} of {state.delegated:,} delegated samples and banned {banned}"
+            f"job {job_id}: browsers got {format_hydra(browsers)}, and {banned} of them lied. The gateway got"
+            f" {format_hydra(own)} for computing {state.computed:,} samples itself, which is {format_hydra(abs(gain))}"
+            f" {'above' if gain >= 0 else 'below'} the job's rate. Those include {state.checked:,} checks among"
+            f" {state.delegated:,} delegated samples, and any repeated steps; {sum(mine.unpaid.values()):,} were unpaid"
         )
         fields = {"browsers_wei": browsers, "own_wei": own, "gain_wei": gain, "banned": banned, "unpaid": mine.unpaid}
         self._report(

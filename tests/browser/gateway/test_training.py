@@ -132,7 +132,7 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
             downloads: list[str] = []
             contexts[1].on("request", lambda request: downloads.append(request.url))
             reopened = await compute(contexts[1], urls[1])
-            await shows(reopened, "#compute-totals", "samples computed")
+            await shows(reopened, "#compute-totals", "samples? computed")
             assert downloads and not any("/compute/files/" in url for url in downloads), "the model is cached"
             await shows(liar, "#compute-status", "was wrong")
             result = await gateway.wait_for(is_("gateway_result"))

@@ -10,6 +10,7 @@ const MEMORY_SHARE = 0.4; // of the device's memory that a tab can expect
 const MAX_MEMORY = 2 ** 31; // assumed where the browser does not tell, and the most that Wasm gets on phones
 
 const size = (bytes) => (bytes < 1e6 ? `${Math.ceil(bytes / 1e3)} kB` : `${(bytes / 1e6).toLocaleString(undefined, { maximumFractionDigits: 1 })} MB`);
+const plural = (count) => `${count.toLocaleString()} sample${count === 1 ? "" : "s"}`;
 const hydra = (wei) => `${Number(formatEther(BigInt(wei))).toLocaleString(undefined, { maximumSignificantDigits: 4 })} HYDRA`;
 
 const status = h("p", { id: "compute-status", role: "status" });
@@ -70,7 +71,7 @@ function obstacle() {
 /** Bring the worker and the display in line with the offer, the button, the wallet and the device's state. */
 async function update() {
   const [key, payout] = [await pageKey(), payoutAddress().toLowerCase()];
-  const blocked = offer ? obstacle() : offer === null ? "This gateway has no job for browsers at the moment." : "Looking for a job …";
+  const blocked = offer ? obstacle() : offer === null ? "No job is ready for browsers. A new one appears here by itself; preparing it takes the gateway a few minutes." : "Looking for a job …";
   const [runs, paused] = [wanted && !blocked, pauseReason()];
   if (worker && !(runs && identity === `${offer.job} ${key} ${payout}`)) {
     worker.terminate();
@@ -99,7 +100,7 @@ function onReport({ state, loaded, count, bytes, reason }) {
   if (state === "loading") return void (progress.value = loaded / (offer?.manifest.download_bytes ?? Infinity));
   if (state === "computed") {
     [samples, traffic] = [samples + count, traffic + bytes];
-    totals.textContent = `${samples.toLocaleString()} samples computed in this tab, with ${size(traffic)} of traffic.`;
+    totals.textContent = `${plural(samples)} computed in this tab, with ${size(traffic)} of traffic.`;
   }
   if (state === "failed") wanted = false;
   const texts = { ready: "Waiting for samples …", computed: "Computing. Keep this tab open.", disconnected: "Reconnecting …", failed: "Stopped." };
@@ -178,7 +179,7 @@ async function storeReceipts(received) {
 function showReceipts() {
   const rows = Object.values(stored()).map((each) => {
     const { job, payout, count, wei } = fieldsOf(each);
-    const earned = each.banned ? "unsettled pay forfeited for a wrong result" : `${count.toLocaleString()} samples accepted, ${hydra(wei)} earned`;
+    const earned = each.banned ? "unsettled pay forfeited for a wrong result" : `${plural(count)} accepted, ${hydra(wei)} earned`;
     return h("li", {}, `Job ${job}: ${earned}; ${hydra(each.paid)} paid to ${payout.slice(0, 8)}… so far.`);
   });
   receipts.replaceChildren(...rows);

@@ -10,7 +10,7 @@ function showWallet() {
   at("paid-how").textContent = connected
     ? "This is your connected wallet. The contracts pay it directly."
     : entered
-      ? "This is your payout address. Pay for data first reaches an account made in this browser, and the gateway forwards it."
+      ? "This is your payout address. Pay for computing arrives directly. Pay for data first reaches an account made in this browser, and the gateway forwards it."
       : "This address belongs to a key that is kept only in this browser. Back it up: clearing site data deletes it, and its tokens with it.";
   at("pay-goes").textContent = connected ? "your wallet" : entered ? "your payout address" : "a key kept in this browser";
   at("payout").value = entered;
