@@ -44,7 +44,7 @@ def read_hello(data: str, gateway: str, job_id: int, nonce: str) -> BrowserId:
     """Return the browser that signed a `Hello`. Raises InvalidMessageError."""
     try:
         hello = msgspec.json.decode(data[:MAX_HELLO_BYTES], type=Hello)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise InvalidMessageError(f"invalid greeting: {error}") from None
     text = session(gateway, job_id, nonce, hello.payout)
     signer = recover_signer(text.encode(), bytes.fromhex(hello.signature[2:]))
