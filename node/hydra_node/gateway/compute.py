@@ -3,8 +3,10 @@
 import asyncio
 import contextlib
 import secrets
+import threading
 from collections import Counter
 from collections.abc import AsyncIterator
+from concurrent.futures import CancelledError
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
@@ -26,6 +28,7 @@ from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 from hydra_node.trainer.posting import Reporter
 from hydra_node.training.config.deterrence import period_steps
 from hydra_node.training.config.spec import TrainingSpec, describe_model, parameter_count
+from hydra_node.training.engine.compute import cancellation_check
 from hydra_node.training.engine.workload import RemoteGradient
 from hydra_node.training.journal.payroll import Payroll, payroll_path
 from hydra_node.training.optim.optimizers import Vector
@@ -122,7 +125,20 @@ class ComputeService:
         await self._export(job)
 
     async def _export(self, job: Job) -> GradientGraph:
-        return await asyncio.to_thread(export_graph, job.task, job.samples, self._folder / f"job-{job.job_id}/browsers")
+        canceled = threading.Event()
+
+        def check() -> None:
+            if canceled.is_set():
+                raise CancelledError
+
+        def export() -> GradientGraph:
+            cancellation_check.set(check)  # in this thread's copy of the context
+            return export_graph(job.task, job.samples, self._folder / f"job-{job.job_id}" / "browsers")
+
+        try:
+            return await asyncio.to_thread(export)
+        finally:
+            canceled.set()
 
     @contextlib.asynccontextmanager
     async def serving(self, job: Job) -> AsyncIterator[RemoteGradient]:

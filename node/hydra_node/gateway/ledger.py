@@ -146,3 +146,14 @@ class Ledger:
 def saved_ledgers(folder: Path) -> list[tuple[int, Path]]:
     """Return the job IDs and paths of the ledgers in a trainer's folder, oldest first."""
     return sorted((int(path.name), path) for path in payroll_path(folder, 0).parent.glob("*") if path.name.isdecimal())
+
+
+def select_deployment(folder: Path, name: str) -> None:
+    """Set aside the ledgers of any other deployment, whose job IDs overlap, and bring back those of `name`."""
+    current = payroll_path(folder, 0).parent
+    marker, own = current / "deployment", current.with_name(f"{current.name}-{name}")
+    if marker.exists() and (previous := marker.read_text(encoding="utf-8")) != name:
+        current.rename(current.with_name(f"{current.name}-{previous}"))
+    if own.exists():
+        own.rename(current)
+    write_private(private_directory(current) / marker.name, name.encode())

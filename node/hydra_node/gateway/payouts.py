@@ -12,11 +12,12 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.events.logs import Event
 from hydra_node.chain.files import write_private
 from hydra_node.chain.rewards.tree import RewardTree, claim
 from hydra_node.errors import HydraError
-from hydra_node.gateway.ledger import LedgerState, saved_ledgers
+from hydra_node.gateway.ledger import LedgerState, saved_ledgers, select_deployment
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.trainer.posting import Reporter
 
@@ -28,7 +29,7 @@ _log = logging.getLogger(__name__)
 
 
 class Payouts:
-    """Sends browsers their settled pay, also after a restart.
+    """Sends browsers their settled pay, also after a restart. Create it before training, since it selects the ledgers.
 
     Args:
         client: Chain client with the gateway's wallet, which pays the gas.
@@ -42,6 +43,7 @@ class Payouts:
         self._client, self._ipfs, self._folder, self._report = client, ipfs, folder, report
         self._min_payout = min_payout
         self._handled: dict[int, Event] = {}
+        select_deployment(folder, f"{chain_name(client.rpc)}-{client.deployment.fingerprint}")
 
     async def run(self) -> NoReturn:
         """Follow the settlements until canceled."""

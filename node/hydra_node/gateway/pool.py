@@ -263,10 +263,8 @@ class BrowserPool:
         compute = min(elapsed, max(elapsed / 100, result.seconds))
         count = len(browser.assignment.samples)
         self._telemetry[browser.name] = Telemetry(count, compute, overhead_seconds=elapsed - compute)
-        browser.assignment, browser.window = (
-            None,
-            2 * count if elapsed < self._spec.browser_wait else max(1, count // 2),
-        )
+        browser.window = 2 * count if elapsed < self._spec.browser_wait else max(1, count // 2)
+        browser.assignment = None
 
     def _apply(self, browser: Browser, count: int, verdict: Verdict) -> None:
         if verdict == "correct":

@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from hydra_node.gateway.ledger import PROBATION, BrowserAccount, BrowserId, Ledger
+from hydra_node.gateway.ledger import PROBATION, BrowserAccount, BrowserId, Ledger, select_deployment
 from hydra_node.gateway.pool import Assignment, Browser, BrowserPool
 from hydra_node.training.engine.compute import FlatModel, cancellation_check, gradient
 from hydra_node.training.engine.verification import relative_error
-from hydra_node.training.journal.payroll import MAX_PAYEES, Payroll, read_payroll
+from hydra_node.training.journal.payroll import MAX_PAYEES, Payroll, payroll_path, read_payroll
 from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.registry import load_task
 from tests.support.validator.training_round import samples, spec
@@ -205,3 +205,15 @@ def test_one_subnet_cannot_fill_the_ledger_and_all_together_only_what_can_be_pai
     ledger.save()
     assert (opened[0], opened[-1]) == (125, MAX_PAYEES) and opened[20] < MAX_PAYEES and ledger.admits(identity(1), "0")
     assert read_payroll(tmp_path / "ledger") == ledger.state.payroll
+
+
+def test_a_job_on_another_chain_does_not_pay_the_browsers_of_its_namesake(tmp_path: Path) -> None:
+    path = payroll_path(tmp_path, 1)
+    select_deployment(tmp_path, "old")
+    ledger = Ledger(path, Payroll(), 10, 0.08)
+    ledger.credit(identity(1), "", 5)
+    ledger.save()
+    select_deployment(tmp_path, "new")
+    assert read_payroll(path) is None
+    select_deployment(tmp_path, "old")
+    assert read_payroll(path) == ledger.state.payroll
