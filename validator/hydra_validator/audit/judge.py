@@ -371,7 +371,9 @@ class TrainingJudge(Judge):
         if self._loaded:
             await self._loaded[1].forget(lambda file: obsolete(*file[:3]))
         if freed := await asyncio.to_thread(tags.discard, store, matches):
-            self._report("evidence_deleted", f"freed {freed / 1e6:,.1f} MB", bytes=freed, ended=ended)
+            fields = {"job": self.job_id, "bytes": freed, "ended": ended}
+            # Not `_report`, which would drop a second deletion of the same size.
+            self.services.report("evidence_deleted", f"job {self.job_id}: freed {freed / 1e6:,.1f} MB", fields)
 
     async def _repeat(
         self, work: Callable[[], Awaitable[None]], inputs: Callable[[], object], paused: Callable[[], bool]
