@@ -150,7 +150,7 @@ def test_a_faked_result_always_pays_less_than_no_result(tmp_path: Path, sizes: t
         ledger.credit(browser, "", size)
 
 
-def test_each_betrayal_doubles_the_price_of_an_unchecked_lie_and_lying_newcomers_do_not(tmp_path: Path) -> None:
+def test_only_a_caught_trusted_browser_doubles_the_price_of_an_unchecked_lie(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path / "ledger", Payroll(), 10, 0.08)
     for number, price in enumerate((2, 4, 8, 16, 32, 64, 64), 1):
         ledger.ban(identity(100 + number))
