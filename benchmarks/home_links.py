@@ -53,6 +53,7 @@ from rich.console import Console
 from benchmarks.allreduce import run
 from benchmarks.networks import Link, SlowLinks
 from benchmarks.support import result
+from benchmarks.support.data import PLAYS, SUPPORT_REQUESTS, VARIABLE, find
 from benchmarks.support.processes import WORKERS, receive
 from benchmarks.support.synchronous import Baseline
 from benchmarks.support.utilisation import StepTime, Work, step_time, utilisation
@@ -310,8 +311,8 @@ def parse_arguments() -> argparse.Namespace:
     add("--json", type=Path, default=Path("build/bench-home_links.json"), help="result file")
     add("--case", choices=SCHEDULES, action="append", help="default: both")
     add("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder, for lora")
-    add("--data", type=Path, default=Path("../shared/data/real/banking77.csv.gz"), help="labeled texts, for lora")
-    add("--text", type=Path, default=Path("../shared/data/tinyshakespeare.txt"), help="about 1 MB, for scratch")
+    add("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts, for lora")
+    add("--text", type=Path, default=find(PLAYS), help="about 1 MB, for scratch")
     add("--spec", type=json.loads, default={}, help="JSON object that replaces fields of the spec of scratch")
     add("--outer-steps", type=int, default=20)
     add("--local-steps", type=int, help="inner steps per outer step")
@@ -324,8 +325,8 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.outer_steps < 2 or (create and "lora" not in arguments.case):
         parser.error("--outer-steps must be at least 2, and only lora takes options of job create")
     for case, option, path in (("lora", "--data", arguments.data), ("scratch", "--text", arguments.text)):
-        if case in arguments.case and not path.exists():
-            parser.error(f"{path} does not exist; pass {option}, or choose another --case")
+        if case in arguments.case and (path is None or not path.exists()):
+            parser.error(f"{case} has no data; pass {option}, set {VARIABLE}, or choose another --case")
     return arguments
 
 

@@ -1,9 +1,5 @@
-"""Render all results as one page: `python -m benchmarks.report build/bench-*.json [--out docs]`.
+"""Render results as one page, with a table and a plot (SVG) for each benchmark. Numbers have four digits."""
 
-Writes `benchmarks.md`, with a table and a plot (SVG) for each benchmark. Numbers are rounded to four digits.
-"""
-
-import argparse
 import json
 from collections import defaultdict
 from collections.abc import Sequence
@@ -15,18 +11,17 @@ from benchmarks.support.result import Row
 FIGURES = ("min", "median", "max")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("reports", type=Path, nargs="+", help="files written by the benchmarks' --json option")
-    parser.add_argument("--out", type=Path, default=Path("docs/reference"), help="output directory")
-    options = parser.parse_args()
-    reports = sorted((json.loads(path.read_text(encoding="utf-8")) for path in options.reports), key=_name)
-    plots = options.out / "benchmarks"
+def write(results: Sequence[Path], out: Path) -> Path:
+    """Render the files that the benchmarks' `--json` option wrote into the directory `out`, and return the page."""
+    reports = sorted((json.loads(path.read_text(encoding="utf-8")) for path in results), key=_name)
+    plots = out / "benchmarks"
     plots.mkdir(parents=True, exist_ok=True)
     for report in reports:
-        plot(report, plots / f"{_name(report)}.svg")
-    (options.out / "benchmarks.md").write_text(page(reports), encoding="utf-8")
-    print(f"wrote {len(reports)} benchmarks to {options.out / 'benchmarks.md'}")
+        if report["rows"]:  # a failed run may have none
+            plot(report, plots / f"{_name(report)}.svg")
+    path = out / "benchmarks.md"
+    path.write_text(page(reports), encoding="utf-8")
+    return path
 
 
 def page(reports: Sequence[dict[str, Any]]) -> str:
@@ -94,7 +89,3 @@ def _with_unit(row: Row) -> str:
 
 def _name(report: dict[str, Any]) -> str:
     return str(report["bench"])
-
-
-if __name__ == "__main__":
-    main()

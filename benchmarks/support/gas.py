@@ -45,8 +45,3 @@ def settlement(trainers: int, validators: int) -> ChainUsage:
     reveals = gas["vote, first reveal"] + (validators - 1) * gas["vote, reveal"]
     votes = validators * (gas["vote, report"] + gas["vote, commit"]) + reveals
     return ChainUsage(trainers + 3 * validators + 3, trainers * gas["record"] + votes + transitions)
-
-
-def claims(trainers: int) -> ChainUsage:
-    """Return the cost of one cumulative claim per trainer."""
-    return ChainUsage(trainers, trainers * table()["claim, first"])

@@ -1,16 +1,17 @@
-"""Rendering benchmark results as a page with plots."""
+"""Running the benchmarks, and rendering their results as a page with plots."""
 
 import json
-import sys
 from pathlib import Path
 
 import pytest
 
 from benchmarks import report
-from benchmarks.support import result
+from benchmarks.__main__ import BENCHMARKS, run_all
+from benchmarks.support import data, result
+from tests.support.paths import ROOT
 
 
-def test_page_lists_all_rows_and_absent_contenders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_lists_all_rows_and_absent_contenders(tmp_path: Path) -> None:
     rows = [
         result.row("4x100MB", "hydra", "time", "s", [0.3, 0.1, 0.2]),
         result.row("4x100MB", "gloo", "time", "s", [1.0]),
@@ -21,11 +22,22 @@ def test_page_lists_all_rows_and_absent_contenders(tmp_path: Path, monkeypatch: 
     result.write(tmp_path / "two.json", "chain", [result.row("transfers", "anvil", "tx_per_s", "", [7.0, 9.0])])
     written = json.loads((tmp_path / "one.json").read_text())
     assert written["versions"]["no-such-package"] == "absent"
-    arguments = [str(tmp_path / "one.json"), str(tmp_path / "two.json"), "--out", str(tmp_path)]
-    monkeypatch.setattr(sys, "argv", ["report", *arguments])
-    report.main()
-    page = (tmp_path / "benchmarks.md").read_text()
+    page = report.write([tmp_path / "one.json", tmp_path / "two.json"], tmp_path).read_text()
     assert "| 4x100MB | hydra | time, s | 0.1 | 0.2 | 0.3 | 3 |" in page
     assert "Absent: hivemind (not named)." in page
     assert page.index("## allreduce") < page.index("## chain")
     assert "<svg" in (tmp_path / "benchmarks" / "chain.svg").read_text()
+
+
+def test_every_benchmark_is_listed() -> None:
+    modules = {path.stem for path in (ROOT / "benchmarks").glob("*.py")} - {"__main__", "networks", "report"}
+    assert {benchmark.name for benchmark in BENCHMARKS} == modules
+
+
+def test_a_benchmark_without_its_data_is_left_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv(data.VARIABLE, str(tmp_path))
+    needs_tables = [benchmark for benchmark in BENCHMARKS if benchmark.name == "data_quality"]
+    assert run_all(needs_tables, tmp_path) == []
+    assert "left out, because HYDRA_TEST_DATA has no adbench" in capsys.readouterr().out

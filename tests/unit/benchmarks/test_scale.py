@@ -1,10 +1,10 @@
-"""The device, link and price models behind the scale and cost benchmarks."""
+"""The device, link and price models behind the scale benchmark."""
 
 import statistics
 
 import pytest
 
-from benchmarks import cost, scale
+from benchmarks import scale
 from benchmarks.support import computed_swarm, gas, virtual_swarm
 from benchmarks.support.devices import MEGABIT, Device, sample_devices
 from benchmarks.support.virtual_swarm import Job, Link, StalledError, Swarm
@@ -55,17 +55,3 @@ def test_a_settlement_round_is_a_post_for_each_trainer_and_a_vote() -> None:
     assert usage.transactions == 22
     vote = table["vote, report"] + table["vote, commit"] + table["vote, reveal"]
     assert gas.settlement(trainers=11, validators=4).gas - usage.gas == table["record"] + vote
-
-
-def test_parameter_server_transfers_vectors_sequentially() -> None:
-    server = Device(down=4 * MEGABIT, up=4 * MEGABIT, last_mile=0.0, place=0, per_sample=1.0)
-    job = Job(parameters=round(MEGABIT / 4), samples=1000)
-    # 1 s of compute and 1 s of upload; the server needs 0.25 s for each further gradient and each copy of the sum.
-    assert cost.parameter_server_time([HOME] * 4, server, job) == pytest.approx(1 + 1 + 3 / 4 + 4 / 4, abs=0.05)
-
-
-def test_cost_per_million_samples_matches_the_demo_terms() -> None:
-    prices = cost.prices(members=8, job=Job(parameters=250_000, samples=64))
-    assert prices.trainers == 10_000
-    assert prices.auditors == pytest.approx(1_000_000 / 512 / 30 * 3 * 5)
-    assert prices.audited == pytest.approx(1_000_000 / 512 * 3 * (1 + 8 * 0.19) / 1000)

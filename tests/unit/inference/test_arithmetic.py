@@ -8,8 +8,8 @@ import torch
 import transformers
 from transformers.models.t5.modeling_t5 import T5Attention
 
-from benchmarks.support.machines import start_machine
 from hydra_node.inference.arithmetic import MAX_NORM, ExactArithmetic, InexactOperationError, log_sum_exp, quantize
+from tests.support.machines import start_machine
 
 TEXT = {"vocab_size": 99, "hidden_size": 96, "num_hidden_layers": 2, "num_attention_heads": 3, "intermediate_size": 200}
 IMAGE = {"hidden_size": 96, "num_hidden_layers": 2, "num_attention_heads": 3, "image_size": 28, "patch_size": 7}

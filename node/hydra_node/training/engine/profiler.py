@@ -27,7 +27,7 @@ MEASURE_SECONDS = 0.5
 MAX_OPERATIONS = 2_000_000  # in one forward pass; a config can repeat shared layers without limit
 CPU_ACTIVATION_BYTES = 1 << 29  # larger micro-batches are no faster on a CPU
 # Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2,
-# and 2 for temporaries that the allocator retains (measured by benchmarks.large_models)
+# and 2 for temporaries that the allocator retains
 VECTORS = 12
 
 

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 import torch
 
-from benchmarks.support.machines import start_machine
 from hydra_node.inference import models
 from hydra_validator.scoring import pieces
 from hydra_validator.scoring.score import CampaignScore
+from tests.support.machines import start_machine
 from tests.support.validator.tiny_models import save_models, score_random_campaign
 
 CAMPAIGNS = 50

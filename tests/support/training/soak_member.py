@@ -1,4 +1,4 @@
-"""One member of `benchmarks.soak`, given an optional bootstrap address. It trains until killed."""
+"""One member of the soak test, given an optional bootstrap address. It trains until killed."""
 
 import asyncio
 import gc

@@ -1,28 +1,27 @@
-"""Soak test: detect resource leaks in a long-running swarm.
-
-    python -m benchmarks.soak [--minutes 60] [--members 3] [--json PATH]
+"""A swarm that trains for HYDRA_MINUTES (default: an hour) leaks no resources.
 
 Members train an 18-parameter model back to back, so the protocol dominates. Memory, open files, threads and asyncio
 tasks are sampled every 100 steps. The first fifth is discarded while buffers and caches fill, and memory `growth` is
 the Theil-Sen slope of the rest. An on-chain trainer's journal and posts, which grow on disk by design, are not covered.
 """
 
-import argparse
 import contextlib
 import itertools
 import json
+import os
 import statistics
 import subprocess
 import sys
 import threading
 from dataclasses import dataclass, field
-from pathlib import Path
 
 import psutil
+import pytest
 
-from benchmarks.support import result
 from benchmarks.support.processes import receive
+from tests.support.paths import ROOT
 
+MINUTES = float(os.environ.get("HYDRA_MINUTES", "60"))
 WARM_UP = 0.2
 TARGETS = {"memory": 50.0, "files": 0.0, "threads": 0.0, "tasks": 0.0}
 """Allowed growth: bytes per step for memory, absolute counts for the others."""
@@ -39,8 +38,8 @@ class Member:
     @classmethod
     def start(cls, bootstrap: list[str]) -> tuple["Member", str]:
         """Start a member and return it with its address."""
-        command = [sys.executable, "-m", "benchmarks.workers.soak", *bootstrap]
-        member = cls(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+        command = [sys.executable, "-m", "tests.support.training.soak_member", *bootstrap]
+        member = cls(subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True))
         return member, receive(member.process, "a member")["address"]
 
     def watch(self) -> None:
@@ -84,7 +83,7 @@ def soak(members: int, seconds: float) -> list[Member]:
             watcher.start()
         with contextlib.suppress(subprocess.TimeoutExpired):
             running[0].process.wait(seconds)
-            raise SystemExit("a member exited unexpectedly")
+            pytest.fail("a member exited unexpectedly")
     finally:
         for member in running:
             member.process.kill()
@@ -92,29 +91,12 @@ def soak(members: int, seconds: float) -> list[Member]:
     return running
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--minutes", type=float, default=60)
-    parser.add_argument("--members", type=int, default=3)
-    parser.add_argument("--json", type=Path)
-    options = parser.parse_args()
-    members = soak(options.members, 60 * options.minutes)
-    if any(len(member.seen) < 10 for member in members):
-        raise SystemExit("too few steps to estimate growth; increase --minutes")
-    steps = min(member.seen[-1]["step"] for member in members)
-    print(f"{steps:,} steps in {options.minutes:g} minutes; growth across members (min, median, max)")
-    growths = [member.growth() for member in members]
-    rows, kept = [], True
-    for name, target in TARGETS.items():
-        unit = "bytes a step" if name == "memory" else "more at the end"
-        row = result.row(f"{steps:,} steps", "hydra", f"{name} growth", unit, [growth[name] for growth in growths])
-        rows.append(row)
-        kept &= row["max"] <= target
-        figures = "".join(f"{row[key]:9.1f}" for key in ("min", "median", "max"))
-        print(f"{name:8}{figures}  {unit}, at most {target:g}: {'met' if row['max'] <= target else 'MISSED'}")
-    result.write(options.json, "soak", rows, ("torch",))
-    return 0 if kept else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.stress
+@pytest.mark.timeout(60 * MINUTES + 600)
+def test_a_long_run_leaks_nothing() -> None:
+    for member in soak(members=3, seconds=60 * MINUTES):
+        assert len(member.seen) >= 10, "too few steps to estimate growth; increase HYDRA_MINUTES"
+        growth = member.growth()
+        print(f"growth in {member.seen[-1]['step']:,} steps: {growth}")
+        for resource, allowed in TARGETS.items():
+            assert growth[resource] <= allowed, resource

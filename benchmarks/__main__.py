@@ -1,0 +1,121 @@
+"""Run the benchmarks and write their report.
+
+    python -m benchmarks [NAME ...] [--list] [--results build] [--out build]
+
+Without names, all benchmarks run, which takes several hours. The report also includes earlier results that are still in
+the results directory. A benchmark is left out if its data is not in the directory that HYDRA_TEST_DATA names. For
+other options, run one by itself: `python -m benchmarks.NAME --help`.
+"""
+
+import argparse
+import subprocess
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from benchmarks import report
+from benchmarks.support import data
+
+
+@dataclass(frozen=True)
+class Benchmark:
+    """A module of this package, with the arguments of its published run.
+
+    Attributes:
+        name: The module's name.
+        measures: What it measures, in one line.
+        options: Arguments that precede the paths of the datasets.
+        datasets: Names from `benchmarks.support.data`, passed as the last arguments.
+        reads: Names of the datasets that the module finds by itself.
+    """
+
+    name: str
+    measures: str
+    options: tuple[str, ...] = ()
+    datasets: tuple[str, ...] = ()
+    reads: tuple[str, ...] = ()
+
+    def missing_data(self) -> list[str]:
+        """Return the names of the datasets that it needs and this machine lacks."""
+        return [name for name in (*self.datasets, *self.reads) if data.find(name) is None]
+
+    def result(self, directory: Path) -> Path:
+        """Return the file in `directory` that holds its results."""
+        return directory / f"bench-{self.name}.json"
+
+    def run(self, directory: Path) -> bool:
+        """Run it in a new process, write its results to `directory`, and return whether it succeeded."""
+        paths = [str(data.find(name)) for name in self.datasets]
+        arguments = ["--json", str(self.result(directory)), *self.options, *paths]
+        finished = subprocess.run([sys.executable, "-m", f"benchmarks.{self.name}", *arguments], check=False)
+        return finished.returncode == 0
+
+
+BENCHMARKS = (
+    Benchmark("allreduce", "all-reduce time against Gloo, torchft and hivemind"),
+    Benchmark("recovery", "the pause after a member crashes, hangs or is cut off", options=("--trials", "50")),
+    Benchmark("training", "one PyTorch loop under DDP, torchft, hivemind and Hydra"),
+    Benchmark("batch_sizing", "simulated step time under each batch policy"),
+    Benchmark("batch_processes", "job time and pay of real trainers under each batch policy"),
+    Benchmark("scale", "simulated swarms, DHTs and gas for up to 10,000 machines"),
+    Benchmark("home_links", "a paid job on slow uplinks", reads=(data.SUPPORT_REQUESTS, data.PLAYS)),
+    Benchmark(
+        "finetune",
+        "a paid fine-tune against plain transformers",
+        options=("--model", "sentence-transformers/all-MiniLM-L6-v2", "--data"),
+        datasets=(data.SUPPORT_REQUESTS,),
+    ),
+    Benchmark("gateway", "the share of its browsers' work that a gateway repeats"),
+    Benchmark("browser_speed", "gradients in Chromium against native torch"),
+    Benchmark(
+        "campaigns",
+        "who is accepted and paid for photos and texts",
+        datasets=(data.SUPPORT_REQUESTS, data.INTENTS, data.PHOTOS),
+    ),
+    Benchmark("data_quality", "anomaly detection in tables", options=("--data",), datasets=(data.ANOMALIES,)),
+    Benchmark("hate_speech", "what the hate speech filter refuses, by group"),
+)
+
+
+def run_all(benchmarks: Sequence[Benchmark], directory: Path) -> list[str]:
+    """Run the benchmarks whose data is present, and return the names of those that failed."""
+    failed = []
+    for benchmark in benchmarks:
+        missing = benchmark.missing_data()
+        if missing:
+            print(f"{benchmark.name}: left out, because {data.VARIABLE} has no {', '.join(missing)}")
+            continue
+        print(f"{benchmark.name}: {benchmark.measures}", flush=True)
+        if not benchmark.run(directory):
+            failed.append(benchmark.name)
+    return failed
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("names", nargs="*", metavar="NAME", help="benchmarks to run (default: all)")
+    parser.add_argument("--list", action="store_true", help="list the benchmarks and exit")
+    parser.add_argument("--results", type=Path, default=Path("build"), help="directory of the JSON results")
+    parser.add_argument("--out", type=Path, default=Path("build"), help="the published report is in docs/reference")
+    options = parser.parse_args()
+    if options.list:
+        for benchmark in BENCHMARKS:
+            print(f"{benchmark.name:17}{benchmark.measures}")
+        return
+
+    by_name = {benchmark.name: benchmark for benchmark in BENCHMARKS}
+    for name in options.names:
+        if name not in by_name:
+            parser.error(f"there is no benchmark {name}; see --list")
+    failed = run_all([by_name[name] for name in options.names or by_name], options.results)
+
+    results = [benchmark.result(options.results) for benchmark in BENCHMARKS]
+    page = report.write([path for path in results if path.exists()], options.out)
+    print(f"wrote {page}")
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()
