@@ -27,6 +27,11 @@ from hydra_node.console.options import (
     positive_amount,
 )
 from hydra_node.console.output import Output
+from hydra_node.errors import HydraError
+
+
+class SeveralRanksError(HydraError):
+    """A paid trainer was started by a launcher of distributed programs."""
 
 
 def stake_and_train(
@@ -85,11 +90,7 @@ def stake_and_train(
 
     Example: hydra-node stake-and-train --job auto --stake "100 HYDRA"
     """
-    if int(os.environ.get("RANK", "0")) > 0:
-        from hydra_node.training.engine.data_parallel import run_worker
-
-        run_worker(device)
-        return
+    _require_one_process()
     from hydra_node.chain.enums import Kind
     from hydra_node.chain.finality import LOCAL_CHAINS
     from hydra_node.console.training_screen import TrainingScreen
@@ -124,7 +125,6 @@ def stake_and_train(
     from hydra_node.trainer.availability import Availability, TimeRange
     from hydra_node.trainer.scheduler import train
     from hydra_node.training.engine.compute import resolve_device
-    from hydra_node.training.engine.data_parallel import process_group
     from hydra_node.training.engine.workload import WorkerOptions
 
     resolve_device(device)
@@ -155,5 +155,15 @@ def stake_and_train(
                 screen.report("trainer_started", f"peer {host.peer_id} at {host.address}", {"peer": str(host.peer_id)})
                 await train(host, client, options, screen.report, attend)
 
-    with process_group():
-        session.run(main())
+    session.run(main())
+
+
+def _require_one_process() -> None:
+    """Raise SeveralRanksError under a launcher such as torchrun, whose ranks would all train with one wallet."""
+    ranks = os.environ.get("WORLD_SIZE", "1")
+    if ranks != "1":
+        raise SeveralRanksError(
+            f"stake-and-train was started as one of several processes (WORLD_SIZE={ranks})",
+            expected="one process per wallet",
+            remedy="without torchrun, start one trainer per GPU, each with its own --wallet and --device cuda:N",
+        )

@@ -2,8 +2,7 @@
 
 import contextlib
 import json
-import sys
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -32,10 +31,8 @@ SPEC = digits_spec("none", seed=8, steps=40, scale=1 / 16).model_copy(update={"g
 
 
 @contextlib.asynccontextmanager
-async def swarm(
-    folder: Path, spec: TrainingSpec, *members: dict[str, Any], within: Sequence[str] = ()
-) -> AsyncIterator[list[TrainerProcess]]:
-    """Start one process per member, wrapping the first in the command `within`."""
+async def swarm(folder: Path, spec: TrainingSpec, *members: dict[str, Any]) -> AsyncIterator[list[TrainerProcess]]:
+    """Start one process per member."""
     async with Host.start(folder / "first") as host:
         processes = []
         try:
@@ -52,7 +49,7 @@ async def swarm(
                     **more,
                 }
                 (own / "options.json").write_text(json.dumps(options))
-                processes.append(await launch(PROGRAM, own, within=() if index else within))
+                processes.append(await launch(PROGRAM, own))
             yield processes
         finally:
             await stop(processes)
@@ -98,29 +95,3 @@ async def test_three_processes_match_a_single_process_bitwise(tmp_path: Path, st
     credited = ends[0]["credited"]
     slow, fastest = credited[ends[2]["me"]], max(credited[end["me"]] for end in ends[:2])
     assert slow < 0.5 * fastest, "the throttled machine did not get less"
-
-
-@pytest.mark.slow
-async def test_torchrun_ranks_act_as_one_member(tmp_path: Path) -> None:
-    spec = SPEC.model_copy(update={"steps": 15})
-    torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2", "--no-python"]
-    async with swarm(tmp_path, spec, {}, {}, within=torchrun) as processes:
-        ends = [await process.wait_for(is_("trained")) for process in processes]
-        for process in processes:
-            assert await process.end() == 0
-    assert len({end["digest"] for end in ends}) == 1
-    assert len(ends[0]["credited"]) == 2 and min(ends[0]["credited"].values()) > 0
-
-    # The data-parallel gradient matches a single process up to summation order.
-    digits = load_digits()
-    samples = for_spec(spec, digits.images[:COUNT], digits.target[:COUNT])
-    single_threaded()
-    with Journal(tmp_path / "member-0" / "journal") as steps:
-        first = next(steps.entries(0, 0))
-    record = records.decode(first.record)
-    assert isinstance(record, records.StepRecord)
-    local_batch = samples.draw(Sampler(spec.seed, COUNT), record.ranges[ends[0]["me"]])
-    model = FlatModel.of(load_task(spec))
-    alone = gradient(model, model.vector(), local_batch).vector
-    sent = np.frombuffer(first.contribution, np.float32)
-    assert np.linalg.norm(sent - alone) <= 1e-6 * np.linalg.norm(alone)

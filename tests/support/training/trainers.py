@@ -88,7 +88,7 @@ class TrainerProcess:
 
 
 async def launch(program: Path, folder: Path, *, within: Sequence[str] = ()) -> TrainerProcess:
-    """Run a program with the folder's options.json; `within` is a wrapper command such as torchrun."""
+    """Run a program with the folder's options.json; `within` is a wrapper command such as `ip netns exec`."""
     return await run([*within, sys.executable, str(program), str(folder / "options.json")], folder)
 
 

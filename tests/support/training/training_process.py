@@ -3,7 +3,6 @@
 import asyncio
 import hashlib
 import json
-import os
 import sys
 from pathlib import Path
 from typing import Any
@@ -15,7 +14,6 @@ from hydra_node.collective.runtime.driver import Collective
 from hydra_node.host import Host
 from hydra_node.training.config.spec import parse
 from hydra_node.training.data.samples import for_spec
-from hydra_node.training.engine import data_parallel
 from hydra_node.training.engine.metrics import step_metrics
 from hydra_node.training.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.training.journal.journal import Journal
@@ -69,8 +67,4 @@ async def main(options: dict[str, Any]) -> None:
 
 
 if __name__ == "__main__":
-    if int(os.environ.get("RANK", "0")) > 0:
-        data_parallel.run_worker()
-    else:
-        with data_parallel.process_group():
-            asyncio.run(main(json.loads(Path(sys.argv[1]).read_text())))
+    asyncio.run(main(json.loads(Path(sys.argv[1]).read_text())))

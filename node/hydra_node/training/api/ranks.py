@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable
+from datetime import timedelta
 from enum import IntEnum
 from typing import Any
 
@@ -13,8 +14,10 @@ from torch import distributed
 from hydra_node.training.api.model import LoopModel
 from hydra_node.training.api.setup import Setup
 from hydra_node.training.data.sampler import Indices
-from hydra_node.training.engine.data_parallel import ROOT_RANK, TIMEOUT
 from hydra_node.training.optim.optimizers import Vector
+
+ROOT_RANK = 0
+TIMEOUT = timedelta(days=365)  # the other ranks idle for as long as rank 0 waits for the swarm
 
 
 class Command(IntEnum):

@@ -17,7 +17,6 @@ from hydra_node.errors import HydraError
 from hydra_node.training.config.spec import TrainingSpec, parameter_count, total_parameter_count
 from hydra_node.training.data.sampler import Sampler
 from hydra_node.training.data.samples import Samples, SampleSource
-from hydra_node.training.engine import data_parallel
 from hydra_node.training.engine.compute import MAX_MICRO_BATCH_SIZE, FlatModel, ModelFailedError, single_threaded
 from hydra_node.training.engine.diloco import build_inner, typical_share
 from hydra_node.training.optim.optimizers import Vector
@@ -88,7 +87,7 @@ def build_model_within_memory(
     spec = task.spec
     check_memory(spec, memory_limit, vectors=0)
     try:
-        model = data_parallel.build_model(task, device)
+        model = FlatModel.of(task, device)
         # Each saved activation also needs a gradient of the same size.
         per_sample = 2 * max(1, activation_bytes(model, task.largest(samples.draw_first(spec, 1))))
     except (torch.OutOfMemoryError, MemoryError) as error:
