@@ -143,7 +143,7 @@ def forget(
     The on-chain revocation asks other key holders to delete their keys too, which Hydra nodes do. It cannot erase
     copies of public or already decrypted data. Revoking in the commit phase returns the bond, and in the reveal phase
     forfeits it. After that, the data is still scored and delivered: others delete their keys one notice period after
-    the campaign ends, and the next version of the dataset omits your items.
+    the campaign ends, and `dataset renew` omits your items.
 
     Example: hydra-node data forget 4294967299
     """
@@ -206,12 +206,7 @@ def submission_status(projection: Projection, submission: int, now: int) -> str:
     return found.state.name.lower()
 
 
-app.command("add")(store.add)
-app.command("get")(store.get)
-app.command("export")(store.export)
-app.command("import")(store.import_archive)
 app.command("list")(store.list_)
 app.command("keep")(store.keep)
 app.command("remove")(store.remove)
 app.command("limit")(store.limit)
-app.command("check")(store.check)

@@ -1,4 +1,4 @@
-"""`hydra-node dataset`: create, inspect, download and version datasets."""
+"""`hydra-node dataset`: create, inspect and download datasets."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from hydra_node.datasets.sharded import Dataset
     from hydra_node.storage.ipld.cid import Cid
 
-app = typer.Typer(no_args_is_help=True, help="Create, inspect, download and version datasets.")
+app = typer.Typer(no_args_is_help=True, help="Create, inspect and download datasets.")
 
 DatasetArgument = Annotated[str, typer.Argument(help="Dataset CID, from `dataset create` or `campaign create`.")]
 GatewayOption = Annotated[
@@ -153,9 +153,7 @@ def show(
             output.details("dataset", _summary(data))
             return
         manifest = data.manifest
-        previous = str(manifest.previous) if manifest.previous else None
-        history = {"version": manifest.version, "previous": previous, "rule": manifest.rule}
-        output.details("dataset", _summary(data) | history)
+        output.details("dataset", _summary(data) | {"rule": manifest.rule})
         columns = ("submission", "contributor", "items", "lowest_score", "highest_score", "payload")
         rows = [
             (each.submission, each.contributor, len(each.accepted), min(each.scores), max(each.scores), each.payload)
@@ -163,34 +161,6 @@ def show(
             if each.accepted
         ]
         output.table("submissions", columns, rows, "no items")
-
-    session.run(main())
-
-
-@app.command()
-def diff(
-    old: DatasetArgument,
-    new: DatasetArgument,
-    gateway: GatewayOption = "",
-    wallet: WalletOption = "me",
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
-) -> None:
-    """Show the items added and removed between two datasets. Counts are per submission.
-
-    Example: hydra-node dataset diff bafyrei...old bafyrei...new
-    """
-    from hydra_node.console.dataset_source import fetch_manifest, open_source
-    from hydra_node.datasets.versions import diff_manifests
-
-    options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
-
-    async def main() -> None:
-        async with open_source(options, gateway) as content:
-            changes = diff_manifests(await fetch_manifest(content, old), await fetch_manifest(content, new))
-        rows = [(each.submission, each.contributor, each.added, each.removed) for each in changes]
-        Output(as_json).table("changes", ("submission", "contributor", "added", "removed"), rows, "no difference")
 
     session.run(main())
 
@@ -287,14 +257,12 @@ def renew(
     bootstrap: BootstrapOption = [],
     as_json: JsonOption = False,
 ) -> None:
-    """Create a new dataset version without revoked submissions.
+    """Create a copy of a campaign's dataset without the submissions that were revoked.
 
     Example: hydra-node dataset renew bafyrei...
     """
     from hydra_node.console.dataset_source import fetch_manifest, local_ipfs
     from hydra_node.datasets.dataset import save
-    from hydra_node.datasets.versions import remove_submissions
-    from hydra_node.storage.ipld.cid import Cid
 
     options = NodeOptions(wallet, rpc, deployment, None, None, data_dir, tuple(bootstrap))
     client = session.open_chain(rpc, deployment)
@@ -309,11 +277,11 @@ def renew(
             if not gone:
                 output.event("unchanged", "dataset unchanged: no submissions were revoked", cid=dataset)
                 return
-            newer = remove_submissions(manifest, Cid.parse(dataset), frozenset(gone))
+            newer = manifest.without(gone)
             cid = str(await asyncio.to_thread(save, ipfs, newer))
         size, loss = pluralize(len(newer), "item"), pluralize(len(gone), "submission")
-        text = f"dataset {cid}: version {newer.version}, {size}, {loss} removed"
-        output.event("renewed", text, cid=cid, version=newer.version, items=len(newer), removed=len(gone))
+        text = f"dataset {cid}: {size}, {loss} removed"
+        output.event("renewed", text, cid=cid, items=len(newer), removed=len(gone))
 
     session.run(main())
 
@@ -327,14 +295,12 @@ def open_dataset(
     yes: YesOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Publish a decrypted version of a sealed dataset. Training jobs require this. It cannot be undone.
+    """Publish a decrypted copy of a sealed dataset. Training jobs require this. It cannot be undone.
 
     Example: hydra-node dataset open bafyrei...
     """
     from hydra_node.console.dataset_source import fetch_manifest, key_ring, local_ipfs
-    from hydra_node.datasets.dataset import save
-    from hydra_node.datasets.versions import unseal
-    from hydra_node.storage.ipld.cid import Cid
+    from hydra_node.datasets.dataset import save, unseal
 
     options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
     ring = key_ring(options)
@@ -345,7 +311,7 @@ def open_dataset(
     async def main() -> None:
         async with local_ipfs(options) as ipfs:
             manifest = await fetch_manifest(ipfs, dataset)
-            newer = await asyncio.to_thread(unseal, ipfs, manifest, Cid.parse(dataset), ring.get_keys)
+            newer = await asyncio.to_thread(unseal, ipfs, manifest, ring.get_keys)
             cid = str(await asyncio.to_thread(save, ipfs, newer))
         Output(as_json).event("opened", f"dataset {cid}: {pluralize(len(newer), 'item')}", cid=cid, items=len(newer))
 

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from hydra_node.console import session
 from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import BootstrapOption, DataDirOption, JsonOption, WalletOption
+from hydra_node.console.options import DataDirOption, JsonOption, WalletOption
 from hydra_node.console.output import Output
-from hydra_node.console.progress import download_progress, progress, with_progress
+from hydra_node.console.progress import download_progress
 
 if TYPE_CHECKING:
     from hydra_node.storage.blockstore.store import BlockStore
@@ -21,111 +20,6 @@ if TYPE_CHECKING:
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
 FETCH_TIMEOUT = 3600.0
-
-
-def add(
-    path: Annotated[Path, typer.Argument(help="File or directory to add.")],
-    wallet: WalletOption = "me",
-    data_dir: DataDirOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Add a file or directory to the block store. Its CID is the same as in IPFS.
-
-    Example: hydra-node data add photos
-    """
-    from hydra_node.storage.ipld.filesystem import import_tree, size_of
-
-    size = size_of(path)
-    store = _store(NodeOptions(wallet, data_dir=data_dir))
-    with store.batch() as batch, progress(f"adding {path.name}", size) as done:
-        entry = import_tree(path, with_progress(batch.put_verified, done))
-        batch.pin(entry.cid)
-    text = f"added {entry.cid}; to serve it, run: hydra-node serve --wallet {wallet}"
-    Output(as_json).event("added", text, cid=str(entry.cid), path=str(path))
-
-
-def get(
-    content: ContentArgument,
-    path: Annotated[Path, typer.Argument(help="Output file or directory.")],
-    wallet: WalletOption = "me",
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
-) -> None:
-    """Save a file or directory by CID. Missing blocks are fetched from peers.
-
-    Example: hydra-node data get bafybei... photos
-    """
-    from hydra_node.storage.disk import atomic_create
-    from hydra_node.storage.ipld.cid import Cid
-    from hydra_node.storage.ipld.filesystem import export_tree
-
-    root = Cid.parse(content)
-    with atomic_create(path) as temp_path:
-        store = ensure_local(NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap)), root)
-        with progress(f"writing {path.name}") as done:
-
-            def read(cid: Cid) -> bytes:
-                data = store.get(cid)
-                done(len(data))
-                return data
-
-            size = export_tree(root, read, temp_path)
-    Output(as_json).event("written", f"{size} bytes written to {path}", cid=content, path=str(path), size=size)
-
-
-def export(
-    content: ContentArgument,
-    file: Annotated[Path, typer.Argument(help="Output archive, such as digits.car.")],
-    wallet: WalletOption = "me",
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
-) -> None:
-    """Export content as an IPFS CAR archive.
-
-    The archive includes all linked blocks. Missing blocks are fetched from peers.
-
-    Example: hydra-node data export bafyrei... digits.car
-    """
-    from hydra_node.storage.blockstore.car import export_car
-    from hydra_node.storage.disk import atomic_create
-    from hydra_node.storage.ipld.cid import Cid
-
-    root = Cid.parse(content)
-    size = 0
-    with atomic_create(file) as temp_path:
-        store = ensure_local(NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap)), root)
-        with temp_path.open("wb") as out, progress(f"writing {file.name}") as done:
-            for piece in export_car(store, root):
-                size += out.write(piece)
-                done(len(piece))
-    Output(as_json).event("exported", f"{size} bytes written to {file}", cid=content, path=str(file), size=size)
-
-
-def import_archive(
-    file: Annotated[Path, typer.Argument(help="CAR archive to import.")],
-    wallet: WalletOption = "me",
-    data_dir: DataDirOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Import a CAR archive, verify its blocks and pin its roots.
-
-    Example: hydra-node data import digits.car
-    """
-    from hydra_node.storage.blockstore.car import import_car
-
-    store = _store(NodeOptions(wallet, data_dir=data_dir))
-    with (
-        file.open("rb") as stream,
-        store.batch() as batch,
-        progress(f"reading {file.name}", file.stat().st_size) as done,
-    ):
-        roots = import_car(stream, with_progress(batch.put_verified, done))
-        for root in roots:
-            batch.pin(root)
-    names = [str(root) for root in roots]
-    Output(as_json).event("imported", f"pinned: {', '.join(names)}", roots=names, path=str(file))
 
 
 def keep(
@@ -199,24 +93,6 @@ def limit(
     used, quota = store.usage().size, store.quota
     text = f"{used / 1e9:.3f} GB used " + (f"of {quota / 1e9:g} GB" if quota else "(no limit)")
     Output(as_json).event("limit", text, used=used, limit=quota)
-
-
-def check(wallet: WalletOption = "me", data_dir: DataDirOption = None, as_json: JsonOption = False) -> None:
-    """Verify all blocks and quarantine corrupt ones. A running node fetches them again.
-
-    Example: hydra-node data check
-    """
-    with progress("verifying blocks"):
-        found = _store(NodeOptions(wallet, data_dir=data_dir)).fsck()
-    output = Output(as_json)
-    incomplete = [str(cid) for cid in found.incomplete_pins]
-    text = f"{found.checked} blocks checked, {len(found.quarantined)} quarantined"
-    if incomplete:
-        text += f"; blocks are missing from {', '.join(incomplete)}"
-        text += f": add the content again, or fetch it from peers: hydra-node serve --wallet {wallet}"
-    output.event("checked", text, blocks=found.checked, damaged=list(found.quarantined), incomplete=incomplete)
-    if incomplete or found.quarantined:
-        raise typer.Exit(1)
 
 
 def ensure_local(options: NodeOptions, root: Cid) -> BlockStore:

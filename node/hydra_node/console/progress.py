@@ -12,9 +12,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
     from hydra_node.storage.blockstore.store import BlockStore
-    from hydra_node.storage.ipld.cid import Cid
 
-Put = Callable[["Cid", bytes], object]
 _POLL_INTERVAL = 0.5
 
 
@@ -50,16 +48,6 @@ def progress(what: str, total: int | None = None, console: Console | None = None
     ) as bars:
         task = bars.add_task(what, total=total)
         yield lambda size: bars.advance(task, size)
-
-
-def with_progress(put: Put, done: Callable[[int], None]) -> Put:
-    """Wrap `put` to report each block's size to `done`."""
-
-    def put_and_report(cid: Cid, data: bytes) -> None:
-        put(cid, data)
-        done(len(data))
-
-    return put_and_report
 
 
 @asynccontextmanager

@@ -17,7 +17,7 @@ def describe(data: Dataset) -> str:
         manifest = data.manifest
         sections += [
             ["## Provenance"],
-            [f"Version {manifest.version}, accepted under the rule {_cell(manifest.rule)}. Rows are in this order."],
+            [f"Accepted under the rule {_cell(manifest.rule)}. Rows are in this order."],
             _table(
                 ("Submission", "Contributor", "Rows", "SHA-256 of the license", "Payload"),
                 (

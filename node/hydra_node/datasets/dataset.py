@@ -1,11 +1,11 @@
 """Manifests of campaign datasets.
 
-A manifest is a dag-cbor node that lists accepted items and links to their payloads and to the previous version, so
-pinning it retains the data and its history. A given CID yields the same rows in the same order on every machine.
+A manifest is a dag-cbor node that lists accepted items and links to their payloads, so pinning it retains the data.
+A given CID yields the same rows in the same order on every machine.
 """
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Any, Protocol
 
 import msgspec
@@ -18,6 +18,7 @@ from hydra_node.datasets.sealing import Keys
 from hydra_node.storage.errors import MalformedNodeError
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.storage.kubo.client import IpfsClient
 
 HASH_BYTES = 32
 MAX_SCORE = 255
@@ -60,15 +61,13 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One version of a dataset. `rule` names the scoring rule that accepted the items.
+    """The accepted items of a campaign. `rule` names the scoring rule that accepted the items.
 
     `groups` holds, for each class, its index and how many items the reference had, were submitted and were accepted.
     """
 
     schema: Schema
     columns: tuple[Column, ...] = ()
-    version: int = 1
-    previous: Cid | None = None
     licence: str
     rule: str
     entries: tuple[Entry, ...]
@@ -78,12 +77,13 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         """Return the number of accepted items."""
         return sum(len(entry.accepted) for entry in self.entries)
 
+    def without(self, submissions: Container[int]) -> "Manifest":
+        """Return a copy that omits the submissions with the given IDs."""
+        kept = tuple(entry for entry in self.entries if entry.submission not in submissions)
+        return msgspec.structs.replace(self, entries=kept)
+
     def check(self) -> None:
         """Raise MalformedManifestError if any field is invalid."""
-        if self.version < 1 or (self.version == 1) != (self.previous is None):
-            raise MalformedManifestError(
-                f"invalid version {self.version} with previous {self.previous}", expected="a link only after version 1"
-            )
         if len({entry.submission for entry in self.entries}) != len(self.entries):
             raise MalformedManifestError("a submission appears twice")
         for entry in self.entries:
@@ -103,8 +103,6 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "format": _FORMAT,
             "schema": self.schema.to_node(),
             "columns": to_node(self.columns),
-            "version": self.version,
-            "previous": self.previous,
             "licence": self.licence,
             "rule": self.rule,
             "entries": entries,
@@ -139,7 +137,7 @@ def fetch_node(client: ContentSource, cid: Cid) -> dag.Node:
     """Fetch the root node of a dataset. Raises MalformedManifestError."""
     if cid.codec is not Codec.DAG_CBOR:
         raise MalformedManifestError(
-            f"{cid} is a file or directory, not a dataset", remedy="get it with: hydra-node data get"
+            f"{cid} is a file or directory, not a dataset", remedy=f"make one with: hydra-node dataset create {cid}"
         )
     try:
         return client.get_node(cid)
@@ -182,6 +180,16 @@ def load_entry(client: ContentSource, schema: Schema, entry: Entry, get_keys: Ke
         accepted = [payload.items[index] for index in entry.accepted]
     items.check(schema, accepted)
     return accepted
+
+
+def unseal(ipfs: IpfsClient, manifest: Manifest, get_keys: KeyLookup) -> Manifest:
+    """Store the accepted items as plaintext and return a manifest that lists them. Raises KeyMissingError."""
+    entries = []
+    for entry in manifest.entries:
+        accepted = load_entry(ipfs, manifest.schema, entry, get_keys)
+        payload = ipfs.add(items.pack(manifest.schema, accepted))
+        entries.append(msgspec.structs.replace(entry, payload=payload, accepted=tuple(range(len(accepted)))))
+    return msgspec.structs.replace(manifest, entries=tuple(entries))
 
 
 def _check_count(entry: Entry, count: int) -> None:

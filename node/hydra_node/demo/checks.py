@@ -55,7 +55,7 @@ def _checks(report: Report) -> Sequence[NamedCheck]:
             if participant["adversary"]
         ],
         ("honest validators revealed and were paid", _validators_paid),
-        ("the accepted items became a dataset version in the store", _dataset),
+        ("the accepted items became a dataset in the store", _dataset),
         ("every step of the training was committed once, from 0 to the last", _steps),
         ("the training was never restarted from step 0", _no_restart),
         ("members ended bit-identical", _identical),

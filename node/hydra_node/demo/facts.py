@@ -160,7 +160,7 @@ def validator_facts(sources: Sources) -> dict[str, Any]:
 
 def dataset_facts(sources: Sources, dataset: str) -> dict[str, Any]:
     manifest = load_manifest(sources.ipfs, Cid.parse(dataset))
-    return {"cid": dataset, "items": len(manifest), "version": manifest.version, "submissions": len(manifest.entries)}
+    return {"cid": dataset, "items": len(manifest), "submissions": len(manifest.entries)}
 
 
 def claim_facts(sources: Sources) -> dict[str, Any]:

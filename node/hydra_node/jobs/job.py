@@ -79,7 +79,7 @@ def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:
 
     With a `tag`, they are kept by the tags `{tag}/dataset` and `{tag}/weights`, whose removal leaves other pins intact.
     """
-    # A campaign's dataset also links to rejected items and earlier versions.
+    # A campaign's dataset also links to rejected items.
     limit = 2 * input_bytes(ipfs, spec) + (1 << 30)
     for name, text in (("dataset", spec.dataset), ("weights", spec.weights)):
         if text:
@@ -93,15 +93,10 @@ def pin(ipfs: IpfsClient, cid: Cid, max_bytes: int, tag: str, name: str) -> None
 
 def publish_inputs(client: ChainClient, ipfs: IpfsClient, job_id: int) -> None:
     """Mark a job's dataset and initial weights as public, unless it has ended. Blocking; raises StorageError."""
-    from hydra_node.datasets.sharded import CampaignDataset, open_dataset
-
     if client.escrow.job(job_id).ended_at:  # the sponsor may have deleted them since
         return
     spec, _ = load_spec(client, ipfs, job_id)
-    data = open_dataset(ipfs, Cid.parse(spec.dataset))
-    # A later version links to the earlier ones, whose payloads may be sealed or revoked.
-    if not (isinstance(data, CampaignDataset) and data.manifest.previous):
-        ipfs.publish(data.cid)
+    ipfs.publish(Cid.parse(spec.dataset))
     if spec.weights:
         ipfs.publish(Cid.parse(spec.weights))
 

@@ -20,12 +20,10 @@ from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items, sealing
 from hydra_node.datasets.dataset import Manifest
-from hydra_node.datasets.versions import remove_submissions
 from hydra_node.host import Host
 from hydra_node.jobs.job import open_samples, open_task
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld import unixfs
-from hydra_node.storage.ipld.cid import Cid, Codec
 from hydra_node.training.config.presets import digits_spec
 from tests.support.commands import PASSWORD, entry_of, node, run_in
 
@@ -36,8 +34,8 @@ FEATURES = np.arange(24, dtype=np.uint8).reshape(6, 2, 2)
 
 
 @pytest.fixture
-def versions(tmp_path: Path) -> tuple[Cid, Cid]:
-    """A dataset of two submissions in the store of the wallet `me`, and its next version without the second."""
+def dataset(tmp_path: Path) -> str:
+    """The CID of a dataset of two submissions in the store of the wallet `me`."""
     store = BlockStore(tmp_path / "nodes" / "me" / "store")
     entries = []
     for number, accepted in ((1, (0, 2)), (2, (1,))):
@@ -46,9 +44,8 @@ def versions(tmp_path: Path) -> tuple[Cid, Cid]:
         with store.batch() as batch:
             stored = unixfs.import_file(io.BytesIO(payload), batch.put)
         entries.append(entry_of(stored, number, accepted))
-    first = Manifest(schema=SCHEMA, licence="CC0-1.0", rule="a rule", entries=tuple(entries))
-    old = node(store, first.to_node())
-    return old, node(store, remove_submissions(first, old, frozenset({2})).to_node())
+    manifest = Manifest(schema=SCHEMA, licence="CC0-1.0", rule="a rule", entries=tuple(entries))
+    return str(node(store, manifest.to_node()))
 
 
 def run_json(home: Path, *arguments: str) -> list[dict[str, Any]]:
@@ -57,36 +54,24 @@ def run_json(home: Path, *arguments: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def test_show_diff_pull_export_and_import(tmp_path: Path, versions: tuple[Cid, Cid]) -> None:
-    old, new = map(str, versions)
-    fields, submissions = run_json(tmp_path, "dataset", "show", new)
-    assert (fields["version"], fields["previous"], fields["items"]) == (2, old, 2)
-    assert [each["submission"] for each in submissions["items"]] == [1]
-    (changes,) = run_json(tmp_path, "dataset", "diff", old, new)
-    assert changes["items"] == [{"submission": 2, "contributor": "0x" + "2" * 40, "added": 0, "removed": 1}]
+def test_show_pull_and_remove(tmp_path: Path, dataset: str) -> None:
+    fields, submissions = run_json(tmp_path, "dataset", "show", dataset)
+    assert (fields["rule"], fields["items"]) == ("a rule", 3)
+    assert [each["submission"] for each in submissions["items"]] == [1, 2]
 
-    (tmp_path / "notes").write_text("about it")
-    (added,) = run_json(tmp_path, "data", "add", str(tmp_path / "notes"))
-    run_json(tmp_path, "data", "get", added["cid"], str(tmp_path / "again"))
-    assert (tmp_path / "again").read_text() == "about it"
-
-    assert run_json(tmp_path, "data", "remove", added["cid"])[0]["size"] == len("about it")
-
-    archive = tmp_path / "dataset.car"
-    run_json(tmp_path, "data", "export", new, str(archive))
-    assert "choose another path" in run_in(tmp_path, "data", "export", old, str(archive)).stderr
-    elsewhere = tmp_path / "elsewhere"
-    assert run_json(elsewhere, "data", "import", str(archive))[0]["roots"] == [new]
-    run_json(elsewhere, "dataset", "pull", old, "--out", str(tmp_path / "pulled.npz"))
-    again = run_in(elsewhere, "dataset", "pull", old, "--out", str(tmp_path / "pulled.npz"))
+    run_json(tmp_path, "dataset", "pull", dataset, "--out", str(tmp_path / "pulled.npz"))
+    again = run_in(tmp_path, "dataset", "pull", dataset, "--out", str(tmp_path / "pulled.npz"))
     assert "pulled.npz exists; choose another path" in again.stderr
     with np.load(tmp_path / "pulled.npz") as arrays:
         assert (arrays["X"] == FEATURES[[0, 2, 4]]).all()
         assert arrays["y"].tolist() == [1, 1, 2]
 
-    run_json(elsewhere, "dataset", "pull", old, "--out", str(tmp_path / "folder"))
+    run_json(tmp_path, "dataset", "pull", dataset, "--out", str(tmp_path / "folder"))
     loaded = datasets.load_dataset(str(tmp_path / "folder"), split="train", cache_dir=str(tmp_path / "cache"))
     assert list(loaded["y"]) == [1, 1, 2] and "0x" + "2" * 40 in (tmp_path / "folder" / "README.md").read_text()
+
+    used = BlockStore(tmp_path / "nodes" / "me" / "store").usage().size
+    assert run_json(tmp_path, "data", "remove", dataset)[0]["size"] == used > 0
 
 
 async def test_remote_trainer_loads_created_dataset(tmp_path: Path) -> None:
@@ -106,10 +91,10 @@ async def test_remote_trainer_loads_created_dataset(tmp_path: Path) -> None:
     assert samples.labels.tolist() == list(range(6))
 
 
-def test_added_content_is_served_to_peers(tmp_path: Path) -> None:
-    (tmp_path / "song.txt").write_text("la la\n" * 1000)
+def test_created_dataset_is_served_to_peers(tmp_path: Path) -> None:
+    np.savez(tmp_path / "own.npz", X=FEATURES, y=np.arange(6))
     ours, theirs = tmp_path / "ours", tmp_path / "theirs"
-    (added,) = run_json(ours, "data", "add", str(tmp_path / "song.txt"))
+    added = run_json(ours, "dataset", "create", str(tmp_path / "own.npz"))[-1]
     assert run_json(ours, "data", "list") == [
         {"event": "content", "items": [{"cid": added["cid"], "state": "whole", "tag": ""}]}
     ]
@@ -118,44 +103,26 @@ def test_added_content_is_served_to_peers(tmp_path: Path) -> None:
         try:
             assert node.stdout is not None
             address = json.loads(node.stdout.readline())["address"]
-            run_json(theirs, "data", "get", added["cid"], str(tmp_path / "copy.txt"), "--bootstrap", address)
+            run_json(
+                theirs, "dataset", "pull", added["cid"], "--out", str(tmp_path / "copy.npz"), "--bootstrap", address
+            )
         finally:
             node.terminate()
-    assert (tmp_path / "copy.txt").read_bytes() == (tmp_path / "song.txt").read_bytes()
+    with np.load(tmp_path / "copy.npz") as arrays:
+        assert (arrays["X"] == FEATURES).all()
 
 
-def test_check_reports_corrupt_blocks(tmp_path: Path, versions: tuple[Cid, Cid]) -> None:
-    folder = tmp_path / "nodes" / "me" / "store" / "blocks"
-    damaged = next(folder.glob(f"*/{versions[0].digest.hex()}"))
-    damaged.write_bytes(b"?")
-    checked = run_in(tmp_path, "data", "check", "--json")
-    assert checked.returncode == 1
-    report = json.loads(checked.stdout)
-    assert report["damaged"] == [damaged.name]
-    assert set(report["incomplete"]) == {str(cid) for cid in versions}
-
-
-def test_corrupt_block_leaves_no_partial_file(tmp_path: Path) -> None:
-    store = BlockStore(tmp_path / "nodes" / "me" / "store")
-    with store.batch() as batch:
-        cid = unixfs.import_file(io.BytesIO(bytes(unixfs.CHUNK_BYTES) + b"end"), batch.put)
-        batch.pin(cid)
-    next((store.directory / "blocks").glob(f"*/{Cid.of(Codec.RAW, b'end').digest.hex()}")).write_bytes(b"?")
-    assert "corrupt" in run_in(tmp_path, "data", "get", str(cid), str(tmp_path / "file")).stderr
-    assert [path.name for path in tmp_path.iterdir()] == ["nodes"]
-
-
-async def test_commands_use_the_running_local_node(tmp_path: Path, versions: tuple[Cid, Cid]) -> None:
+async def test_commands_use_the_running_local_node(tmp_path: Path, dataset: str) -> None:
     """The running node fetches missing blocks and the command writes the output."""
-    content = bytes(unixfs.CHUNK_BYTES) + b"end"
-    async with Host.start(tmp_path / "seeder") as seeder:
-        cid = await asyncio.to_thread(seeder.ipfs.add, content)
-        async with Host.start(tmp_path / "nodes" / "me", bootstrap=[str(seeder.address)]):
-            (written,) = await asyncio.to_thread(run_json, tmp_path, "data", "get", str(cid), str(tmp_path / "file"))
-            pull = ("dataset", "pull", str(versions[0]), "--out", str(tmp_path / "pulled.npz"))
-            assert (await asyncio.to_thread(run_json, tmp_path, *pull))[0]["items"] == 3
-    assert written["size"] == len(content)
-    assert (tmp_path / "file").read_bytes() == content
+    other = tmp_path / "other"
+    async with (
+        Host.start(tmp_path / "nodes" / "me") as seeder,
+        Host.start(other / "nodes" / "me", bootstrap=[str(seeder.address)]),
+    ):
+        pull = ("dataset", "pull", dataset, "--out", str(tmp_path / "pulled.npz"))
+        assert (await asyncio.to_thread(run_json, other, *pull))[0]["items"] == 3
+    with np.load(tmp_path / "pulled.npz") as arrays:
+        assert (arrays["X"] == FEATURES[[0, 2, 4]]).all()
 
 
 def test_sealed_dataset_grant_revoke_and_open(tmp_path: Path) -> None:

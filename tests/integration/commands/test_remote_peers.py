@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from benchmarks.networks import NamespacesUnavailableError, Switch
@@ -31,11 +32,8 @@ def network() -> Iterator[Switch]:
 
 def test_fetch_from_remote_peer_and_remember_its_address(network: Switch, tmp_path: Path) -> None:
     there, here = tmp_path / "there", tmp_path / "here"
-    cids = []
-    for content in ("light", "shade"):
-        photo = tmp_path / content
-        photo.write_text(content)
-        cids.append(json.loads(run_in(there, "data", "add", str(photo), "--json").stdout)["cid"])
+    cids = [stored_digits(there / "nodes" / "me", scale=scale) for scale in (16, 32)]
+    first_copy, second_copy = tmp_path / "first.npz", tmp_path / "second.npz"
     serve = [sys.executable, "-m", "hydra_node", "serve", "--listen", f"{network.address(0)}:0", "--json"]
     serve += ["--data-dir", str(there / "nodes" / "me")]
     with subprocess.Popen([*network.within(0), *serve], stdout=subprocess.PIPE, text=True) as serving:
@@ -43,12 +41,14 @@ def test_fetch_from_remote_peer_and_remember_its_address(network: Switch, tmp_pa
             assert serving.stdout is not None
             address = json.loads(serving.stdout.readline())["address"]
             with network.joined(1):
-                first = run_in(here, "data", "get", cids[0], str(tmp_path / "first"), "--bootstrap", address)
-                again = run_in(here, "data", "get", cids[1], str(tmp_path / "again"))
+                first = run_in(here, "dataset", "pull", cids[0], "--out", str(first_copy), "--bootstrap", address)
+                again = run_in(here, "dataset", "pull", cids[1], "--out", str(second_copy))
         finally:
             serving.terminate()
     assert (first.returncode, again.returncode) == (0, 0), first.stderr + again.stderr
-    assert (tmp_path / "first").read_text() + (tmp_path / "again").read_text() == "lightshade"
+    for copy in (first_copy, second_copy):
+        with np.load(copy) as arrays:
+            assert arrays["X"].shape == (200, 8, 8)
 
 
 @pytest.mark.parametrize("system", ["linux", "without_linux"])

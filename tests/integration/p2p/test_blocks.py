@@ -18,7 +18,7 @@ from hydra_node.p2p.transport.frames import Message
 from hydra_node.storage.blockstore import tags
 from hydra_node.storage.blockstore.fetching import FetchingReader
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import ContentNotFoundError
+from hydra_node.storage.errors import ContentNotFoundError, CorruptBlockError
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid
 from tests.support.p2p.peers import address_of, peer, until
@@ -216,7 +216,9 @@ async def test_corrupt_pinned_block_is_refetched(tmp_path: Path) -> None:
         leaf = list(b.store.walk(file))[2]
         damaged = next((b.store.directory / "blocks").glob(f"*/{leaf.digest.hex()}"))
         damaged.write_bytes(b"not what it was")
-        assert b.store.fsck().incomplete_pins == (file,)
+        with pytest.raises(CorruptBlockError):
+            b.store.get(leaf)
+        assert b.store.incomplete_pins() == [file]
         await until(lambda: not b.store.incomplete_pins())
         assert content(b.store, file) == FILE
 

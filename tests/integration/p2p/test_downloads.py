@@ -31,6 +31,7 @@ from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from tests.support.p2p.peers import TIMEOUT, peer, until
+from tests.support.storage.integrity import corrupt_blocks
 
 MB = 1_000_000
 
@@ -111,7 +112,7 @@ async def test_the_seeder_sends_little_more_than_one_copy(tmp_path: Path) -> Non
         await asyncio.gather(*(leecher.pin(file) for leecher in leechers))
         for leecher in leechers:
             assert b"".join(unixfs.export_file(file, leecher.store().get)) == data
-            assert leecher.store().fsck().quarantined == ()
+            assert corrupt_blocks(leecher.store()) == []
         copies = (await bandwidth(seeder))["TotalOut"] / len(data)
         assert 1 <= copies <= 2.5
 
@@ -219,8 +220,7 @@ async def test_no_corrupt_block_is_stored_with_a_fifth_of_peers_malicious(tmp_pa
             await member.exchange.provide(root)
         await asyncio.gather(*(member.fetch(root) for member in honest))
         for member in honest:
-            report = member.store.fsck()
-            assert report.quarantined == ()
+            assert corrupt_blocks(member.store) == []
             assert b"".join(unixfs.export_file(root, member.store.get)) == data
             assert member.exchange.banlist.peers <= {attacker.node.peer_id for attacker in attackers}
         caught = set().union(*(member.exchange.banlist.peers for member in honest))

@@ -17,6 +17,7 @@ from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
 from tests.support.seeds import SEED
+from tests.support.storage.integrity import corrupt_blocks
 
 IMPORTER = """
     import io, random, sys
@@ -54,9 +55,8 @@ def test_kill_during_import_leaves_no_partial_blocks(tmp_path, imports_before):
         finally:
             process.send_signal(signal.SIGKILL)
     store = BlockStore(tmp_path)
-    report = store.fsck()
-    assert report.quarantined == ()
-    assert report.incomplete_pins == ()
+    assert corrupt_blocks(store) == []
+    assert store.incomplete_pins() == []
     assert list((tmp_path / "tmp").iterdir()) == []
     pins = store.pins()
     assert {Cid.parse(text) for text in told} <= pins.keys()
@@ -108,8 +108,7 @@ def test_kills_at_200_random_points_of_import_collection_and_fetch_lose_nothing(
         with os.fdopen(reader) as lines:
             promised |= {Cid.parse(line.strip()) for line in lines}
         store = BlockStore(tmp_path / "store")
-        report = store.fsck()
-        assert (report.quarantined, report.incomplete_pins) == ((), ())
+        assert (corrupt_blocks(store), store.incomplete_pins()) == ([], [])
         pins = store.pins()
         assert promised <= pins.keys()
         for cid in draw.sample(sorted(pins), max(0, len(pins) - 5)):
@@ -145,4 +144,4 @@ def test_processes_import_while_another_collects_garbage(tmp_path):
     assert len(told) == 12
     assert {str(cid) for cid in store.pins()} == told
     assert all(_is_complete(store, cid) for cid in store.pins())
-    assert store.fsck().quarantined == ()
+    assert corrupt_blocks(store) == []

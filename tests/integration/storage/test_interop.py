@@ -1,4 +1,4 @@
-"""CID and CAR interoperability with npm `ipfs-unixfs-importer` and `@ipld/car`, and PyPI `aleph-cid`."""
+"""CID interoperability with npm `ipfs-unixfs-importer` and PyPI `aleph-cid`."""
 
 import random
 import subprocess
@@ -8,8 +8,6 @@ from pathlib import Path
 import aleph_cid
 import pytest
 
-from hydra_node.storage.blockstore import car
-from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld import filesystem, unixfs
 
 CHUNK, NODE = 256 * 1024, 174 * 256 * 1024
@@ -19,9 +17,9 @@ LARGEST = 20_000_000
 NAMES = ["a", "B", "b", "é", "z z", "日本", "10", "9", ".hidden", "a.txt"]
 
 
-def run_reference(task: str, *paths: Path) -> list[str]:
+def run_reference(*paths: Path) -> list[str]:
     node = Path(sysconfig.get_path("scripts")) / "node"
-    command = [node, Path(__file__).with_name("interop.mjs"), task, *paths]
+    command = [node, Path(__file__).with_name("interop.mjs"), *paths]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
 
 
@@ -68,7 +66,7 @@ def test_200_file_cids_match_reference_implementations(tmp_path):
         files.append(tmp_path / str(number))
         files[-1].write_bytes(rng.randbytes(size))
     found = [hydra_cid(file) for file in files]
-    assert found == run_reference("cids", *files)
+    assert found == run_reference(*files)
     assert found == [aleph(file) for file in files]
 
 
@@ -77,27 +75,8 @@ def test_20_directory_cids_match_reference_implementations(tmp_path):
     for seed, tree in enumerate(trees):
         make_random_tree(tree, random.Random(seed))
     found = [hydra_cid(tree) for tree in trees]
-    assert found == run_reference("cids", *trees)
+    assert found == run_reference(*trees)
     # aleph-cid omits empty directories.
     whole = [(tree, cid) for tree, cid in zip(trees, found, strict=True) if not has_empty_folder(tree)]
     assert len(whole) >= 5
     assert [cid for _, cid in whole] == [aleph(tree) for tree, _ in whole]
-
-
-def test_archives_interoperate_with_ipld_car(tmp_path):
-    tree = tmp_path / "tree"
-    make_random_tree(tree, random.Random(3))
-    (tree / "large").write_bytes(random.Random(4).randbytes(3 * CHUNK + 7))
-    store = BlockStore(tmp_path / "store")
-    with store.batch() as batch:
-        root = filesystem.import_tree(tree, batch.put).cid
-    archive = tmp_path / "ours.car"
-    archive.write_bytes(b"".join(car.export_car(store, root)))
-    assert run_reference("unpack", archive) == [str(root), *map(str, store.walk(root))]
-
-    assert run_reference("pack", tmp_path / "theirs.car", tree) == [str(root)]
-    other = BlockStore(tmp_path / "other")
-    with (tmp_path / "theirs.car").open("rb") as stream, other.batch() as batch:
-        assert car.import_car(stream, batch.put) == [root]
-        batch.pin(root)
-    assert b"".join(car.export_car(other, root)) == archive.read_bytes()

@@ -12,15 +12,15 @@ PROGRAM = """
     import sys
     from pathlib import Path
     from hydra_node.storage.blockstore.store import BlockStore
-    from hydra_node.storage.ipld.filesystem import export_tree
-    from hydra_node.storage.ipld.unixfs import import_stream
+    from hydra_node.storage.ipld.unixfs import export_file, import_stream
 
     folder = Path(sys.argv[1])
     store = BlockStore(folder / "store")
     with store.batch() as batch, (folder / "file").open("rb") as file:
         root = import_stream(file, batch.put_verified).cid
         batch.pin(root)
-    export_tree(root, store.get, folder / "again")
+    with (folder / "again").open("wb") as file:
+        file.writelines(export_file(root, store.get))
     print(Path("/proc/self/status").read_text())
 """
 

@@ -93,18 +93,14 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         skip_time(contributor, contributor.escrow.job(campaign).notice_seconds)
         key_stores = [SecretStore(world.folder / name / "data" / "keys") for name in ("validator-a", "validator-b")]
         await eventually(lambda: not any(store.pending() for store in key_stores), "the validators to destroy the keys")
-    assert await asyncio.to_thread(run_renew, world, node, str(cid)) == {
-        "version": 2,
-        "items": 0,
-        "removed": 1,
-    }
+    assert await asyncio.to_thread(run_renew, world, node, str(cid)) == {"items": 0, "removed": 1}
 
 
 def run_renew(world: World, folder: Path, dataset_cid: str) -> dict[str, int]:
-    """Run `hydra-node dataset renew` and return the new version's summary."""
+    """Run `hydra-node dataset renew` and return the new dataset's summary."""
     options = ["--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json"), "--json"]
     command = [sys.executable, "-m", "hydra_node", "dataset", "renew", dataset_cid, "--data-dir", str(folder), *options]
     environment = {**os.environ, "HYDRA_HOME": str(world.folder / "home")}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     summary = json.loads(done.stdout)
-    return {name: summary[name] for name in ("version", "items", "removed")}
+    return {name: summary[name] for name in ("items", "removed")}

@@ -38,12 +38,11 @@ def test_samples_come_in_manifest_order(memory, manifest):
     assert [opened.origin_of(i) for i in range(4)] == [(9, 1), (9, 3), (4, 0), (4, 2)]
 
 
-def test_manifest_links_its_payloads_and_previous_version(memory, manifest):
-    first = dataset.save(memory, manifest)
-    second = msgspec.structs.replace(manifest, version=2, previous=first, entries=manifest.entries[:1])
-    node = memory.get_node(dataset.save(memory, second))
-    assert set(dag.links(node)) == {manifest.entries[0].payload, first}
-    assert Manifest.from_node(node) == second
+def test_manifest_links_only_the_payloads_that_it_lists(memory, manifest):
+    smaller = manifest.without({manifest.entries[1].submission})
+    node = memory.get_node(dataset.save(memory, smaller))
+    assert set(dag.links(node)) == {manifest.entries[0].payload}
+    assert Manifest.from_node(node) == smaller
 
 
 def test_an_empty_dataset_loads(memory, manifest):
@@ -56,16 +55,12 @@ def test_an_empty_dataset_loads(memory, manifest):
     "change",
     [
         {"format": "other"},
-        {"version": 0},
-        {"version": 2},
-        {"version": "1"},
         {"licence": 5},
         {"more": 1},
         {"entries": [1]},
         {"entries": 7},
         {"schema": {"dtype": "f8", "shape": [1], "scale": 1, "classes": 2}},
         {"schema": {"dtype": "u1", "shape": [1, "a"], "scale": 1, "classes": 2}},
-        {"previous": "text"},
     ],
 )
 def test_malformed_manifests_are_rejected(memory, manifest, change):

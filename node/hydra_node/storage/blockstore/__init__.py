@@ -1,1 +1,1 @@
-"""The on-disk block store: pins, garbage collection, repair and CAR archives."""
+"""The on-disk block store: pins, garbage collection and repair."""

@@ -16,7 +16,6 @@ import logging
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 
 from filelock import FileLock, Timeout
@@ -41,15 +40,6 @@ from hydra_node.storage.ipld.links import decode_links, walk_dag
 LOCK_SECONDS = 60.0
 
 _log = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class FsckReport:
-    """The result of `fsck`: the number of blocks checked, quarantined hex digests, and pins with missing blocks."""
-
-    checked: int
-    quarantined: tuple[str, ...]
-    incomplete_pins: tuple[Cid, ...]
 
 
 class BlockStore:
@@ -189,7 +179,7 @@ class BlockStore:
             ) from error
         if data is None or not cid.matches(data):
             raise CorruptBlockError(
-                f"block {cid} is corrupt on disk", remedy="repair the store with: hydra-node data check"
+                f"block {cid} is corrupt on disk", remedy="fetch it from a peer, or add the content again"
             )
         return data
 
@@ -356,15 +346,6 @@ class BlockStore:
                     remedy=f"fetch it again, or unpin it with: hydra-node data remove {root}",
                 ) from error
         return live
-
-    def fsck(self) -> FsckReport:
-        """Verify all blocks, quarantine corrupt ones and report incomplete pins."""
-        checked, bad = 0, []
-        for path in self._block_files():
-            checked += 1
-            if self._quarantine_if_corrupt(bytes.fromhex(path.name)):
-                bad.append(path.name)
-        return FsckReport(checked, tuple(bad), tuple(self.incomplete_pins()))
 
     def incomplete_pins(self) -> list[Cid]:
         """Return the pins that have missing blocks."""

@@ -87,7 +87,7 @@ class Cid:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Self:
-        """Parse a binary CID, as used in dag-pb links and CAR files.
+        """Parse a binary CID, as used in dag-pb links.
 
         Raises:
             InvalidCidError: The CID is malformed or unsupported.

@@ -12,7 +12,6 @@ from hydra_node.storage.ipld.unixfs import (
     Get,
     Kind,
     Put,
-    export_file,
     import_stream,
     put_directory,
     read_directory,
@@ -41,11 +40,6 @@ def scan(path: Path) -> list[Path]:
     return found
 
 
-def size_of(path: Path) -> int:
-    """Return the total size of the files that `import_tree` would read, in bytes."""
-    return sum(each.stat().st_size for each in scan(path) if not each.is_dir())
-
-
 def import_tree(path: Path, put: Put) -> Entry:
     """Import a file or directory tree. Errors from `scan` are raised before any block is stored."""
     inside: defaultdict[Path, dict[str, Entry]] = defaultdict(dict)
@@ -57,18 +51,6 @@ def import_tree(path: Path, put: Put) -> Entry:
                 entry = import_stream(stream, put)
         inside[each.parent][each.name] = entry
     return entry
-
-
-def export_tree(cid: Cid, get: Get, target: Path) -> int:
-    """Export a file or directory tree to the new path `target` and return the number of bytes written.
-
-    Raises MalformedNodeError on path traversal or invalid nodes. Partial output is not removed.
-    """
-    size = 0
-    for file_cid, path in walk_tree(cid, get, target):
-        with path.open("xb") as file:
-            size += sum(file.write(piece) for piece in export_file(file_cid, get))
-    return size
 
 
 def walk_tree(root: Cid, get: Get, target: Path) -> Iterator[tuple[Cid, Path]]:

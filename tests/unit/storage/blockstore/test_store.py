@@ -19,6 +19,7 @@ from hydra_node.storage.errors import (
 )
 from hydra_node.storage.ipld import dag, unixfs
 from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
+from tests.support.storage.integrity import corrupt_blocks
 from tests.support.storage.known_content import CHUNK, content
 
 
@@ -167,17 +168,16 @@ def test_adding_again_replaces_a_corrupt_copy(store):
     assert store.get(_raw(data[CHUNK:])) == data[CHUNK:]
 
 
-def test_fsck_quarantines_corrupt_blocks_and_reports_incomplete_pins(store):
+def test_a_quarantined_block_makes_only_its_own_pin_incomplete(store):
     whole = _file(store, content(CHUNK + 1), pin=True)
     broken = _file(store, content(CHUNK + 2), pin=True)
     leaf = _raw(content(CHUNK + 2)[:CHUNK])
     _corrupt(store, leaf)
-    report = store.fsck()
-    assert report.checked == 6
-    assert report.quarantined == (leaf.digest.hex(),)
-    assert report.incomplete_pins == (broken,)
+    with pytest.raises(CorruptBlockError):
+        store.get(leaf)
+    assert store.incomplete_pins() == [broken]
     assert b"".join(unixfs.export_file(whole, store.get)) == content(CHUNK + 1)
-    assert store.fsck().quarantined == ()
+    assert corrupt_blocks(store) == []
 
 
 def test_unrelated_files_are_ignored(store):
@@ -187,8 +187,7 @@ def test_unrelated_files_are_ignored(store):
     for folder in ("blocks", f"blocks/{cid.digest.hex()[:2]}", "pins", "wanted"):
         (store.directory / folder / ".DS_Store").write_bytes(b"notes")
     assert (store.wanted(), store.pins()) == ([wanted], {cid: PinMode.RECURSIVE})
-    report = store.fsck()
-    assert (report.checked, report.quarantined, report.incomplete_pins) == (3, (), ())
+    assert (corrupt_blocks(store), store.incomplete_pins()) == ([], [])
     assert store.usage().blocks == 3
     assert store.gc() == []
 
@@ -356,7 +355,7 @@ def test_a_store_can_be_opened_while_another_thread_writes(store):
     finally:
         done.set()
         writer.join()
-    assert store.fsck().quarantined == ()
+    assert corrupt_blocks(store) == []
 
 
 def _aliased_dag() -> tuple[Cid, Cid, dict[Cid, bytes]]:

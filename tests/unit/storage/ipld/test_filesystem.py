@@ -3,6 +3,7 @@
 import io
 import os
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -13,6 +14,12 @@ from hydra_node.storage.ipld.cid import Cid, Codec
 from tests.support.storage.known_content import CHUNK, content
 
 
+def export_tree(root: Cid, get: unixfs.Get, target: Path) -> int:
+    """Write the files that `walk_tree` yields and return their total size."""
+    files = filesystem.walk_tree(root, get, target)
+    return sum(path.write_bytes(b"".join(unixfs.export_file(cid, get))) for cid, path in files)
+
+
 def test_directory_round_trip(tmp_path):
     blocks: dict[Cid, bytes] = {}
     source = tmp_path / "source"
@@ -20,7 +27,7 @@ def test_directory_round_trip(tmp_path):
     (source / "sub" / "é z").write_bytes(content(CHUNK + 1))
     (source / "nothing").write_bytes(b"")
     root = filesystem.import_tree(source, blocks.__setitem__).cid
-    assert filesystem.export_tree(root, blocks.__getitem__, tmp_path / "target") == CHUNK + 1
+    assert export_tree(root, blocks.__getitem__, tmp_path / "target") == CHUNK + 1
     assert filesystem.import_tree(tmp_path / "target", blocks.__setitem__).cid == root
 
 
@@ -30,7 +37,7 @@ def test_path_traversal_is_rejected(tmp_path, name):
     file = unixfs.import_stream(io.BytesIO(b"x"), blocks.__setitem__)
     root = unixfs.put_directory({name: file}, blocks.__setitem__).cid
     with pytest.raises(MalformedNodeError, match="entry"):
-        filesystem.export_tree(root, blocks.__getitem__, tmp_path / "target")
+        export_tree(root, blocks.__getitem__, tmp_path / "target")
     assert list(tmp_path.rglob("*")) == [tmp_path / "target"]
 
 
@@ -41,7 +48,7 @@ def test_deep_directory_round_trip(tmp_path):
         entry = unixfs.put_directory({"d": entry}, blocks.__setitem__)
     target = tmp_path / "target"
     try:
-        assert filesystem.export_tree(entry.cid, blocks.__getitem__, target) == 4
+        assert export_tree(entry.cid, blocks.__getitem__, target) == 4
         assert filesystem.import_tree(target, blocks.__setitem__) == entry
     finally:
         remove(target)
@@ -61,7 +68,7 @@ def test_duplicate_entry_names_are_rejected(tmp_path):
     node = dagpb.encode(links, unixfs._UnixFs(Type=unixfs.Kind.DIRECTORY).SerializeToString())
     root = Cid.of(Codec.DAG_PB, node)
     with pytest.raises(MalformedNodeError, match="duplicate entry names"):
-        filesystem.export_tree(root, (blocks | {root: node}).__getitem__, tmp_path / "target")
+        export_tree(root, (blocks | {root: node}).__getitem__, tmp_path / "target")
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="no such pipes there")
