@@ -91,7 +91,7 @@ def _warn_unreported(sender: Sender) -> None:
     sender.refresh()
     for entry in sender.outbox.unacknowledged():
         log.warning(
-            "%s was sent by an interrupted command and is now %s: see hydra-node tx show %d; "
+            "%s was sent by an interrupted command and is now %s (number %d in hydra-node tx list); "
             "rerunning the same command resumes it",
             entry.call.title,
             entry.state,

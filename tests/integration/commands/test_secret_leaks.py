@@ -79,7 +79,6 @@ def everything_printed(home: Path, secrets: Path) -> str:
         ("stake", "1 HYDRA", "--yes", *good, *secret): 0,
         ("stake", "1 HYDRA", "--yes", "--wallet", "other", *good, *secret): 0,
         ("tx", "list", "--json", *good): 0,
-        ("tx", "show", "1", "--json", *good): 0,
         ("stake", "1 HYDRA", "--yes", *good, *wrong): 2,
         ("unstake", "999999 HYDRA", *good, *secret): 2,
         ("balance", "--rpc", f"http://127.0.0.1:1/v3/{ACCESS}"): 2,

@@ -14,16 +14,14 @@ from tests.support.commands import Command, client_of
 pytestmark = pytest.mark.slow
 
 
-def test_list_and_show(hydra: Command) -> None:
+def test_list(hydra: Command) -> None:
     before = json.loads(hydra("tx", "list", "--json").stdout)["items"]
     assert hydra("stake", "1 HYDRA", "--yes").returncode == 0
     items = json.loads(hydra("tx", "list", "--json").stdout)["items"]
     newest = items[-1]
     assert len(items) > len(before)
     assert (newest["call"], newest["state"], newest["reason"]) == ("StakeManager.stake", "final", "")
-    shown = json.loads(hydra("tx", "show", str(newest["number"]), "--json").stdout)
-    assert shown["nonce"] == newest["nonce"]
-    assert shown["hashes"][0].startswith("0x")
+    assert newest["hash"].startswith("0x")
     assert "StakeManager.stake" in hydra("tx", "list").stdout
 
 
@@ -32,24 +30,20 @@ def test_failed_transaction_records_its_reason(hydra: Command) -> None:
     assert refused.returncode == 2
     newest = json.loads(hydra("tx", "list", "--json").stdout)["items"][-1]
     assert newest["state"] == "failed"
-    assert newest["nonce"] is None
+    assert newest["hash"] == ""
     assert "nothing thawing" in newest["reason"]
 
 
 def test_mined_transaction_cannot_be_replaced(hydra: Command) -> None:
     assert hydra("stake", "1 HYDRA", "--yes").returncode == 0
     number = json.loads(hydra("tx", "list", "--json").stdout)["items"][-1]["number"]
-    for command in ("bump", "cancel"):
-        done = hydra("tx", command, str(number), "--yes")
-        assert done.returncode == 2
-        assert f"transaction number {number} is final" in done.stderr
-
-
-def test_unknown_transaction_and_invalid_fee_are_reported(hydra: Command) -> None:
-    assert "no transaction number 4711" in hydra("tx", "show", "4711").stderr
-    done = hydra("tx", "bump", "1", "--max-fee", "cheap", "--yes")
+    done = hydra("tx", "cancel", str(number), "--yes")
     assert done.returncode == 2
-    assert "is not a valid gas price" in done.stderr
+    assert f"transaction number {number} is final" in done.stderr
+
+
+def test_unknown_transaction_is_reported(hydra: Command) -> None:
+    assert "no transaction number 4711" in hydra("tx", "cancel", "4711", "--yes").stderr
 
 
 def test_transfer_to_wallet_name_or_address(hydra: Command) -> None:

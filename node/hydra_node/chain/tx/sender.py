@@ -292,7 +292,7 @@ class Sender:
             raise FeeTooLowError(
                 f"replacing {entry.call.title} costs {format_gas_price(fees.limit)}",
                 expected=f"at most {format_gas_price(self.max_fee or 0)}",
-                remedy="raise the cap with --max-fee or HYDRA_MAX_FEE, or wait",
+                remedy="raise the cap with HYDRA_MAX_FEE, or wait",
             )
         return fees
 

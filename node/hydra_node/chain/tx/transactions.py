@@ -37,7 +37,7 @@ class TransactionStatusUnknownError(RpcUnavailableError):
     def __init__(self, title: str, number: int, reason: RpcUnavailableError) -> None:
         super().__init__(
             f"{reason.what} while {title} was in flight: it may or may not be mined",
-            remedy=f"once the node responds, rerun the command to resume it; see also hydra-node tx show {number}",
+            remedy="once the node responds, rerun the command to resume it; see also hydra-node tx list",
         )
 
 
