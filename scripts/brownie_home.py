@@ -138,7 +138,7 @@ def make_home(home: Path, node: str, url: str, chain_id: int) -> None:
     if anvil is not None:
         executable(home / "bin" / "anvil", f'#!/bin/sh\nexec {shlex.quote(str(anvil))} --steps-tracing "$@"\n')
     # Brownie starts it as it would start Anvil: with --quiet first, which is dropped.
-    embedded = f"#!/bin/sh\nshift\nexec {shlex.quote(sys.executable)} -m hydra_node.devnet.embedded"
+    embedded = f"#!/bin/sh\nshift\nexec {shlex.quote(sys.executable)} -P -m hydra_node.devnet.embedded"
     executable(home / "bin" / "anvil-embedded", f'{embedded} --unlocked --block-time 0 "$@"\n')
     networks = home / ".brownie" / "network-config.yaml"
     networks.parent.mkdir(exist_ok=True)

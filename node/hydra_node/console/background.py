@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hydra_node.errors import HydraError
+from hydra_node.processes import python_command
 
 if TYPE_CHECKING:
     from hydra_node.console.node_options import NodeOptions
@@ -30,7 +31,6 @@ class NodeError(HydraError):
 def start(options: NodeOptions, *, until_idle: bool) -> Record:
     """Start `hydra-node serve --unlock` unless it is running, and return its record. Raises NodeError."""
     from hydra_node.chain.files import private_directory
-    from hydra_node.chain.wallet.password import PASSWORD_VARIABLE
     from hydra_node.daemon.registry import Rank, processes
 
     def service() -> Record | None:
@@ -44,8 +44,8 @@ def start(options: NodeOptions, *, until_idle: bool) -> Record:
     log = private_directory(options.folder) / LOG_FILE
     if log.exists() and log.stat().st_size > MAX_LOG_BYTES:
         log.replace(log.with_suffix(".log.1"))
-    command = [sys.executable, "-m", "hydra_node", "serve", "--unlock", "--password-file", "-", *_arguments(options)]
-    environment = {"HYDRA_LOG": "info"} | {key: value for key, value in os.environ.items() if key != PASSWORD_VARIABLE}
+    command = python_command("-m", "hydra_node", "serve", "--unlock", "--password-file", "-", *_arguments(options))
+    environment = {"HYDRA_LOG": "info", **os.environ}
     with open(log, "ab", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
         process = subprocess.Popen(  # noqa: S603  this package's own command, no shell
             [*command, "--until-idle"] if until_idle else command,

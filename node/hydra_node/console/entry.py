@@ -11,7 +11,8 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
-from hydra_node import allocator, logs
+from hydra_node import allocator, logs, processes
+from hydra_node.chain.wallet import password
 from hydra_node.console import settings
 from hydra_node.errors import HydraError
 
@@ -68,6 +69,8 @@ class Program(TyperGroup):
 def run(app: typer.Typer, program: str) -> None:
     """Run `app` with the user's settings. On a HydraError or file error, print one line to stderr and exit with 2."""
     allocator.retain_freed_memory()
+    processes.protect_descendants()
+    password.withhold_from_descendants()
     try:
         settings.apply()
         logs.configure(settings.log_level(), sys.stderr)

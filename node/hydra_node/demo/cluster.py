@@ -9,7 +9,6 @@ Example:
 import asyncio
 import contextlib
 import shutil
-import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -29,6 +28,7 @@ from hydra_node.demo.participants import HYDRA
 from hydra_node.demo.runner import ETHER, NODE, PARAMETERS, VALIDATOR, create_wallet, start_chain
 from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError, Supervisor
 from hydra_node.host import read_api_address
+from hydra_node.processes import python_command
 from hydra_node.storage.kubo.client import IpfsClient
 
 T = TypeVar("T")
@@ -224,7 +224,7 @@ class Cluster:
             "HYDRA_PASSWORD_FILE": str(home / "password"),
             "HYDRA_DEPLOYMENT": str(self.folder / "deployment.json"),
         }
-        command = [*node.wrapper, sys.executable, "-m", module, *arguments, *node.arguments, "--json"]
+        command = [*node.wrapper, *python_command("-m", module, *arguments, *node.arguments, "--json")]
         return await self.supervisor.start(node.name, command, {**env, **self._network, **node.env})
 
     def _outcome(self, sources: facts.Sources, job: int, steps: list[StepRecord]) -> Outcome:

@@ -31,6 +31,7 @@ from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedEr
 from hydra_node.devnet.time_warp import TimeWarp
 from hydra_node.errors import HydraError
 from hydra_node.host import read_api_address
+from hydra_node.processes import python_command
 
 NODE, VALIDATOR = "hydra_node", "hydra_validator"
 ETHER = 10**18
@@ -48,7 +49,7 @@ class UnknownComponentError(HydraError):
 
 def program_name() -> str:
     """Return the command that started this program, which is not on PATH unless its virtualenv is activated."""
-    return f"{sys.executable} -m {NODE}" if Path(sys.argv[0]).name == "__main__.py" else sys.argv[0]
+    return " ".join(python_command("-m", NODE)) if Path(sys.argv[0]).name == "__main__.py" else sys.argv[0]
 
 
 def create_wallet(home: Path) -> str:
@@ -393,7 +394,7 @@ def _adversary(role: Role) -> list[str]:
 
 
 def _python(module: str, *arguments: str) -> list[str]:
-    return [sys.executable, "-m", module, *arguments]
+    return python_command("-m", module, *arguments)
 
 
 def _is(kind: str) -> Callable[[Event], bool]:

@@ -8,14 +8,15 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
+from hydra_node.processes import CHECKOUT, python_command
 
 TIMEOUT = 300.0
+BROWNIE = CHECKOUT / ".venv-contracts" / "bin" / "brownie"
 
 
 class BrownieMissingError(HydraError):
@@ -28,7 +29,10 @@ class BrownieFailedError(HydraError):
 
 def deploy(rpc_url: str, deployment: Path, parameters: Parameters, workspace: Path) -> None:
     """Run `scripts/deploy.py`, which writes `deployment`. Raises BrownieMissingError, BrownieFailedError."""
-    root = _checkout()
+    if not BROWNIE.exists():
+        raise BrownieMissingError(
+            "brownie is not installed", remedy="run `make install-dev` in a checkout and use its hydra-node"
+        )
     home = workspace / "brownie-home"
     chain_id = Rpc(rpc_url).chain_id
     file = workspace / "deployment-parameters.json"
@@ -36,23 +40,16 @@ def deploy(rpc_url: str, deployment: Path, parameters: Parameters, workspace: Pa
     wanted = {name: value for name, value in parameters.values(deployer="").items() if value != ""}
     file.write_text(json.dumps(wanted), encoding="utf-8")
     environment = {**os.environ, "HOME": str(home.resolve())}
-    prepare = [sys.executable, str(root / "scripts" / "brownie_home.py"), "--home", str(home.resolve())]
-    _run([*prepare, "--url", rpc_url, "--chain-id", str(chain_id)], root, dict(os.environ))
-    command = [str(root / ".venv-contracts" / "bin" / "brownie"), "run", "scripts/deploy.py", "main"]
-    _run([*command, str(file.resolve()), str(deployment.resolve()), "--network", "hydra"], root, environment)
+    prepare = python_command("scripts/brownie_home.py", "--home", str(home.resolve()))
+    _run([*prepare, "--url", rpc_url, "--chain-id", str(chain_id)], dict(os.environ))
+    command = [str(BROWNIE), "run", "scripts/deploy.py", "main"]
+    _run([*command, str(file.resolve()), str(deployment.resolve()), "--network", "hydra"], environment)
 
 
-def _checkout() -> Path:
-    for root in (Path.cwd(), *Path.cwd().parents, Path(__file__).parents[3]):
-        if (root / "scripts" / "deploy.py").exists() and (root / ".venv-contracts" / "bin" / "brownie").exists():
-            return root
-    raise BrownieMissingError("brownie is not installed", remedy="in a checkout of Hydra, run: make demo CHAIN=ganache")
-
-
-def _run(command: list[str], directory: Path, environment: dict[str, str]) -> None:
+def _run(command: list[str], environment: dict[str, str]) -> None:
     try:
         done = subprocess.run(  # noqa: S603  fixed programs of the checkout, no shell
-            command, cwd=directory, env=environment, capture_output=True, text=True, timeout=TIMEOUT, check=False
+            command, cwd=CHECKOUT, env=environment, capture_output=True, text=True, timeout=TIMEOUT, check=False
         )
     except subprocess.TimeoutExpired:
         raise BrownieFailedError(f"{Path(command[0]).name} timed out after {TIMEOUT:.0f} s") from None

@@ -30,6 +30,7 @@ import psutil
 
 from hydra_node.chain.files import private_directory
 from hydra_node.errors import HydraError
+from hydra_node.processes import CHECKOUT, python_command
 
 DEV_MNEMONIC = "test test test test test test test test test test test junk"
 DEV_ACCOUNTS = 10
@@ -250,7 +251,7 @@ def rpc_call(url: str, method: str) -> Any:
 
 
 def _embedded(spec: ChainSpec, port: str) -> Iterator[str]:
-    yield from (sys.executable, "-m", "hydra_node.devnet.embedded", "--port", port)
+    yield from python_command("-m", "hydra_node.devnet.embedded", "--port", port)
     yield from ("--block-time", str(spec.block_time), "--chain-id", str(spec.chain_id))
     yield from ("--mnemonic", spec.mnemonic, "--accounts", str(DEV_ACCOUNTS), "--balance", str(DEV_ETHER))
     yield from ("--gas-limit", str(GAS_LIMIT))
@@ -306,13 +307,12 @@ def node_program() -> str:
 
 def npm_package(name: str) -> Path:
     """Return the directory of one of the project's npm packages. Raises ChainNotInstalledError."""
-    for root in (Path.cwd(), *Path.cwd().parents, Path(__file__).parents[3]):
-        package = root / "node_modules" / name
-        if (package / "package.json").exists():
-            return package
+    package = CHECKOUT / "node_modules" / name
+    if (package / "package.json").exists():
+        return package
     raise ChainNotInstalledError(
         f"the npm package {name} is not installed",
-        remedy="run `make contracts` in a checkout of Hydra, or use the built-in --chain embedded",
+        remedy="use the built-in --chain embedded, or run `make install-dev` in a checkout and use its hydra-node",
     )
 
 
@@ -327,7 +327,7 @@ def _anvil_program() -> str:
     if found is None:
         raise ChainNotInstalledError(
             "Anvil is not installed",
-            remedy="run `make contracts` in a checkout of Hydra, or use the built-in --chain embedded",
+            remedy="use the built-in --chain embedded, or run `make install-dev` in a checkout and use its hydra-node",
         )
     return found
 

@@ -6,7 +6,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import Any
 from hydra_node.chain.files import write_private
 from hydra_node.devnet.daemon import started_at, terminate_process
 from hydra_node.errors import HydraError
+from hydra_node.processes import python_command
 
 START_SECONDS = 30.0
 _POLL_SECONDS = 0.1
@@ -70,7 +70,7 @@ class Service:
     def _start(self, wanted: str, listen: str) -> str:
         with self._file("log").open("wb") as output:
             process = subprocess.Popen(  # noqa: S603  this package's own command, no shell
-                [sys.executable, "-m", *self.arguments, "--listen", listen],
+                python_command("-m", *self.arguments, "--listen", listen),
                 env=isolated_env(self.directory),
                 stdin=subprocess.DEVNULL,
                 stdout=output,

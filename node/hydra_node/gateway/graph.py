@@ -8,7 +8,6 @@ import hashlib
 import json
 import shutil
 import subprocess
-import sys
 import tempfile
 import time
 from dataclasses import dataclass, replace
@@ -22,6 +21,7 @@ from numpy.typing import NDArray
 
 from hydra_node.chain.files import write_private
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.processes import python_command
 from hydra_node.training.config.spec import TrainingSpec, parameter_count
 from hydra_node.training.data.samples import Samples, SampleSource
 from hydra_node.training.engine.compute import cancellation_check
@@ -144,7 +144,7 @@ def _trace(task: Task, samples: SampleSource, scratch: Path) -> int:
             (scratch / "weights" / target).write_bytes(file.read_bytes())
     probe = samples.take(np.arange(3) % len(samples))
     np.savez(scratch / "probe.npz", features=probe.features, labels=probe.labels, keys=np.arange(3, dtype=np.uint64))
-    command = [sys.executable, "-P", "-m", "hydra_node.gateway.tracing", str(scratch)]
+    command = python_command("-m", "hydra_node.gateway.tracing", str(scratch))
     deadline = time.monotonic() + EXPORT_SECONDS
     with subprocess.Popen(  # noqa: S603  this package's own command, no shell
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT

@@ -27,6 +27,7 @@ def test_full_disk_is_reported_in_one_line(capsys: pytest.CaptureFixture[str], m
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr("sys.argv", ["program"])
+    monkeypatch.setattr("os.environ", dict(os.environ))  # `run` changes it for its descendants
     with pytest.raises(SystemExit) as ended:
         run(program, "program")
     assert ended.value.code == 2

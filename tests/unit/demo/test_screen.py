@@ -57,7 +57,7 @@ def test_summary_fits_one_screen(passed: bool) -> None:
     ("program", "words"),
     [
         (".venv/bin/hydra-node", ".venv/bin/hydra-node"),
-        ("hydra_node/__main__.py", f"{sys.executable} -m hydra_node"),
+        ("hydra_node/__main__.py", f"{sys.executable} -P -m hydra_node"),
     ],
 )
 def test_program_name_matches_the_invocation(monkeypatch: pytest.MonkeyPatch, program: str, words: str) -> None:

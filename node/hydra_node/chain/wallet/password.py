@@ -16,6 +16,8 @@ PASSWORD_VARIABLE = "HYDRA_PASSWORD"  # noqa: S105  the name of a variable
 PASSWORD_FILE_VARIABLE = "HYDRA_PASSWORD_FILE"  # noqa: S105  the name of a variable
 MAX_PASSWORD = 1024
 
+_withheld_variables: dict[str, str] = {}
+
 
 class PasswordMissingError(HydraError):
     """No source provided a valid password."""
@@ -33,6 +35,15 @@ class Password(str):
         raise TypeError("cannot pickle a password")
 
 
+def withhold_from_descendants() -> None:
+    """Take HYDRA_PASSWORD out of the environment, so that no chain, browser or helper that is started inherits it.
+
+    `read_password` still finds it in this process.
+    """
+    if PASSWORD_VARIABLE in os.environ:
+        _withheld_variables[PASSWORD_VARIABLE] = Password(os.environ.pop(PASSWORD_VARIABLE))
+
+
 def read_password(
     file: Path | None = None,
     *,
@@ -46,7 +57,8 @@ def read_password(
     `ask` prompts without echo (default: `getpass`, if there is a terminal), twice with `confirm`. One trailing newline
     is stripped from a file; the file `-` is standard input. Raises `PasswordMissingError`.
     """
-    environment = os.environ if environment is None else environment
+    if environment is None:
+        environment = {**_withheld_variables, **os.environ}
     if file is None and environment.get(PASSWORD_FILE_VARIABLE):
         file = Path(environment[PASSWORD_FILE_VARIABLE])
     if file is not None:
