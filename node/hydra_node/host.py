@@ -75,7 +75,6 @@ class Host:
         listen: str = "",
         bootstrap: Sequence[str] = (),
         guest: bool = False,
-        api_port: int = 0,
         upload_limit: float | None = None,
         options: NodeOptions | None = None,
         ipfs_api: str | None = None,
@@ -88,7 +87,6 @@ class Host:
             bootstrap: Multiaddrs of bootstrap peers, which may still be offline.
             guest: Share the block store with the directory's node, which may be running, under a temporary peer key.
                 A guest also bootstraps from that node and its peers, and leaves the store's maintenance to it.
-            api_port: Port of the Kubo RPC server; 0 picks a free one.
             upload_limit: Total block upload rate in bytes per second, or None for unlimited.
             options: Transport, DHT and relay settings.
             ipfs_api: RPC address of a Kubo daemon to bridge to, or "" for none. The default is HYDRA_IPFS_API.
@@ -129,7 +127,6 @@ class Host:
                     store,
                     fetch,
                     fetch_leaves=fetch_leaves,
-                    port=api_port,
                     secret=secrets.token_hex(16),
                     peer_id=identity.peer_id,
                     peers=lambda: _connected(node),

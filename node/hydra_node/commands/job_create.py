@@ -369,11 +369,11 @@ def _provisional_pins(node: NodeOptions) -> Iterator[set[str]]:
     from hydra_node.storage.blockstore.store import BlockStore
 
     store = BlockStore(node.folder / "store")
-    before, provisional = store.pins().keys(), set[str]()
+    before, provisional = store.pins(), set[str]()
     try:
         yield provisional
     finally:
-        if unused := [cid for cid in store.pins().keys() - before if str(cid) in provisional]:
+        if unused := [cid for cid in store.pins() - before if str(cid) in provisional]:
             store.discard(*unused)
 
 

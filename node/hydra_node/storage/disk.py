@@ -28,13 +28,10 @@ def read(path: Path, max_bytes: int) -> bytes | None:
         return file.read(size) if size <= max_bytes else None
 
 
-def write(path: Path, data: bytes, *, sync: bool) -> None:
-    """Create a file that must not already exist, and fsync it if `sync` is set."""
+def write(path: Path, data: bytes) -> None:
+    """Create a file that must not already exist. It is not durable until `sync_file`."""
     with path.open("xb") as file:
         file.write(data)
-        if sync:
-            file.flush()
-            os.fsync(file.fileno())
 
 
 @contextmanager

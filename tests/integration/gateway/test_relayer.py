@@ -90,7 +90,7 @@ async def test_budget_holds_against_concurrent_requests_and_restarts(scene: Scen
 
         # Without a result, the data is deleted a day after the campaign's end.
         cids = {Cid.parse(each.cid) for each in relayer.submissions.values()}
-        assert cids <= scene.host.store.pins().keys()
+        assert cids <= scene.host.store.pins()
         skip_time(client, 365 * DAY_SECONDS)
         await asyncio.to_thread(lifecycle.advance, client, scene.campaign)
         await scene.reach(relayer, "unscored")

@@ -59,7 +59,7 @@ def test_kill_during_import_leaves_no_partial_blocks(tmp_path, imports_before):
     assert store.incomplete_pins() == []
     assert list((tmp_path / "tmp").iterdir()) == []
     pins = store.pins()
-    assert {Cid.parse(text) for text in told} <= pins.keys()
+    assert {Cid.parse(text) for text in told} <= pins
     store.gc()
     assert all(_is_complete(store, cid) for cid in pins)
 
@@ -110,7 +110,7 @@ def test_kills_at_200_random_points_of_import_collection_and_fetch_lose_nothing(
         store = BlockStore(tmp_path / "store")
         assert (corrupt_blocks(store), store.incomplete_pins()) == ([], [])
         pins = store.pins()
-        assert promised <= pins.keys()
+        assert promised <= pins
         for cid in draw.sample(sorted(pins), max(0, len(pins) - 5)):
             store.unpin(cid)
             promised.discard(cid)

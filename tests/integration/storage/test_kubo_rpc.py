@@ -85,7 +85,7 @@ def test_unpinned_content_is_garbage_collected(client, store):
     cid = client.add(b"loose", pin=False)
     client.pin(cid)
     store.gc()
-    assert client.pins() == {cid}
+    assert store.pins() == {cid}
     client.unpin(cid)
     store.gc()
     with pytest.raises(ContentNotFoundError, match=str(cid)):
@@ -117,12 +117,12 @@ def test_files_and_directories(client, tmp_path):
         client.add(tree / "none")
 
 
-def test_nodes(client):
+def test_nodes(client, store):
     leaf = client.add(b"leaf")
     node = {"link": leaf, "list": [1, None, b"bytes"]}
     cid = client.put_node(node)
     assert client.get_node(cid) == node
-    assert client.pins() >= {cid}
+    assert store.pins() >= {cid}
     with pytest.raises(TooLargeError):
         client.put_node({"x": bytes(2 * 1024 * 1024)})
 
@@ -346,61 +346,39 @@ def test_ipfshttpclient_is_compatible(kubo, tmp_path):
     assert kubo.swarm.peers().as_json() == {"Peers": [{"Addr": "/ip4/1.2.3.4", "Peer": "12D3KooWother"}]}
     assert kubo.add_bytes(b"alpha") == "bafkreieo2p3k22c3swpk24bckghbv53m3alpr2hmptg5uhwuaghi6ird7a"
     assert kubo.cat("bafkreieo2p3k22c3swpk24bckghbv53m3alpr2hmptg5uhwuaghi6ird7a") == b"alpha"
-    assert kubo.cat("bafkreieo2p3k22c3swpk24bckghbv53m3alpr2hmptg5uhwuaghi6ird7a", offset=1, length=3) == b"lph"
-    assert kubo.repo.stat()["NumObjects"] == 1
 
 
-def test_default_add_matches_ipfs_add(kubo, tmp_path):
-    (tmp_path / "f").write_bytes(b"hello world")
-    assert kubo.add(str(tmp_path / "f"))["Hash"] == "Qmf412jQZiuVUtdgnB36FXFX7xg5V6KEbSJ4dpQuhkLyfD"
-    assert kubo.cat("/ipfs/Qmf412jQZiuVUtdgnB36FXFX7xg5V6KEbSJ4dpQuhkLyfD") == b"hello world"
-
-
-def test_add_options(kubo, store, tmp_path):
+def test_add_options(kubo, tmp_path):
     (tmp_path / "f").write_bytes(b"alpha")
     (tmp_path / "g").write_bytes(b"beta")
-    hashed = kubo.add(str(tmp_path / "f"), only_hash=True, cid_version=1, raw_leaves=True)
-    assert hashed["Hash"] == "bafkreieo2p3k22c3swpk24bckghbv53m3alpr2hmptg5uhwuaghi6ird7a"
-    assert store.usage().blocks == 0
     several = kubo.add(str(tmp_path / "f"), str(tmp_path / "g"), cid_version=1, raw_leaves=True)
     assert [line["Name"] for line in several] == ["f", "g"]
-    wrapped = kubo.add(str(tmp_path / "f"), wrap_with_directory=True, cid_version=1, raw_leaves=True, pin=False)
-    assert wrapped[0]["Name"] == "f"
-    assert kubo.cat(wrapped[-1]["Hash"] + "/f") == b"alpha"
+    with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match="raw-leaves"):
+        kubo.add(str(tmp_path / "f"))
     with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match="trickle"):
-        kubo.add(str(tmp_path / "f"), trickle=True)
+        kubo.add(str(tmp_path / "f"), raw_leaves=True, trickle=True)
     with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match="chunker"):
-        kubo.add(str(tmp_path / "f"), chunker="size-1")
+        kubo.add(str(tmp_path / "f"), raw_leaves=True, chunker="size-1")
 
 
-def test_blocks_and_dag_nodes(kubo):
+def test_blocks(kubo):
     leaf = kubo.add_bytes(b"alpha")
-    stat = kubo.block.stat(leaf)
-    assert (stat["Key"], stat["Size"]) == (leaf, 5)
     assert kubo.block.get(leaf) == b"alpha"
     assert kubo.block.put(io.BytesIO(b"alpha"))["Key"] == leaf
-    cid = kubo.dag.put(io.BytesIO(b'{"link": {"/": "%s"}, "n": [1, 2]}' % leaf.encode()))["Cid"]["/"]
-    assert cid.startswith("bafyrei")
-    assert kubo.dag.get(cid).as_json() == {"link": {"/": leaf}, "n": [1, 2]}
-    assert kubo.dag.get(leaf).as_json() == {"/": {"bytes": "YWxwaGE"}}
-    for bad in (b"{", b'{"/": 1}', b"[" * 5000):
-        with pytest.raises(ipfshttpclient.exceptions.ErrorResponse):
-            kubo.dag.put(io.BytesIO(bad))
     with pytest.raises(ipfshttpclient.exceptions.ErrorResponse):
         kubo.block.put(io.BytesIO(b"\xff"), opts={"cid-codec": "dag-cbor"})
 
 
-def test_pins(kubo):
+def test_pins(kubo, store):
     cid = kubo.add_bytes(os.urandom(CHUNK_BYTES + 1))
-    keys = kubo.pin.ls()["Keys"].as_json()
-    assert sorted(kind["Type"] for kind in keys.values()) == ["indirect", "indirect", "recursive"]
-    assert list(kubo.pin.ls(cid, type="recursive")["Keys"]) == [cid]
+    assert store.pins() == {Cid.parse(cid)}
     assert kubo.pin.rm(cid)["Pins"] == [cid]
-    with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match="not pinned"):
-        kubo.pin.ls(cid)
+    assert not store.pins()
     assert kubo.pin.add(cid)["Pins"] == [cid]
+    with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match="recursive"):
+        kubo.pin.add(cid, recursive=False)
     kubo.pin.rm(cid)
-    assert len(kubo.repo.gc()) == 3
+    assert len(store.gc()) == 3
 
 
 # Access control and request validation
@@ -439,10 +417,10 @@ def test_browser_requests_are_rejected(server):
         "cat?arg=x&timeout=soon",
         "add",
         "add?pin=perhaps",
+        "add?only-hash=true",
         "add?cid-version=7",
         "block/put?cid-codec=git",
         "block/put?mhtype=md5",
-        "pin/ls?type=odd",
         "block/put",
     ],
 )
@@ -518,7 +496,7 @@ def test_aborted_upload_stores_nothing(store, server):
     with IpfsClient(server.api) as client:
         client.add(b"other")
     assert store.usage().blocks == 1
-    assert store.pins().keys() == {Cid.of(Codec.RAW, b"other")}
+    assert store.pins() == {Cid.of(Codec.RAW, b"other")}
 
 
 def test_idle_connections_do_not_block_the_server(server, client):
@@ -533,13 +511,6 @@ def test_idle_connections_do_not_block_the_server(server, client):
                 assert newcomer.cat(cid) == b"still here"
         ended, _, _ = select.select(left, [], [], 0)
         assert len(ended) >= 50
-
-
-def test_server_requires_loopback_and_a_free_port(store, server):
-    with pytest.raises(StorageError, match="loopback"):
-        KuboRpcServer(store, host="0.0.0.0")
-    with pytest.raises(StorageError, match="cannot be used"), serving(store, port=server.port):
-        pass
 
 
 def test_the_address_is_a_multiaddr(server):

@@ -45,6 +45,6 @@ def test_only_complete_datasets_stay_pinned(tmp_path, monkeypatch):
         cid = local.create(ipfs, str(tmp_path / "good.csv"), ReadOptions(), license_name="", report=print)
         with pytest.raises(InvalidDataError, match="line 602"):
             local.create(ipfs, str(tmp_path / "bad.csv"), ReadOptions(), license_name="", report=print)
-        assert ipfs.pins() == {cid}
+        assert BlockStore(tmp_path / "store").pins() == {cid}
         BlockStore(tmp_path / "store").gc()
         assert list(sharded.open_dataset(ipfs, cid)) == [{"a": 1, "label": 0}] * 600

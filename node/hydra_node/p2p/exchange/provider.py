@@ -5,9 +5,8 @@ from pathlib import Path
 
 from hydra_node.p2p.exchange.blocks import BlockExchange
 from hydra_node.storage.blockstore import tags
-from hydra_node.storage.blockstore.pins import PinMode
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.threads import to_store_thread
 
 POLL_SECONDS = 0.2
@@ -34,9 +33,7 @@ class PinProvider:
         changed = self._folder.stat().st_mtime_ns
         if changed == self._seen:
             return
-        # Directly pinned raw blocks need no record: peers request them from the holders of their parent.
-        kept = await to_store_thread(self._store.pins)
-        pins = {cid for cid, mode in kept.items() if mode is PinMode.RECURSIVE or cid.codec is not Codec.RAW}
+        pins = await to_store_thread(self._store.pins)
         for pin in self._announced.keys() - pins:
             self._exchange.withdraw(self._announced.pop(pin))
         for pin in pins - self._announced.keys():

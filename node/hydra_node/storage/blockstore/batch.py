@@ -61,7 +61,7 @@ class Batch:
         self._total += len(data)
         check_quota(0, self._total, self._quota)  # fail early, before staged blocks fill the disk
         path = self.path(cid.digest)
-        write(path, data, sync=False)
+        write(path, data)
         self.sizes[cid.digest] = len(data)
         self._synced.append(self._syncing.submit(sync_file, path))
 

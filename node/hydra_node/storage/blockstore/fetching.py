@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Protocol
 
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import BlockNotFoundError, ContentNotFoundError, CorruptBlockError, InvalidCidError
+from hydra_node.storage.errors import BlockNotFoundError, ContentNotFoundError, CorruptBlockError
 from hydra_node.storage.ipld import unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
 from hydra_node.storage.ipld.links import decode_links
@@ -112,21 +112,6 @@ class FetchingReader:
                         seen.add((link.codec, link.digest))
                         (skipped if link.codec is skip else frontier).append(link)
         return skipped
-
-    async def resolve(self, path: str) -> Cid:
-        """Resolve `CID`, `/ipfs/CID` or `/ipfs/CID/name/...` to a CID."""
-        parts = [part for part in path.split("/") if part]
-        if parts and parts[0] == "ipfs":
-            parts = parts[1:]
-        if not parts:
-            raise InvalidCidError(f"{path!r} contains no CID", expected="a CID or /ipfs/CID/path")
-        cid = Cid.parse(parts[0])
-        for name in parts[1:]:
-            entries = {link.name: link.cid for link in unixfs.list_directory(cid, await self.get(cid))}
-            if name not in entries:
-                raise ContentNotFoundError(f"{path} not found: no entry {name!r} in {cid}")
-            cid = entries[name]
-        return cid
 
 
 def first_error(group: ExceptionGroup[Exception]) -> Exception:

@@ -23,7 +23,7 @@ from filelock import FileLock, Timeout
 from hydra_node.filesystem import sync_directory
 from hydra_node.storage.blockstore.batch import Batch, check_quota, remove_abandoned
 from hydra_node.storage.blockstore.layout import block_path, blocks_in, shards
-from hydra_node.storage.blockstore.pins import PinMode, Pins
+from hydra_node.storage.blockstore.pins import Pins
 from hydra_node.storage.blockstore.usage import Usage, UsageMeter
 from hydra_node.storage.disk import atomic_write, move, read, sync_each, sync_file, write
 from hydra_node.storage.errors import (
@@ -57,7 +57,7 @@ class BlockStore:
         self._blocks = self.directory / "blocks"
         self._quarantine = self.directory / "quarantine"
         self._tmp = self.directory / "tmp"
-        self._pins = Pins(self.directory, self._tmp)
+        self._pins = Pins(self.directory)
         try:
             lists = (self._pins.folder, self._pins.wanted_folder, self._pins.public_folder)
             for part in (self._blocks, *lists, self._quarantine, self._tmp):
@@ -97,7 +97,7 @@ class BlockStore:
             self._check_quota({digest: len(data) for digest, data in new.items()})
             try:
                 for digest, temporary in staged.items():
-                    write(temporary, new[digest], sync=False)
+                    write(temporary, new[digest])
                 sync_each(sync_file, staged.values())
                 self._publish(staged)
             finally:
@@ -136,7 +136,7 @@ class BlockStore:
                 _require_blocks(cid, walk_dag(cid, links), has)
             self._publish({digest: batch.path(digest) for digest in batch.sizes})
             for cid in batch.pins:
-                self._pins.set(cid, PinMode.RECURSIVE)
+                self._pins.add(cid)
 
     def _check_quota(self, sizes: Mapping[bytes, int]) -> None:
         if (quota := self.quota) is not None:
@@ -218,20 +218,15 @@ class BlockStore:
 
     # Pins
 
-    def pin(self, cid: Cid, *, recursive: bool = True) -> None:
-        """Protect content from garbage collection.
-
-        Args:
-            cid: Root block.
-            recursive: Also protect all descendants. An existing recursive pin is never downgraded.
+    def pin(self, cid: Cid) -> None:
+        """Protect a block and all its descendants from garbage collection.
 
         Raises:
             BlockNotFoundError: A block to be pinned is missing.
         """
         with self._locked():
-            _require_blocks(cid, self.walk(cid) if recursive else (cid,), self.has)
-            if recursive or self._pins.mode(cid) is None:
-                self._pins.set(cid, PinMode.RECURSIVE if recursive else PinMode.DIRECT)
+            _require_blocks(cid, self.walk(cid), self.has)
+            self._pins.add(cid)
 
     def unpin(self, cid: Cid) -> None:
         """Remove a pin.
@@ -284,9 +279,9 @@ class BlockStore:
         changing = (self._pins.wanted_folder, self._quarantine, self.directory)
         return tuple(folder.stat().st_mtime_ns for folder in changing)
 
-    def pins(self) -> dict[Cid, PinMode]:
-        """Return the mode of every pin, by CID."""
-        return self._pins.all()
+    def pins(self) -> set[Cid]:
+        """Return the roots of the pinned DAGs."""
+        return self._pins.pinned()
 
     def walk(self, root: Cid) -> Iterator[Cid]:
         """Yield `root` and each descendant once. Raises BlockNotFoundError if an inner node is missing."""
@@ -334,10 +329,7 @@ class BlockStore:
 
     def _pinned_digests(self) -> set[str]:
         live: set[str] = set()
-        for root, mode in self.pins().items():
-            if mode is PinMode.DIRECT:
-                live.add(root.digest.hex())
-                continue
+        for root in self.pins():
             try:
                 live.update(cid.digest.hex() for cid in self.walk(root))
             except BlockNotFoundError as error:
@@ -350,10 +342,9 @@ class BlockStore:
     def incomplete_pins(self) -> list[Cid]:
         """Return the pins that have missing blocks."""
         incomplete = []
-        for root, mode in self.pins().items():
+        for root in self.pins():
             try:
-                needed = self.walk(root) if mode is PinMode.RECURSIVE else iter((root,))
-                complete = all(self.has(cid) for cid in needed)
+                complete = all(self.has(cid) for cid in self.walk(root))
             except StorageError:
                 complete = False
             if not complete:

@@ -1,6 +1,5 @@
-"""The dag-cbor and dag-json codecs (ipld.io/specs/codecs), with `Cid` links and bounded decoding."""
+"""The dag-cbor codec (ipld.io/specs/codecs), with `Cid` links and bounded decoding."""
 
-import base64
 from typing import Any, TypeAlias, Union, cast
 
 import dag_cbor
@@ -86,39 +85,6 @@ def links(node: Node) -> list[Cid]:
         elif isinstance(value, list):
             pending.extend(reversed(value))
     return found
-
-
-def to_json(node: Node) -> Any:
-    """Convert a node to dag-json, in which bytes and CIDs are {"/": ...} maps."""
-    if isinstance(node, Cid):
-        return {"/": str(node)}
-    if isinstance(node, bytes):
-        return {"/": {"bytes": base64.b64encode(node).decode("ascii").rstrip("=")}}
-    if isinstance(node, list):
-        return [to_json(item) for item in node]
-    if isinstance(node, dict):
-        return {key: to_json(value) for key, value in node.items()}
-    return node
-
-
-def from_json(value: Any) -> Node:
-    """Convert dag-json to a node. Raises MalformedNodeError or InvalidCidError."""
-    if isinstance(value, list):
-        return [from_json(item) for item in value]
-    if not isinstance(value, dict):
-        return cast(Node, value)
-    if set(value) != {"/"}:
-        return {key: from_json(item) for key, item in value.items()}
-    special = value["/"]
-    if isinstance(special, str):
-        return Cid.parse(special)
-    if isinstance(special, dict) and set(special) == {"bytes"} and isinstance(special["bytes"], str):
-        text = special["bytes"]
-        try:
-            return base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
-        except ValueError as error:
-            raise MalformedNodeError(f"dag-json bytes are not base64 ({error})") from error
-    raise MalformedNodeError('dag-json map with the reserved key "/"', expected="a CID or bytes")
 
 
 def _to_library(node: Node) -> object:

@@ -7,7 +7,6 @@ Files use Kubo's balanced layout (256 KiB leaves, 174 links per node), so CIDs m
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from itertools import accumulate
 from typing import Any, BinaryIO
 
 from google.protobuf import descriptor_pb2
@@ -22,7 +21,6 @@ CHUNK_BYTES = 256 * 1024
 LINKS_PER_NODE = 174
 MAX_DIRECTORY_BYTES = 256 * 1024
 """Maximum total size of a directory's names and CIDs. Kubo shards larger directories (HAMT), which are only read."""
-FULL_RANGE = range(2**63)
 MAX_DEPTH = 16
 """Maximum depth of a file's DAG. 174^7 leaves already exceed any disk."""
 _MAX_OVERHEAD, _SPARE_BYTES = 4, 1 << 16  # bound a file's blocks, or padding would defeat every limit on its size
@@ -162,7 +160,7 @@ def import_stream(stream: BinaryIO, put: Put, *, raw_leaves: bool = True, versio
     return writer.finish()
 
 
-def put_directory(children: Mapping[str, Entry], put: Put, *, version: int = 1) -> Entry:
+def put_directory(children: Mapping[str, Entry], put: Put) -> Entry:
     """Store a directory of already stored children; raises TooLargeError beyond MAX_DIRECTORY_BYTES."""
     links = [Link(entry.cid, name, entry.total_size) for name, entry in children.items()]
     links.sort(key=lambda link: link.name.encode())
@@ -171,7 +169,7 @@ def put_directory(children: Mapping[str, Entry], put: Put, *, version: int = 1) 
         raise TooLargeError(
             f"directory has {len(links)} entries", expected=f"{MAX_DIRECTORY_BYTES} bytes of names", remedy="split it"
         )
-    cid, total = _put_node(put, links, _UnixFs(Type=Kind.DIRECTORY).SerializeToString(), version)
+    cid, total = _put_node(put, links, _UnixFs(Type=Kind.DIRECTORY).SerializeToString(), version=1)
     return Entry(cid, Kind.DIRECTORY, 0, total)
 
 
@@ -218,20 +216,18 @@ class _PendingBlock:
     cid: Cid
     size: int | None  # as declared by the parent
     depth: int
-    start: int  # byte offset in the file
 
 
 class FileWalk:
-    """A sans-IO reader for the byte range `part` of a file, which requests only the blocks covering that range.
+    """A sans-IO reader of a file, which checks each block against the size that its parent declares.
 
     While `wanted` is not None, pass that block (verified) to `feed`, which returns the next, possibly empty, chunk.
     Raises MalformedNodeError, or TooLargeError if the root declares more than `max_bytes`.
     """
 
-    def __init__(self, cid: Cid, max_bytes: int | None = None, part: range = FULL_RANGE) -> None:
-        self._stack = [_PendingBlock(cid, None, 0, 0)]
+    def __init__(self, cid: Cid, max_bytes: int | None = None) -> None:
+        self._stack = [_PendingBlock(cid, None, 0)]
         self._max_bytes = max_bytes
-        self._part = part
         self._allowance = _SPARE_BYTES
 
     @property
@@ -256,20 +252,14 @@ class FileWalk:
             raise MalformedNodeError(f"the file's blocks take more than {_MAX_OVERHEAD} times its size")
         if node.links and pending.depth >= MAX_DEPTH:
             raise MalformedNodeError(f"the file's DAG is deeper than {MAX_DEPTH} levels")
-        starts = accumulate(node.block_sizes, initial=pending.start + len(node.data))
-        self._stack += reversed(
-            [
-                _PendingBlock(link.cid, size, pending.depth + 1, start)
-                for link, size, start in zip(node.links, node.block_sizes, starts, strict=False)
-                if start < self._part.stop and start + size > self._part.start
-            ]
-        )
-        return node.data[max(0, self._part.start - pending.start) : max(0, self._part.stop - pending.start)]
+        children = zip(node.links, node.block_sizes, strict=True)
+        self._stack += reversed([_PendingBlock(link.cid, size, pending.depth + 1) for link, size in children])
+        return node.data
 
 
-def export_file(cid: Cid, get: Get, max_bytes: int | None = None, part: range = FULL_RANGE) -> Iterator[bytes]:
+def export_file(cid: Cid, get: Get, max_bytes: int | None = None) -> Iterator[bytes]:
     """Yield a file's chunks using `FileWalk`. `get` must return verified blocks."""
-    walk = FileWalk(cid, max_bytes, part)
+    walk = FileWalk(cid, max_bytes)
     while (wanted := walk.wanted) is not None:
         if chunk := walk.feed(get(wanted)):
             yield chunk

@@ -3,7 +3,7 @@
 import contextlib
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from aiohttp import BodyPartReader, MultipartReader, web
@@ -11,18 +11,9 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from hydra_node.storage.errors import StorageError, TooLargeError
 from hydra_node.storage.ipld import unixfs
-from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Codec
+from hydra_node.storage.ipld.cid import MAX_BLOCK_BYTES, Cid, Codec
 
-CODECS = {
-    "raw": Codec.RAW,
-    "protobuf": Codec.DAG_PB,
-    "dag-pb": Codec.DAG_PB,
-    "v0": Codec.DAG_PB,
-    "cbor": Codec.DAG_CBOR,
-    "dag-cbor": Codec.DAG_CBOR,
-}
-"""Codec names accepted across Kubo versions."""
-
+_CODECS = {"raw": Codec.RAW, "dag-pb": Codec.DAG_PB, "dag-cbor": Codec.DAG_CBOR}
 _DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h)")
 _UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 
@@ -39,15 +30,27 @@ def json_lines(objects: Sequence[Any]) -> web.Response:
     return web.Response(text="".join(json.dumps(o) + "\n" for o in objects), content_type="application/json")
 
 
-def argument(request: web.Request) -> str:
-    return arguments(request)[0]
-
-
-def arguments(request: web.Request) -> list[str]:
+def cid_argument(request: web.Request) -> Cid:
+    """Return the request's only argument. Raises InvalidCidError if it is not a CID."""
     found = request.query.getall("arg", [])
-    if not found:
-        raise InvalidRequestError('argument "ipfs-path" is required')
-    return found
+    if len(found) != 1:
+        raise InvalidRequestError(f"the request has {len(found)} arguments", expected="one CID")
+    return Cid.parse(found[0])
+
+
+def require_options(request: web.Request, supported: Mapping[str, str]) -> None:
+    """Reject options of Kubo's that have any value other than the only one implemented here."""
+    for name, value in supported.items():
+        given = request.query.get(name, value)
+        if given.lower() != value:
+            raise InvalidRequestError(f"unsupported option {name}={given}", expected=value or "no value")
+
+
+def parse_codec(request: web.Request) -> Codec:
+    name = request.query.get("cid-codec", "raw")
+    if name not in _CODECS:
+        raise InvalidRequestError(f"unsupported codec {name}", expected="raw, dag-pb or dag-cbor")
+    return _CODECS[name]
 
 
 def parse_bool(request: web.Request, name: str, default: bool) -> bool:
@@ -62,14 +65,6 @@ def parse_uint(request: web.Request, name: str, default: int) -> int:
     if not re.fullmatch(r"\d{1,19}", text):
         raise InvalidRequestError(f"invalid option {name}={text}", expected="a non-negative integer")
     return int(text)
-
-
-def parse_codec(request: web.Request, name: str) -> Codec:
-    if request.query.get("mhtype", "sha2-256") != "sha2-256":
-        raise InvalidRequestError(f"unsupported hash function {request.query['mhtype']}", expected="sha2-256")
-    if name not in CODECS:
-        raise InvalidRequestError(f"unsupported codec {name}", expected="raw, dag-pb or dag-cbor")
-    return CODECS[name]
 
 
 async def multipart(request: web.Request) -> MultipartReader:

@@ -86,7 +86,7 @@ class IpfsClient:
     Args:
         api: A multiaddr ("/ip4/127.0.0.1/tcp/5001/http") or URL ("http://[USER:PASSWORD@]127.0.0.1:5001").
         timeout: Seconds allowed without progress, so a transfer of any size completes while data keeps arriving.
-            Fetched blocks stay in the store, so repeating a call resumes it. Each method's `timeout` overrides it.
+            Fetched blocks stay in the store, so repeating a call resumes it. A method's `timeout` overrides it.
         offline: Forbid a Kubo daemon to search its network for missing blocks.
 
     Raises:
@@ -126,9 +126,7 @@ class IpfsClient:
 
     # Content
 
-    def add(
-        self, content: bytes | Path | Iterable[memoryview], *, pin: bool = True, timeout: float | None = None
-    ) -> Cid:
+    def add(self, content: bytes | Path | Iterable[memoryview], *, pin: bool = True) -> Cid:
         """Store content durably as UnixFS and return its root CID.
 
         Args:
@@ -143,11 +141,11 @@ class IpfsClient:
             expected = _cid_of_path(content)
             send = partial(_add_path, content)
         else:
-            return self._add_chunks(content, timeout, options)
-        _check_cid(expected, self._call(f"add {expected}", timeout, send, options, streamed=True))
+            return self._add_chunks(content, options)
+        _check_cid(expected, self._call(f"add {expected}", self.timeout, send, options, streamed=True))
         return expected
 
-    def _add_chunks(self, chunks: Iterable[memoryview], timeout: float | None, options: dict[str, str]) -> Cid:
+    def _add_chunks(self, chunks: Iterable[memoryview], options: dict[str, str]) -> Cid:
         writer = unixfs.FileWriter(lambda _cid, _block: None)
 
         def hash_chunks() -> Iterator[bytes]:
@@ -157,7 +155,7 @@ class IpfsClient:
                     writer.write(data := bytes(view[at : at + unixfs.CHUNK_BYTES]))
                     yield data
 
-        response = self._call("add a file", timeout, partial(_add_bytes, hash_chunks()), options, streamed=True)
+        response = self._call("add a file", self.timeout, partial(_add_bytes, hash_chunks()), options, streamed=True)
         expected = writer.finish().cid
         _check_cid(expected, response)
         return expected
@@ -184,15 +182,15 @@ class IpfsClient:
         self._read(cid, buffer, max_bytes, _StallTimer(cid, self._seconds(timeout), expired))
         return buffer.getvalue()
 
-    def get(self, cid: Cid, path: Path, max_bytes: int, *, timeout: float | None = None) -> None:
+    def get(self, cid: Cid, path: Path, max_bytes: int) -> None:
         """Stream a verified file or directory of at most `max_bytes` in total to the new `path`, atomically.
 
         Raises the same errors as `cat`, and UnreadableFileError if `path` exists.
         """
         with atomic_create(path) as temporary:
-            for file_cid, target in walk_tree(cid, partial(self.block, timeout=timeout), temporary):
+            for file_cid, target in walk_tree(cid, self.block, temporary):
                 with target.open("xb") as file:
-                    self._read(file_cid, file, max_bytes, _StallTimer(cid, self._seconds(timeout)))
+                    self._read(file_cid, file, max_bytes, _StallTimer(cid, self.timeout))
                     max_bytes -= file.tell()
                     file.flush()
                     os.fsync(file.fileno())
@@ -229,9 +227,11 @@ class IpfsClient:
             return False
         return writer.finish().cid == cid
 
-    def ls(self, cid: Cid, *, timeout: float | None = None) -> list[DirectoryEntry]:
+    def ls(self, cid: Cid) -> list[DirectoryEntry]:
         """Return a directory's entries in name order, or an empty list for a file."""
-        response = self._call(f"ls {cid}", timeout, lambda client, **kwargs: client.ls(str(cid), **kwargs).as_json())
+        response = self._call(
+            f"ls {cid}", self.timeout, lambda client, **kwargs: client.ls(str(cid), **kwargs).as_json()
+        )
         try:
             return [
                 DirectoryEntry(link["Name"], Cid.parse(link["Hash"]), link["Size"], Kind(link["Type"]))
@@ -242,18 +242,18 @@ class IpfsClient:
 
     # Blocks and nodes
 
-    def put_node(self, node: dag.Node, *, pin: bool = True, timeout: float | None = None) -> Cid:
+    def put_node(self, node: dag.Node, *, pin: bool = True) -> Cid:
         """Store a dag-cbor node of at most 2 MiB and return its CID. `Cid` values become links."""
         data = dag.encode(node)
         if len(data) > MAX_BLOCK_BYTES:
             raise TooLargeError(f"node of {len(data)} bytes is too large", expected=f"at most {MAX_BLOCK_BYTES}")
-        return self.put_block(Cid.of(Codec.DAG_CBOR, data), data, pin=pin, timeout=timeout)
+        return self.put_block(Cid.of(Codec.DAG_CBOR, data), data, pin=pin)
 
     def get_node(self, cid: Cid, *, timeout: float | None = None) -> dag.Node:
         """Return a verified, decoded dag-cbor node. Raises CorruptBlockError or MalformedNodeError."""
         return dag.decode(self.block(cid, timeout=timeout))
 
-    def put_block(self, cid: Cid, data: bytes, *, pin: bool = False, timeout: float | None = None) -> Cid:
+    def put_block(self, cid: Cid, data: bytes, *, pin: bool = False) -> Cid:
         """Store a block and return its CID. Raises CorruptBlockError if `data` does not match `cid`."""
         cid.verify(data)
 
@@ -261,7 +261,7 @@ class IpfsClient:
             return client.block.put(io.BytesIO(data), **kwargs)["Key"]
 
         options = {"cid-codec": _CODEC_NAMES[cid.codec], "mhtype": "sha2-256", "pin": _format_bool(pin)}
-        _check_cid(cid, self._call(f"block put {cid}", timeout, send, options))
+        _check_cid(cid, self._call(f"block put {cid}", self.timeout, send, options))
         return cid
 
     def block(self, cid: Cid, *, timeout: float | None = None) -> bytes:
@@ -297,43 +297,35 @@ class IpfsClient:
         options = {"progress": "true", "max-bytes": str(max_bytes)} | ({"name": name} if name else {})
         self._call(f"pin {cid}", timeout, follow, options, streamed=True)
 
-    def publish(self, cid: Cid, *, timeout: float | None = None) -> None:
+    def publish(self, cid: Cid) -> None:
         """Mark stored content as public, so that a node with a Kubo daemon copies it there in the background."""
 
         def send(client: Any, **kwargs: Any) -> None:
             client._client.request("/routing/provide", (str(cid),), **kwargs)
 
-        self._call(f"publish {cid}", timeout, send)
+        self._call(f"publish {cid}", self.timeout, send)
 
-    def unpin(self, cid: Cid, *, timeout: float | None = None) -> None:
+    def unpin(self, cid: Cid) -> None:
         """Remove a pin, allowing garbage collection.
 
         Raises:
             StorageError: `cid` is not pinned.
         """
-        self._call(f"unpin {cid}", timeout, lambda client, **kwargs: client.pin.rm(str(cid), **kwargs))
+        self._call(f"unpin {cid}", self.timeout, lambda client, **kwargs: client.pin.rm(str(cid), **kwargs))
 
-    def pins(self, *, timeout: float | None = None) -> set[Cid]:
-        """Return the recursively pinned CIDs."""
-
-        def read(client: Any, **kwargs: Any) -> Any:
-            return client.pin.ls(type="recursive", **kwargs).as_json()
-
-        return {Cid.parse(text) for text in self._call("pin ls", timeout, read).get("Keys", {})}
-
-    def named_pins(self, part: str, *, timeout: float | None = None) -> dict[str, str]:
+    def named_pins(self, part: str) -> dict[str, str]:
         """Return the names of Kubo's recursive pins that contain `part`, by CID. Hydra may not support those CIDs."""
 
         def read(client: Any, **kwargs: Any) -> dict[str, str]:
             pins = client.pin.ls(type="recursive", **kwargs).as_json().get("Keys") or {}
             return {cid: pin.get("Name", "") for cid, pin in pins.items()}
 
-        names: dict[str, str] = self._call("pin ls", timeout, read, {"name": part})
+        names: dict[str, str] = self._call("pin ls", self.timeout, read, {"name": part})
         return names
 
-    def version(self, *, timeout: float | None = None) -> str:
+    def version(self) -> str:
         """Return the node's version. Also useful as a health check."""
-        return str(self._call("version", timeout, lambda client, **kwargs: client.version(**kwargs)["Version"]))
+        return str(self._call("version", self.timeout, lambda client, **kwargs: client.version(**kwargs)["Version"]))
 
     # Calls
 

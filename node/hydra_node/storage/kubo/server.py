@@ -1,4 +1,4 @@
-"""A subset of the Kubo RPC API (docs.ipfs.tech/reference/kubo/rpc), interchangeable with a Kubo daemon.
+"""The part of the Kubo RPC API (docs.ipfs.tech/reference/kubo/rpc) that `IpfsClient` and the dashboard use.
 
 Any client can write to the store, so the server binds only to loopback. To block requests from web pages, it accepts
 only POST and rejects foreign Host and Origin headers.
@@ -7,7 +7,6 @@ only POST and rejects foreign Host and Origin headers.
 import asyncio
 import base64
 import hmac
-import ipaddress
 import json
 import logging
 from collections.abc import Awaitable, Callable, Sequence
@@ -18,19 +17,17 @@ from aiohttp import hdrs, web
 
 from hydra_node.errors import HydraError
 from hydra_node.storage.blockstore.fetching import Fetch, FetchingReader, FetchLeaves
-from hydra_node.storage.blockstore.pins import PinMode
 from hydra_node.storage.blockstore.store import BlockStore
-from hydra_node.storage.errors import MalformedNodeError, NotPinnedError, StorageError, TooLargeError
+from hydra_node.storage.errors import StorageError, TooLargeError
 from hydra_node.storage.http_listener import listen
-from hydra_node.storage.ipld import dag, dagpb, unixfs
+from hydra_node.storage.ipld import dagpb, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
+from hydra_node.storage.ipld.links import decode_links
 from hydra_node.storage.ipld.unixfs import Kind
 from hydra_node.storage.kubo import uploads
 from hydra_node.storage.kubo.arguments import (
-    CODECS,
     InvalidRequestError,
-    argument,
-    arguments,
+    cid_argument,
     error_response,
     json_lines,
     multipart,
@@ -39,9 +36,11 @@ from hydra_node.storage.kubo.arguments import (
     parse_duration,
     parse_uint,
     read_block,
+    require_options,
 )
 from hydra_node.storage.threads import to_store_thread
 
+HOST = "127.0.0.1"
 VERSION = "0.8.0-hydra"
 """Identifies the server to clients as implementing the Kubo 0.8 API."""
 MAX_UPLOAD_BYTES = 1 << 40  # only local clients upload; the store's quota limits disk usage
@@ -49,6 +48,12 @@ DEFAULT_TIMEOUT = 120.0
 PROGRESS_SECONDS = 1.0
 
 _TRANSFERS = ("/add", "/cat")  # includes pin/add; fetches from peers fail by themselves when they stall
+_ADD_OPTIONS = {
+    "cid-version": "1",
+    "raw-leaves": "true",
+    "chunker": "size-262144",
+    **dict.fromkeys(("trickle", "nocopy", "inline", "only-hash", "wrap-with-directory"), "false"),
+}
 _log = logging.getLogger(__name__)
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -71,7 +76,7 @@ class KuboRpcServer:
     """An async context manager that serves a block store under `/api/v0/`.
 
     `fetch` and `fetch_leaves` retrieve missing blocks (None: offline). `peer_id`, `peers` and `traffic` back `id`,
-    `swarm/peers` and `stats/bw`. `port=0` selects a free port. `timeout` is in seconds and `max_upload` in bytes.
+    `swarm/peers` and `stats/bw`. `max_upload` is in bytes.
     With a `secret`, every request must carry it as the password of HTTP basic authentication; `api` includes it.
     """
 
@@ -81,23 +86,18 @@ class KuboRpcServer:
         fetch: Fetch | None = None,
         *,
         fetch_leaves: FetchLeaves | None = None,
-        host: str = "127.0.0.1",
-        port: int = 0,
         peer_id: str = "",
         peers: Callable[[], Sequence[ConnectedPeer]] = tuple,
         traffic: Callable[[], Traffic] = lambda: Traffic(0, 0),
         max_upload: int = MAX_UPLOAD_BYTES,
-        timeout: float = DEFAULT_TIMEOUT,
         secret: str = "",
     ) -> None:
-        if not ipaddress.ip_address(host).is_loopback:
-            raise StorageError(f"the storage API may not listen on {host}", expected="a loopback address")
         self._store = store
         self._reader = FetchingReader(store, fetch, fetch_leaves)
-        self._host, self._port = host, port
+        self._port = 0
         self._peer_id, self._peers, self._traffic = peer_id, peers, traffic
         self._max_upload = max_upload
-        self._timeout, self._secret = timeout, secret
+        self._secret = secret
         self._listener: asyncio.Server | None = None
         self._runner: web.AppRunner | None = None
 
@@ -110,25 +110,21 @@ class KuboRpcServer:
     def api(self) -> str:
         """The address for `IpfsClient`, once started: a multiaddr, or a URL with the secret."""
         if self._secret:
-            host = f"[{self._host}]" if ":" in self._host else self._host
-            return f"http://hydra:{self._secret}@{host}:{self._port}"
-        family = "ip6" if ":" in self._host else "ip4"
-        return f"/{family}/{self._host}/tcp/{self._port}/http"
+            return f"http://hydra:{self._secret}@{HOST}:{self._port}"
+        return f"/ip4/{HOST}/tcp/{self._port}/http"
 
     async def start(self) -> None:
-        """Start listening. Raises StorageError if the port is unavailable."""
+        """Start listening on a free port. Raises StorageError if there is none."""
         app = web.Application(middlewares=[self._check_origin, self._handle_errors])
         for path, handler in self._routes().items():
             app.router.add_post(f"/api/v0/{path}", handler)
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
         await runner.setup()
         try:
-            self._listener = await listen(runner, self._host, self._port)
+            self._listener = await listen(runner, HOST, 0)
         except OSError as error:
             await runner.cleanup()
-            raise StorageError(
-                f"port {self._port} on {self._host} cannot be used ({error.strerror})", remedy="choose another port"
-            ) from error
+            raise StorageError(f"the storage API cannot listen on {HOST} ({error.strerror})") from error
         self._port = self._listener.sockets[0].getsockname()[1]
         self._runner = runner
 
@@ -157,14 +153,8 @@ class KuboRpcServer:
             "ls": self._ls,
             "block/get": self._block_get,
             "block/put": self._block_put,
-            "block/stat": self._block_stat,
-            "dag/get": self._dag_get,
-            "dag/put": self._dag_put,
             "pin/add": self._pin_add,
-            "pin/ls": self._pin_ls,
             "pin/rm": self._pin_rm,
-            "repo/gc": self._repo_gc,
-            "repo/stat": self._repo_stat,
             "routing/provide": self._routing_provide,
             "stats/bw": self._stats_bw,
             "swarm/peers": self._swarm_peers,
@@ -175,7 +165,7 @@ class KuboRpcServer:
     @web.middleware
     async def _check_origin(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
         """Reject cross-origin (CSRF) and DNS rebinding requests."""
-        hosts = {f"{name}:{self._port}" for name in ("127.0.0.1", "localhost", "[::1]", self._host)}
+        hosts = {f"{name}:{self._port}" for name in (HOST, "localhost")}
         if request.headers.get(hdrs.HOST, "") not in hosts:
             raise web.HTTPForbidden(text="403 - Forbidden: foreign Host header")
         origin = request.headers.get(hdrs.ORIGIN)
@@ -206,7 +196,7 @@ class KuboRpcServer:
     def _deadline(self, request: web.Request) -> float | None:
         if request.path.endswith(_TRANSFERS) and "timeout" not in request.query:
             return None
-        return parse_duration(request, "timeout", self._timeout)
+        return parse_duration(request, "timeout", DEFAULT_TIMEOUT)
 
     # Node status
 
@@ -231,58 +221,24 @@ class KuboRpcServer:
         traffic = self._traffic()
         return web.json_response({"TotalIn": traffic.received, "TotalOut": traffic.sent, "RateIn": 0, "RateOut": 0})
 
-    async def _repo_stat(self, _request: web.Request) -> web.StreamResponse:
-        usage = await to_store_thread(self._store.usage)
-        return web.json_response(
-            {
-                "NumObjects": usage.blocks,
-                "RepoSize": usage.size,
-                "StorageMax": self._store.quota or 0,
-                "RepoPath": str(self._store.directory),
-                "Version": "fs-repo@11",
-            }
-        )
-
-    async def _repo_gc(self, _request: web.Request) -> web.StreamResponse:
-        removed = await to_store_thread(self._store.gc)
-        return json_lines([{"Key": {"/": str(Cid(Codec.RAW, bytes.fromhex(digest)))}} for digest in removed])
-
     # Files
 
     async def _add(self, request: web.Request) -> web.StreamResponse:
-        for option in ("trickle", "nocopy", "inline"):
-            if parse_bool(request, option, False):
-                raise InvalidRequestError(f"option {option} is not supported")
-        if request.query.get("chunker", "size-262144") not in ("size-262144", "default"):
-            raise InvalidRequestError(f"unsupported chunker {request.query['chunker']}", expected="size-262144")
-        raw_leaves = parse_bool(request, "raw-leaves", True)
-        options = uploads.AddOptions(
-            # Default to CIDv1 with raw leaves. Disabling raw leaves implies Kubo's legacy CIDv0 format.
-            version=parse_uint(request, "cid-version", 1 if raw_leaves else 0),
-            raw_leaves=raw_leaves,
-            pin=parse_bool(request, "pin", True),
-            only_hash=parse_bool(request, "only-hash", False),
-            wrap=parse_bool(request, "wrap-with-directory", False),
-        )
-        if options.version not in (0, 1):
-            raise InvalidRequestError(f"unsupported cid-version {options.version}", expected="0 or 1")
-        added = await uploads.add(self._store, await multipart(request), options, self._max_upload)
+        require_options(request, _ADD_OPTIONS)
+        pin = parse_bool(request, "pin", True)
+        added = await uploads.add(self._store, await multipart(request), self._max_upload, pin=pin)
         return json_lines([{"Name": a.name, "Hash": str(a.entry.cid), "Size": str(a.entry.total_size)} for a in added])
 
     async def _cat(self, request: web.Request) -> web.StreamResponse:
-        cid = await self._reader.resolve(argument(request))
-        skip = parse_uint(request, "offset", 0)
-        left = parse_uint(request, "length", 2**63)
+        require_options(request, {"offset": "0", "length": ""})
+        cid = cid_argument(request)
         pieces = self._reader.file(cid)
         piece: bytes | None = await anext(pieces)  # read the root while an error response is still possible
         response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "X-Stream-Output": "1"})
         await response.prepare(request)
         try:
-            while piece is not None and left > 0:
-                shown = piece[skip : skip + left]
-                skip = max(0, skip - len(piece))
-                left -= len(shown)
-                await response.write(shown)
+            while piece is not None:
+                await response.write(piece)
                 piece = await anext(pieces, None)
             await response.write_eof()
         except ConnectionResetError:
@@ -296,16 +252,13 @@ class KuboRpcServer:
         return response
 
     async def _ls(self, request: web.Request) -> web.StreamResponse:
-        objects = []
-        for path in arguments(request):
-            cid = await self._reader.resolve(path)
-            links = []
-            if cid.codec is Codec.DAG_PB:
-                node = unixfs.read_node(cid, await self._reader.get(cid))
-                if node.kind is Kind.DIRECTORY:
-                    links = [await self._ls_entry(link) for link in node.links]
-            objects.append({"Hash": path, "Links": links})
-        return web.json_response({"Objects": objects})
+        cid = cid_argument(request)
+        links = []
+        if cid.codec is Codec.DAG_PB:
+            node = unixfs.read_node(cid, await self._reader.get(cid))
+            if node.kind is Kind.DIRECTORY:
+                links = [await self._ls_entry(link) for link in node.links]
+        return web.json_response({"Objects": [{"Hash": str(cid), "Links": links}]})
 
     async def _ls_entry(self, link: dagpb.Link) -> dict[str, Any]:
         kind, size = Kind.FILE, link.total_size
@@ -317,79 +270,46 @@ class KuboRpcServer:
     # Blocks and nodes
 
     async def _block_get(self, request: web.Request) -> web.StreamResponse:
-        block = await self._reader.get(await self._reader.resolve(argument(request)))
+        block = await self._reader.get(cid_argument(request))
         return web.Response(body=block, headers={"X-Stream-Output": "1"})
 
-    async def _block_stat(self, request: web.Request) -> web.StreamResponse:
-        cid = await self._reader.resolve(argument(request))
-        return web.json_response({"Key": str(cid), "Size": len(await self._reader.get(cid))})
-
     async def _block_put(self, request: web.Request) -> web.StreamResponse:
-        form = request.query.get("cid-codec") or request.query.get("format", "raw")
+        require_options(request, {"mhtype": "sha2-256", "format": ""})
+        codec = parse_codec(request)
         block = await read_block(request)
-        cid = Cid.of(parse_codec(request, form), block, 0 if form == "v0" else 1)
-        await self._put(cid, block, pin=parse_bool(request, "pin", False))
-        return web.json_response({"Key": str(cid), "Size": len(block)})
-
-    async def _dag_put(self, request: web.Request) -> web.StreamResponse:
-        given = request.query.get("input-codec") or request.query.get("input-enc", "dag-json")
-        stored = request.query.get("store-codec") or request.query.get("format", "dag-cbor")
-        codec = parse_codec(request, stored)
-        data = await read_block(request)
-        if given in ("json", "dag-json") and codec is Codec.DAG_CBOR:
-            try:
-                data = dag.encode(dag.from_json(json.loads(data)))
-            except (ValueError, RecursionError) as error:
-                raise MalformedNodeError(f"not dag-json ({error})") from error
-        elif CODECS.get(given) is not codec:
-            raise InvalidRequestError(f"cannot convert {given} to {stored}", expected="dag-json to dag-cbor, or none")
-        cid = Cid.of(codec, data)
-        await self._put(cid, data, pin=parse_bool(request, "pin", False))
-        return web.json_response({"Cid": {"/": str(cid)}})
-
-    async def _put(self, cid: Cid, block: bytes, *, pin: bool) -> None:
-        if cid.codec is Codec.DAG_CBOR:
-            await to_store_thread(dag.decode, block)  # reject undecodable nodes
-        elif cid.codec is Codec.DAG_PB:
-            dagpb.decode(block)
+        cid = Cid.of(codec, block)
+        await to_store_thread(decode_links, cid, block)  # reject undecodable nodes
         await to_store_thread(self._store.put, cid, block)
-        if pin:
-            await self._pin(cid, recursive=True)
-
-    async def _dag_get(self, request: web.Request) -> web.StreamResponse:
-        cid = await self._reader.resolve(argument(request))
-        block = await self._reader.get(cid)
-        if request.query.get("output-codec", "dag-json") in ("raw", "dag-cbor", "dag-pb"):
-            return web.Response(body=block)
-        return web.json_response(await to_store_thread(_to_dag_json, cid, block))
+        if parse_bool(request, "pin", False):
+            await self._pin(cid)
+        return web.json_response({"Key": str(cid), "Size": len(block)})
 
     # Pins
 
     async def _pin_add(self, request: web.Request) -> web.StreamResponse:
-        cids = [await self._reader.resolve(path) for path in arguments(request)]
-        recursive = parse_bool(request, "recursive", True)
+        require_options(request, {"recursive": "true"})
+        cid = cid_argument(request)
 
         # An extension of Kubo's API, enforced with each progress update: a DAG's own size fields are untrusted.
         limit = parse_uint(request, "max-bytes", 0)
 
         async def count_blocks() -> int:
-            sizes = await to_store_thread(self._store.present_sizes, cids)
+            sizes = await to_store_thread(self._store.present_sizes, [cid])
             if limit and sum(sizes) > limit:
-                raise TooLargeError(f"{cids[0]} is larger than declared", expected=f"at most {limit:,} bytes")
+                raise TooLargeError(f"{cid} is larger than declared", expected=f"at most {limit:,} bytes")
             return len(sizes)
 
-        async def pin_all() -> dict[str, Any]:
+        async def pin() -> dict[str, Any]:
             if limit:
                 await count_blocks()  # so that retries do not add to an oversized download
-            for cid in cids:
-                await self._pin(cid, recursive=recursive)
-            return {"Pins": [str(cid) for cid in cids]}
+            await self._pin(cid)
+            return {"Pins": [str(cid)]}
 
         if not parse_bool(request, "progress", False):
-            return web.json_response(await pin_all())
+            return web.json_response(await pin())
         response = web.StreamResponse(headers={"Content-Type": "application/json", "X-Chunked-Output": "1"})
         await response.prepare(request)
-        pinning = asyncio.create_task(pin_all())
+        pinning = asyncio.create_task(pin())
         try:
             try:
                 while (await asyncio.wait([pinning], timeout=PROGRESS_SECONDS))[1]:
@@ -400,53 +320,21 @@ class KuboRpcServer:
             result = {"Message": str(error), "Code": 0, "Type": "error"} if error else pinning.result()
             await response.write_eof(json.dumps(result).encode() + b"\n")
         except ConnectionResetError:
-            _log.debug("pin %s: client disconnected", cids[0])
+            _log.debug("pin %s: client disconnected", cid)
         finally:
             pinning.cancel()
             await asyncio.gather(pinning, return_exceptions=True)
         return response
 
-    async def _pin(self, cid: Cid, *, recursive: bool) -> None:
-        await (self._reader.fetch_dag(cid) if recursive else self._reader.get(cid))
-        await to_store_thread(lambda: self._store.pin(cid, recursive=recursive))
+    async def _pin(self, cid: Cid) -> None:
+        await self._reader.fetch_dag(cid)
+        await to_store_thread(self._store.pin, cid)
 
     async def _routing_provide(self, request: web.Request) -> web.StreamResponse:
-        await to_store_thread(self._store.mark_public, Cid.parse(argument(request)))
+        await to_store_thread(self._store.mark_public, cid_argument(request))
         return web.json_response({})
 
     async def _pin_rm(self, request: web.Request) -> web.StreamResponse:
-        cids = [await self._reader.resolve(path) for path in arguments(request)]
-        for cid in cids:
-            await to_store_thread(self._store.unpin, cid)
-        return web.json_response({"Pins": [str(cid) for cid in cids]})
-
-    async def _pin_ls(self, request: web.Request) -> web.StreamResponse:
-        wanted = [await self._reader.resolve(path) for path in request.query.getall("arg", [])]
-        kinds = await to_store_thread(self._pin_kinds, request.query.get("type", "all"))
-        for cid in wanted:
-            if cid not in kinds:
-                raise NotPinnedError(f"path '{cid}' is not pinned")
-        shown = {cid: kind for cid, kind in kinds.items() if not wanted or cid in wanted}
-        return web.json_response({"Keys": {str(cid): {"Type": kind} for cid, kind in shown.items()}})
-
-    def _pin_kinds(self, pin_type: str) -> dict[Cid, str]:
-        if pin_type not in ("all", "indirect", "recursive", "direct"):
-            raise InvalidRequestError(f"invalid pin type {pin_type!r}", expected="all, indirect, recursive or direct")
-        pins = self._store.pins()
-        kinds: dict[Cid, str] = {}
-        if pin_type in ("all", "indirect"):
-            for root, mode in pins.items():
-                if mode is PinMode.RECURSIVE:
-                    kinds.update((cid, "indirect") for cid in self._store.walk(root) if cid != root)
-        kinds.update((cid, mode.value) for cid, mode in pins.items() if pin_type in ("all", mode.value))
-        return kinds
-
-
-def _to_dag_json(cid: Cid, block: bytes) -> Any:
-    if cid.codec is Codec.DAG_CBOR:
-        return dag.to_json(dag.decode(block))
-    if cid.codec is Codec.RAW:
-        return dag.to_json(block)
-    node = dagpb.decode(block)
-    links: list[dag.Node] = [{"Hash": link.cid, "Name": link.name, "Tsize": link.total_size} for link in node.links]
-    return dag.to_json({"Data": node.data, "Links": links})
+        cid = cid_argument(request)
+        await to_store_thread(self._store.unpin, cid)
+        return web.json_response({"Pins": [str(cid)]})

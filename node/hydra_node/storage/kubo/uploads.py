@@ -26,17 +26,6 @@ _Tree: TypeAlias = dict[str, "Entry | _Tree"]
 
 
 @dataclass(frozen=True, slots=True)
-class AddOptions:
-    """Query options of `add`."""
-
-    version: int = 1
-    raw_leaves: bool = True
-    pin: bool = True
-    only_hash: bool = False
-    wrap: bool = False
-
-
-@dataclass(frozen=True, slots=True)
 class Added:
     """One line of the response: an uploaded path and its UnixFS entry."""
 
@@ -57,27 +46,24 @@ async def async_batch(store: BlockStore) -> AsyncIterator[Batch]:
     await to_store_thread(batch.__exit__, None, None, None)
 
 
-async def add(store: BlockStore, reader: MultipartReader, options: AddOptions, max_bytes: int) -> list[Added]:
+async def add(store: BlockStore, reader: MultipartReader, max_bytes: int, *, pin: bool) -> list[Added]:
     """Store an upload durably and return its entries, children before parents.
 
     Raises TooLargeError, QuotaExceededError or MalformedNodeError.
     """
-    if options.only_hash:
-        return await _Upload(lambda _cid, _block: None, options, max_bytes).run(reader)
     async with async_batch(store) as batch:
-        upload = _Upload(batch.put_verified, options, max_bytes)
+        upload = _Upload(batch.put_verified, max_bytes)
         added = await upload.run(reader)
-        if options.pin:
+        if pin:
             for root in upload.roots:
                 batch.pin(root)
     return added
 
 
 class _Upload:
-    def __init__(self, put: Callable[[Cid, bytes], None], options: AddOptions, max_bytes: int) -> None:
+    def __init__(self, put: Callable[[Cid, bytes], None], max_bytes: int) -> None:
         self.roots: list[Cid] = []
         self._put = put
-        self._options = options
         self._left = self._max_bytes = max_bytes
         self._tree: _Tree = {}
         self._added: list[Added] = []
@@ -102,14 +88,14 @@ class _Upload:
             raise MalformedNodeError(f"{name} is a symbolic link", expected="files and directories")
         else:
             entry = await self._file(part)
-            if "/" in name or self._options.wrap:
-                self._insert(name or str(entry.cid), entry)
+            if "/" in name:
+                self._insert(name, entry)
             else:
                 self.roots.append(entry.cid)
             self._added.append(Added(name or str(entry.cid), entry))
 
     async def _file(self, part: BodyPartReader) -> Entry:
-        writer = unixfs.FileWriter(self._put, raw_leaves=self._options.raw_leaves, version=self._options.version)
+        writer = unixfs.FileWriter(self._put)
         pending = bytearray()
         while chunk := await next_chunk(part):
             self._left -= len(chunk)
@@ -136,9 +122,6 @@ class _Upload:
             tree[parts[-1]] = value
 
     def _directories(self) -> None:
-        if self._options.wrap:
-            self.roots.append(self._directory("", self._tree).cid)
-            return
         for name, child in self._tree.items():
             entry = child if isinstance(child, Entry) else self._directory(name, child)
             self.roots.append(entry.cid)
@@ -146,8 +129,7 @@ class _Upload:
     def _directory(self, path: str, tree: _Tree) -> Entry:
         children = {}
         for name, child in tree.items():
-            inner = f"{path}/{name}" if path else name
-            children[name] = child if isinstance(child, Entry) else self._directory(inner, child)
-        entry = unixfs.put_directory(children, self._put, version=self._options.version)
-        self._added.append(Added(path or str(entry.cid), entry))
+            children[name] = child if isinstance(child, Entry) else self._directory(f"{path}/{name}", child)
+        entry = unixfs.put_directory(children, self._put)
+        self._added.append(Added(path, entry))
         return entry

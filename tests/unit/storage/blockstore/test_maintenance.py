@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Callable
 
 from hydra_node.storage.blockstore import maintenance
 from hydra_node.storage.blockstore.fetching import FetchingReader
-from hydra_node.storage.blockstore.pins import PinMode
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld.cid import Cid, Codec
 
@@ -85,7 +84,7 @@ async def test_fetch_is_retried_after_a_full_disk(tmp_path, monkeypatch):
     store.want(cid)
     async with running(store, FetchingReader(store, fetch)):
         await until(lambda: not store.wanted())
-    assert store.pins() == {cid: PinMode.RECURSIVE}
+    assert store.pins() == {cid}
 
 
 async def test_a_timeout_is_logged_with_its_reason(tmp_path, caplog):

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from hydra_node.storage.blockstore.fetching import FetchingReader
-from hydra_node.storage.blockstore.pins import PinMode
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.errors import (
     BlockNotFoundError,
@@ -94,7 +93,7 @@ def test_corrupt_content_can_be_discarded(store):
     _corrupt(store, cid)
     store.discard(cid)
     assert not store.has(cid)
-    assert store.pins() == {}
+    assert store.pins() == set()
 
 
 def test_two_incomplete_pins_can_both_be_discarded(store):
@@ -105,7 +104,7 @@ def test_two_incomplete_pins_can_both_be_discarded(store):
     with pytest.raises(StorageError, match=str(second)):
         store.discard(first)
     store.discard(second)
-    assert store.pins() == {}
+    assert store.pins() == set()
     store.gc()
     assert store.usage().blocks == 0
 
@@ -116,7 +115,7 @@ def test_batch_with_an_incomplete_pin_is_not_committed(store):
     with pytest.raises(BlockNotFoundError, match="incomplete"), store.batch() as batch:
         batch.put(cid, blocks[cid])
         batch.pin(cid)
-    assert (store.usage().blocks, store.pins()) == (0, {})
+    assert (store.usage().blocks, store.pins()) == (0, set())
 
 
 def test_blocks_persist_after_reopening(store):
@@ -186,7 +185,7 @@ def test_unrelated_files_are_ignored(store):
     store.want(wanted)
     for folder in ("blocks", f"blocks/{cid.digest.hex()[:2]}", "pins", "wanted"):
         (store.directory / folder / ".DS_Store").write_bytes(b"notes")
-    assert (store.wanted(), store.pins()) == ([wanted], {cid: PinMode.RECURSIVE})
+    assert (store.wanted(), store.pins()) == ([wanted], {cid})
     assert (corrupt_blocks(store), store.incomplete_pins()) == ([], [])
     assert store.usage().blocks == 3
     assert store.gc() == []
@@ -212,7 +211,7 @@ def test_gc_keeps_only_pinned_blocks(store):
     kept = _file(store, content(3 * CHUNK + 1), pin=True)
     dropped = _file(store, content(2 * CHUNK + 1), pin=False)
     direct = _put(store, b"direct")
-    store.pin(direct, recursive=False)
+    store.pin(direct)
     node = dag.encode({"link": _put(store, b"below"), "other": [kept]})
     root = Cid.of(Codec.DAG_CBOR, node)
     store.put(root, node)
@@ -223,7 +222,7 @@ def test_gc_keeps_only_pinned_blocks(store):
     assert b"".join(unixfs.export_file(kept, store.get)) == content(3 * CHUNK + 1)
     assert store.get(direct) == b"direct"
     assert store.get(_raw(b"below")) == b"below"
-    assert store.pins() == {kept: PinMode.RECURSIVE, root: PinMode.RECURSIVE, direct: PinMode.DIRECT}
+    assert store.pins() == {kept, root, direct}
 
 
 def test_gc_removes_after_the_unpin(store):
@@ -265,20 +264,16 @@ def test_a_pin_needs_all_blocks(store):
     store._path(leaf.digest).unlink()
     with pytest.raises(BlockNotFoundError, match=str(leaf)):
         store.pin(cid)
-    assert store.pins() == {}
+    assert store.pins() == set()
 
 
-def test_pin_changes_are_visible_across_processes_and_never_downgrade(store):
+def test_pin_changes_are_visible_across_processes(store):
     cid = _file(store, content(CHUNK + 1), pin=False)
     other = BlockStore(store.directory)
-    store.pin(cid, recursive=False)
-    assert other.pins() == {cid: PinMode.DIRECT}
     store.pin(cid)
-    assert other.pins() == {cid: PinMode.RECURSIVE}
-    other.pin(cid, recursive=False)
-    assert store.pins() == {cid: PinMode.RECURSIVE}
+    assert other.pins() == {cid}
     store.unpin(cid)
-    assert other.pins() == {}
+    assert other.pins() == set()
 
 
 def test_blocks_of_a_batch_in_progress_survive_gc(store):
@@ -303,7 +298,7 @@ def test_a_write_past_the_quota_changes_nothing(tmp_path):
         unixfs.import_file(io.BytesIO(content(9 * CHUNK)), batch.put)
         pytest.fail("it was written to the end")
     assert store.usage().size == 5
-    assert store.pins() == {}
+    assert store.pins() == set()
     _put(store, b"12345")
     _put(BlockStore(tmp_path), b"x" * CHUNK)  # by another process
     with pytest.raises(QuotaExceededError):

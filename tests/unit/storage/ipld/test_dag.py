@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.storage.errors import InvalidCidError, MalformedNodeError
+from hydra_node.storage.errors import MalformedNodeError
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid, Codec
 
@@ -76,15 +76,3 @@ def test_unencodable_values_are_rejected():
     for node in (float("nan"), {1: 2}, object(), 2**65):
         with pytest.raises(MalformedNodeError):
             dag.encode(node)
-
-
-def test_dag_json_keeps_bytes_and_links():
-    node = {"data": b"\x00\xff", "link": LEAF, "list": [1, None, "x"]}
-    assert dag.to_json(node)["link"] == {"/": str(LEAF)}
-    assert dag.from_json(dag.to_json(node)) == node
-
-
-@pytest.mark.parametrize("value", [{"/": 3}, {"/": {"bytes": "!"}}, {"/": "nonsense"}, {"/": {"bytes": 1}}])
-def test_malformed_dag_json_is_rejected(value):
-    with pytest.raises((MalformedNodeError, InvalidCidError)):
-        dag.from_json(value)
