@@ -7,9 +7,9 @@ from typing import Annotated, Any
 import msgspec
 
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings.events import ResultProposed, RoundSettled
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, retained_until
-from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
@@ -119,9 +119,9 @@ class SettlementDocument(msgspec.Struct, frozen=True):
         """Return the cumulative rewards in wei, by lowercase wallet."""
         return {leaf["account"].lower(): int(leaf["cumulative"]) for leaf in self.leaves}
 
-    def tree(self, settled: Event) -> RewardTree:
+    def tree(self, settled: RoundSettled | ResultProposed) -> RewardTree:
         """Return the reward tree. Raises InvalidRewardsError unless it has the settled root."""
-        return RewardTree.from_document(settled.args["jobId"], {"leaves": self.leaves}, settled.args["result"].root)
+        return RewardTree.from_document(settled.job_id, {"leaves": self.leaves}, settled.result.root)
 
     def retained(self, ipfs: IpfsClient) -> set[str]:
         """Return the CIDs of processed files that later rounds may need. Blocking; raises StorageError."""
@@ -134,9 +134,9 @@ class SettlementDocument(msgspec.Struct, frozen=True):
         return {cid for _, cid in carried.retained}
 
 
-def settled_rounds(history: EventStore, job_id: int) -> list[Event]:
+def settled_rounds(history: EventStore, job_id: int) -> list[RoundSettled]:
     """Return a job's `RoundSettled` events, whose results can no longer be appealed, in order."""
-    return history.find("RoundSettled", jobId=job_id)
+    return history.find(RoundSettled, job_id=job_id)
 
 
 @contextlib.contextmanager
@@ -153,9 +153,9 @@ def fetching_result(history: EventStore, job_id: int, what: str, alternative: st
         ) from error
 
 
-def read(ipfs: IpfsClient, settled: Event, timeout: float | None = None) -> SettlementDocument:
+def read(ipfs: IpfsClient, settled: RoundSettled | ResultProposed, timeout: float | None = None) -> SettlementDocument:
     """Return the document of a `RoundSettled` or `ResultProposed` event, like `fetch`."""
-    return fetch(ipfs, settled.args["jobId"], settled.args["result"], timeout)
+    return fetch(ipfs, settled.job_id, settled.result, timeout)
 
 
 def fetch(ipfs: IpfsClient, job_id: int, result: Result, timeout: float | None = None) -> SettlementDocument:

@@ -11,6 +11,7 @@ import pytest
 
 from hydra_node.campaigns.claims import claim_everything
 from hydra_node.campaigns.keys import KeyExchange
+from hydra_node.chain.bindings.events import ResultProposed, Revealed, RoundSettled, VoteOpened
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.lifecycle import JobEndedError
 from hydra_node.chain.enums import Review, Role
@@ -140,7 +141,7 @@ async def test_dead_cids_and_payloads_for_one_validator(
         reasons = [event["reason"] for event in validator.events("submission_refused")]
         assert sorted(reasons) == ["payload-too-large", *["payload-unavailable"] * 8]
     dead.history.refresh()
-    assert profit(world, "dead") < -8 * TERMS.bond and len(dead.history.find("VoteOpened")) == 1
+    assert profit(world, "dead") < -8 * TERMS.bond and len(dead.history.find(VoteOpened)) == 1
     outcome(
         "8 dead CIDs ahead of an honest submission",
         attacker_gain=profit(world, "dead"),
@@ -167,7 +168,7 @@ async def test_dead_cid_does_not_protect_a_false_result(world: World, outcome: O
         await honest.outcome(submission)
         await claim(world, host, "honest", "dead", "liar")
     dead.history.refresh()
-    assert dead.history.find("RoundSettled", review=Review.FAULTED) and profit(world, "juror") > 0
+    assert dead.history.find(RoundSettled, review=Review.FAULTED) and profit(world, "juror") > 0
     outcome(
         "one dead CID in an appealed campaign with a false result",
         attacker_gain=profit(world, "liar", "dead") - OFFER.validator_fee,
@@ -189,10 +190,10 @@ async def test_small_stake_gets_no_keys_even_as_a_juror(world: World, outcome: O
         await asyncio.to_thread(actions.stake, spy, Role.VALIDATOR, HYDRA)
         honest = campaign.submitter(host, "honest")
         submission = await honest.submit(campaign.data())
-        await spy.history.wait_for(lambda history: history.find("ResultProposed"), "a result", 120)
-        vote = (await asyncio.to_thread(actions.appeal, spy, campaign.id, 1)).event("VoteOpened").args["voteId"]
-        await asyncio.to_thread(spy.voting.report, vote, b"")
-        payload = Cid.parse(spy.history.find("Revealed")[0].args["cid"])
+        await spy.history.wait_for(lambda history: history.find(ResultProposed), "a result", 120)
+        vote = (await asyncio.to_thread(actions.appeal, spy, campaign.id, 1)).event(VoteOpened).vote_id
+        await asyncio.to_thread(spy.voting.send, "report", vote, b"")
+        payload = Cid.parse(spy.history.find(Revealed)[0].cid)
         with pytest.raises(KeyMissingError):
             await KeyExchange(hostile, spy).obtain(campaign.id, payload, 5, lambda _keys: b"")
         await eventually(lambda: len(validator.events("committed")) == 2, "the juror's ballot", monitor=validator)

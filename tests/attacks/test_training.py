@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from hydra_node.chain.bindings.events import Accepted, ResultProposed, RoundSettled, TrainerBanned
 from hydra_node.chain.enums import Review
 from tests.support.chain.committee import skip_time
 from tests.support.training import trainers
@@ -63,8 +64,8 @@ async def test_dead_evidence_and_false_gradients_cost_only_their_authors(world: 
         await job.post(swarm, [ann])
         unpaid = 72 * RATE - await job.profit("ann")
         outcome("a trainer sends false gradients", attacker_gain=await job.profit("eve"), honest_loss=unpaid)
-        tickets = await job.event("Accepted", validator=world.client("mallory").address)
-        share = FEE * tickets.args["weight"] // 18
+        tickets = await job.event(Accepted, validator=world.client("mallory").address)
+        share = FEE * tickets.weight // 18
         fees = await job.profit("val") + await job.profit("other")
         loss = unpaid + max(0, FEE - share - fees - 10)  # each payment is rounded down
         gain = await job.profit("mallory") - share
@@ -79,13 +80,13 @@ async def test_an_appeal_clears_and_pays_a_falsely_accused_trainer(world: World,
         swarm, _ = await asyncio.gather(job.anchor("ann"), juror.wait_for("staked"))
         await asyncio.to_thread(swarm.train, 8)
         await job.post(swarm)
-        assert (await job.event("ResultProposed")).args["result"].penalties == [int(world.client("ann").address, 16)]
+        assert (await job.event(ResultProposed)).result.penalties == [int(world.client("ann").address, 16)]
         await juror.wait_for("appealed")
-        assert (await job.event("RoundSettled")).args["review"] == Review.FAULTED
+        assert (await job.event(RoundSettled)).review == Review.FAULTED
         gain, loss = await job.profit("liar") - FEE, 96 * RATE - await job.profit("ann")
         outcome("a captured committee accuses a trainer and pays itself", attacker_gain=gain, honest_loss=loss)
         assert loss == 0 and gain < -FEE and await job.profit("juror") > 0
-        assert (await job.settled(1)).model and not job.sponsor.history.find("TrainerBanned")
+        assert (await job.settled(1)).model and not job.sponsor.history.find(TrainerBanned)
 
 
 @pytest.mark.parametrize("world", [{"appeal_seconds": 900}], indirect=True)
@@ -95,7 +96,7 @@ async def test_a_majority_cannot_take_attested_work_by_copying_it(world: World, 
         ann, *coalition = swarm.peers
         await asyncio.to_thread(swarm.train, 2)
         await job.post(swarm)
-        await job.event("ResultProposed")  # no other round can open during its appeal period
+        await job.event(ResultProposed)  # no other round can open during its appeal period
         rival = copy.copy(swarm)
         rival.state, rival.views, rival.entries = copy.deepcopy(swarm.state), swarm.views[:], {p: [] for p in coalition}
         await asyncio.to_thread(swarm.train, 6)
@@ -109,7 +110,7 @@ async def test_a_majority_cannot_take_attested_work_by_copying_it(world: World, 
         await asyncio.to_thread(skip_time, job.sponsor, 900)
         await job.settled(1)
         await asyncio.to_thread(skip_time, job.sponsor, 7 * 86_400)
-        await job.event("ResultProposed", round=2)
+        await job.event(ResultProposed, round=2)
         await asyncio.to_thread(skip_time, job.sponsor, 900)
         gain = await job.profit("eve") + await job.profit("sybil") - 64 * RATE
         loss = 32 * RATE - await job.profit("ann")

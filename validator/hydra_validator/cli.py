@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from hydra_node.chain.bindings.events import ResultProposed, RoundSettled
 from hydra_node.console import entry
 from hydra_node.console.campaign_models import (
     CivilOption,
@@ -43,7 +44,6 @@ from hydra_node.console.options import (
 )
 
 if TYPE_CHECKING:
-    from hydra_node.chain.events.logs import Event
     from hydra_node.console.output import Output
     from hydra_validator.watch import Report
 
@@ -316,7 +316,7 @@ def verify(
         actions.appeal(client, job, number)
         output.event("appealed", f"appealed round {number} of job {job}", job=job, round=number)
 
-    async def main() -> tuple[Event, Check]:
+    async def main() -> tuple[ResultProposed | RoundSettled, Check]:
         async with ephemeral_host(bootstrap, client) as host:
             return await validator.verify(Services.create(host, client, _reporter(output), _resolve(device)), job)
 
@@ -324,7 +324,7 @@ def verify(
         send_appeal(client.settlements.round(job).number)
         return
     event, check = session.run(main())
-    number, result, holds = event.args["round"], event.args["result"], check is Check.HOLDS
+    number, result, holds = event.round, event.result, check is Check.HOLDS
     facts = {"holds": holds, "check": check.name.lower(), "root": result.root.hex(), "total_wei": result.total}
     hint = "; peers delete training evidence when appeals end" if check is Check.UNKNOWN else ""
     output.event("settlement", f"the result of round {number} {check.value}{hint}", job=job, round=number, **facts)

@@ -6,9 +6,9 @@ from ipaddress import ip_address
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings.events import JobOpened, ResultProposed, RoundSettled, SeatChanged, Staked
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Kind, Role
-from hydra_node.chain.events.logs import Event
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -72,7 +72,7 @@ class Validator:
                     group.create_task(duty(self.services), name=duty.__qualname__)
                 while True:
                     await watch.next_update()
-                    for job_id in {event.args["jobId"] for event in watch.find("JobOpened", final=True)} - seen:
+                    for job_id in {event.job_id for event in watch.find(JobOpened, final=True)} - seen:
                         seen.add(job_id)
                         agent = self.agent_class(judge_for(self.services, job_id), self.secrets, self.policy, appealing)
                         group.create_task(agent.run(), name=f"job {job_id}")
@@ -84,7 +84,7 @@ class Validator:
         watch, client = self.services.watch, self.services.watch.client
         while True:
             await watch.next_update()
-            if any(event.args["seated"] for event in watch.find("SeatChanged", operator=client.address)[-1:]):
+            if any(event.seated for event in watch.find(SeatChanged, operator=client.address)[-1:]):
                 continue
             try:
                 await asyncio.to_thread(client.stakes.take_seat)
@@ -117,7 +117,7 @@ class Validator:
                     expected=f"{format_hydra(missing, 'up')} to stake",
                     remedy="lower --stake or fund the wallet",
                 )
-            staked = actions.stake(client, Role.VALIDATOR, missing).event("Staked")
+            staked = actions.stake(client, Role.VALIDATOR, missing).event(Staked)
             text = f"total stake: {format_hydra(self.stake)}"
             if maturity := client.stakes.maturity_seconds():
                 text += f"; the new stake counts from {format_timestamp(staked.timestamp + maturity)}"
@@ -136,7 +136,7 @@ def judge_for(services: Services, job_id: int) -> Judge:
     return CampaignJudge(services, job_id) if kind == Kind.CAMPAIGN else TrainingJudge(services, job_id)
 
 
-async def verify(services: Services, job_id: int) -> tuple[Event, Check]:
+async def verify(services: Services, job_id: int) -> tuple[ResultProposed | RoundSettled, Check]:
     """Recompute a job's latest result from public data, without a stake or a wallet.
 
     Returns:
@@ -151,7 +151,11 @@ async def verify(services: Services, job_id: int) -> tuple[Event, Check]:
             polling = group.create_task(watch.run())
             await watch.until_time(1)
             judge = judge_for(services, job_id)
-            results = [each for each in watch.all("ResultProposed", "RoundSettled") if each.args["jobId"] == job_id]
+            results = [
+                each
+                for each in history.all()
+                if isinstance(each, ResultProposed | RoundSettled) and each.job_id == job_id
+            ]
             if not results:
                 raise NoResultError(f"job {job_id} has no result yet", remedy=f"see: hydra-node job show {job_id}")
             running = group.create_task(judge.run())
@@ -162,5 +166,5 @@ async def verify(services: Services, job_id: int) -> tuple[Event, Check]:
     except* HydraError as failed:
         raise failed.exceptions[0] from None
     # Backers need not serve inputs after appeals have ended.
-    final = watch.find("RoundSettled", voteId=results[-1].args["voteId"])
+    final = watch.find(RoundSettled, vote_id=results[-1].vote_id)
     return results[-1], Check.UNKNOWN if final and check is Check.WITHHELD else check

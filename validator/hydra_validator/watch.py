@@ -7,8 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, TypeVar
 
+from hydra_node.chain.bindings.events import Accepted, DrawRequested
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
@@ -54,21 +55,17 @@ class Watch:
                 self._updated.notify_all()
             await asyncio.sleep(POLL_SECONDS)
 
-    def find(self, name: str, contract: str = "", *, final: bool = False, **args: Any) -> list[Event]:
+    def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
         """Return the matching events in chain order; with `final`, only finalized ones."""
-        return self._history.find(name, contract, final=final, **args)
+        return self._history.find(kind, final=final, **values)
 
-    def all(self, *names: str) -> list[Event]:
-        """Return the events with any of these names, in chain order."""
-        return sorted((event for name in names for event in self._history.find(name)), key=position)
-
-    def first(self, name: str, contract: str = "", **args: Any) -> Event | None:
-        return next(iter(self.find(name, contract, **args)), None)
+    def first(self, kind: type[E], /, **values: Any) -> E | None:
+        return next(iter(self.find(kind, **values)), None)
 
     def is_member(self, job_id: int) -> bool:
         """Return whether this validator has accepted a job in its latest draw."""
-        draw = len(self.find("DrawRequested", jobId=job_id))
-        return bool(self.find("Accepted", jobId=job_id, validator=self.client.address, draw=draw))
+        draw = len(self.find(DrawRequested, job_id=job_id))
+        return bool(self.find(Accepted, job_id=job_id, validator=self.client.address, draw=draw))
 
     async def until(self, probe: Callable[[], T | None], what: str, deadline: int | None = None) -> T:
         """Return the first non-None result of `probe`; raise DeadlinePassedError after `deadline` (chain time)."""

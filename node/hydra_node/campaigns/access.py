@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from enum import Enum
 
 from hydra_node.campaigns.keyring import KeyRecord
+from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn, Revealed, Revoked, SeatChanged, VoteOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.enums import State
@@ -33,13 +34,13 @@ def get_access(client: ChainClient, job_id: int, wallet: str) -> Access:
         return Access.ACCEPTED if job.state == State.SETTLED and job.sponsor.lower() == wallet else Access.NONE
     if not job.started_at:
         return Access.NONE
-    draw = history.find("CommitteeDrawn", jobId=job_id)[-1].args["committee"].draw
-    members = {event.args["validator"].lower() for event in history.find("Accepted", jobId=job_id, draw=draw)}
+    draw = history.find(CommitteeDrawn, job_id=job_id)[-1].committee.draw
+    members = {event.validator.lower() for event in history.find(Accepted, job_id=job_id, draw=draw)}
     if wallet in members & eligible_members(history, job_id):
         return Access.ALL
-    if not any(event.args["operator"].lower() == wallet for event in history.find("SeatChanged")):
+    if not any(event.operator.lower() == wallet for event in history.find(SeatChanged)):
         return Access.NONE  # without a call to the chain, since anyone can ask
-    snapshots = {event.args["vote"].snapshot for event in history.find("VoteOpened", jobId=job_id)} - {0}
+    snapshots = {event.vote.snapshot for event in history.find(VoteOpened, job_id=job_id)} - {0}
     juries = (client.stakes.validators_at(snapshot) for snapshot in snapshots)
     return Access.ALL if any(wallet in _largest(jurors, weights) for jurors, weights, _ in juries) else Access.NONE
 
@@ -49,8 +50,8 @@ def eligible_members(history: EventStore, job_id: int) -> set[str]:
 
     One ticket outweighs the share that is cut off, so this includes every ticket holder.
     """
-    drawn = history.find("CommitteeDrawn", jobId=job_id)[-1].args
-    return _largest(drawn["validators"], drawn["weights"])
+    drawn = history.find(CommitteeDrawn, job_id=job_id)[-1]
+    return _largest(drawn.validators, drawn.weights)
 
 
 def is_revoked(history: EventStore, record: KeyRecord, now: int) -> bool:
@@ -59,16 +60,14 @@ def is_revoked(history: EventStore, record: KeyRecord, now: int) -> bool:
     Several submissions can name one CID. Its keys remain while any of them is judged or delivered. Afterward only
     submissions with the true items root count: a copier cannot compute it from the ciphertext.
     """
-    revoked = {
-        event.args["submissionId"]: event.args["deferred"] for event in history.find("Revoked", jobId=record.job)
-    }
-    if not revoked or not (reveals := history.find("Revealed", jobId=record.job, cid=str(record.payload))):
+    revoked = {event.submission_id: event.deferred for event in history.find(Revoked, job_id=record.job)}
+    if not revoked or not (reveals := history.find(Revealed, job_id=record.job, cid=str(record.payload))):
         return False
     job = job_state(history, record.job)
     if not job.ended_at or now < job.ended_at + job.notice_seconds:
-        return not any(revoked.get(event.args["submissionId"], True) for event in reveals)
-    owners = [event for event in reveals if event.args["itemsRoot"] == record.items_root] or reveals
-    return all(event.args["submissionId"] in revoked for event in owners)
+        return not any(revoked.get(event.submission_id, True) for event in reveals)
+    owners = [event for event in reveals if event.items_root == record.items_root] or reveals
+    return all(event.submission_id in revoked for event in owners)
 
 
 def _largest(validators: Sequence[str], weights: Sequence[int]) -> set[str]:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import BondSettled, Committed, RoundSettled
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import NO_ROOT, InvalidRewardsError, RewardTree, claim
@@ -22,13 +23,13 @@ if TYPE_CHECKING:
 
 def final_result(history: EventStore, job_id: int) -> Result | None:
     """Return a job's latest final result, if any."""
-    settled = history.find("RoundSettled", jobId=job_id)
-    return settled[-1].args["result"] if settled else None
+    settled = history.find(RoundSettled, job_id=job_id)
+    return settled[-1].result if settled else None
 
 
 def latest_evidence(history: EventStore) -> dict[int, str]:
     """Return the evidence CID of the latest final result, by job ID."""
-    return {event.args["jobId"]: event.args["result"].evidence_cid for event in history.find("RoundSettled")}
+    return {event.job_id: event.result.evidence_cid for event in history.find(RoundSettled)}
 
 
 async def reward_tree(client: ChainClient, ipfs: IpfsClient, job_id: int) -> RewardTree | None:
@@ -50,11 +51,11 @@ async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int, account:
 def settle_bonds(client: ChainClient, **filters: int) -> None:
     """Settle the bonds that this account paid in ended campaigns. `filters` selects `Committed` events. Blocking."""
     history = client.history
-    settled = {event.args["submissionId"] for event in history.find("BondSettled")}
-    for event in history.find("Committed", "SubmissionRegistry", final=False, payer=client.address, **filters):
-        if event.args["submissionId"] not in settled and job_state(history, event.args["jobId"]).ended_at:
+    settled = {event.submission_id for event in history.find(BondSettled)}
+    for event in history.find(Committed, final=False, payer=client.address, **filters):
+        if event.submission_id not in settled and job_state(history, event.job_id).ended_at:
             try:
-                client.submissions.settle_bond(event.args["submissionId"])
+                client.submissions.settle_bond(event.submission_id)
             except RevertedError as error:
                 if error.error_name != "BondNotDue":  # anyone may have settled it first
                     raise

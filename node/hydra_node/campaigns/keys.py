@@ -20,6 +20,7 @@ from hydra_node.campaigns.access import Access, get_access, is_revoked
 from hydra_node.campaigns.claims import final_result
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.campaigns.scores import read_scores
+from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer
@@ -110,15 +111,15 @@ class KeyExchange:
         return len(locked)
 
     async def _unlock_entry(self, schema: items.Schema, entry: Entry, timeout: float) -> None:
-        if not (revealed := self._history.find("Revealed", submissionId=entry.submission)):
+        if not (revealed := self._history.find(Revealed, submission_id=entry.submission)):
             raise KeyMissingError(f"submission {entry.submission} is not on this chain", remedy="check --deployment")
         sealed = sealing.unpack(await asyncio.to_thread(self._host.ipfs.cat, entry.payload), schema=schema)
 
         def verify(keys: Keys) -> bytes:
             sealed.open(keys, entry.accepted)
-            return bytes(revealed[0].args["itemsRoot"])
+            return revealed[0].items_root
 
-        await self.obtain(revealed[0].args["jobId"], entry.payload, timeout, verify)
+        await self.obtain(revealed[0].job_id, entry.payload, timeout, verify)
         await asyncio.to_thread(self._host.ipfs.pin, entry.payload)  # so that peers find this node as a key holder
 
     async def follow_revocations(self) -> None:
@@ -218,13 +219,13 @@ class KeyExchange:
         if is_revoked(self._history, record, self._now):
             raise AccessDeniedError(f"{record.payload} was revoked")
         # Before the reveal, a validator could still submit the data as its own.
-        reveals = self._history.find("Revealed", jobId=record.job, cid=str(record.payload))
+        reveals = self._history.find(Revealed, job_id=record.job, cid=str(record.payload))
         access = get_access(self._client, record.job, wallet) if reveals else Access.NONE
         if access is Access.ALL or self.ring.has_granted(record.payload, wallet):
             return record.keys
         if access is Access.ACCEPTED and (result := final_result(self._history, record.job)):
             scores = read_scores(self._host.ipfs.get_node(Cid.parse(result.evidence_cid)))
-            ids = {event.args["submissionId"] for event in reveals}
+            ids = {event.submission_id for event in reveals}
             return record.keys.only(
                 index for entry in scores.submissions if entry.id in ids for index in entry.accepted
             )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRing
+from hydra_node.chain.bindings.events import Committed, Revealed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -24,23 +25,23 @@ def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, s
     """
     history = client.history
     history.refresh()
-    commits = history.find("Committed", "SubmissionRegistry", submissionId=submission, contributor=client.address)
+    commits = history.find(Committed, submission_id=submission, contributor=client.address)
     if not commits:
         raise NotOwnerError(
             f"{client.address} does not own submission {submission}", remedy=f"see: {client.command('data status')}"
         )
-    job = int(commits[0].args["jobId"])
+    job = commits[0].job_id
     if client.submissions.submission(submission).state != SubmissionState.REVOKED:
         client.submissions.revoke(submission)
     ring = KeyRing(SecretStore(folder / KEYS_FOLDER))
-    reveals = history.find("Revealed", "SubmissionRegistry", jobId=job)
-    revealed = {int(event.args["submissionId"]): str(event.args["cid"]) for event in reveals}
+    reveals = history.find(Revealed, job_id=job)
+    revealed = {event.submission_id: event.cid for event in reveals}
     if submission in revealed:
         payloads = [Cid.parse(revealed[submission])]
     else:
         # The CID was never revealed, so only the local record of the commitment has it.
         records = secrets.pending(f"job-{job}-").values()
-        commitment = commits[0].args["commitment"]
+        commitment = commits[0].commitment
         payloads = [Cid.parse(str(record["cid"])) for record in records if record.get("commitment") == commitment]
     # Destroy the keys first: if removing the blocks fails, only ciphertext remains.
     destroyed = sum(ring.forget(payload, job) for payload in payloads)

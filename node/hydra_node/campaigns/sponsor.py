@@ -17,12 +17,12 @@ from hydra_node.campaigns.scores import ScoredSubmission, Scores, read_scores
 from hydra_node.campaigns.submit import fetch_policy, wait_for_committee
 from hydra_node.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.bindings.events import JobEnded, RecordPosted, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.phases import current_phase, display_name
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import NotSeenOnChainError
 from hydra_node.chain.rewards.tree import RewardTree
 from hydra_node.chain.rpc.clock import chain_time
@@ -170,7 +170,7 @@ class Sponsor:
         job = lifecycle.job_state(self._history, campaign)
         if chain_time(self.client.rpc) < job.ended_at + job.notice_seconds:
             return manifest
-        revoked = {event.args["submissionId"] for event in self._history.find("Revoked", jobId=campaign)}
+        revoked = {event.submission_id for event in self._history.find(Revoked, job_id=campaign)}
         kept = tuple(entry for entry in manifest.entries if entry.submission not in revoked or keys(entry.payload))
         if not kept:
             raise self._failure(campaign, "all accepted submissions were revoked, and their keys destroyed")
@@ -205,9 +205,9 @@ class Sponsor:
             return bool(state.ended_at) or len(self._history.all()) != seen
 
         while not lifecycle.job_state(self._history, job).ended_at:
-            seen, posts = len(self._history.all()), self._history.find("RecordPosted", jobId=job)
+            seen, posts = len(self._history.all()), self._history.find(RecordPosted, job_id=job)
             text = str(await asyncio.to_thread(current_phase, self.client, job))
-            if steps := max((post.args["lastStep"] + 1 for post in posts), default=0):
+            if steps := max((post.last_step + 1 for post in posts), default=0):
                 text += f"; {pluralize(steps, 'step')} posted"
             if text != shown:
                 self._report("progress", f"{display_name(Kind.TRAINING, job)}: {text}", {"job": job, "steps": steps})
@@ -232,14 +232,11 @@ class Sponsor:
         return await asyncio.to_thread(actions.open_job, self.client, job, terms, key)
 
     def _failure(self, campaign: int, reason: str) -> CampaignFailedError:
-        refunded = format_hydra(self._history.find("JobEnded", jobId=campaign)[0].args["refund"])
+        refunded = format_hydra(self._history.find(JobEnded, job_id=campaign)[0].refund)
         return CampaignFailedError(f"campaign {campaign} has no dataset: {reason}; {refunded} was refunded")
 
     def _manifest(self, campaign: int, policy: CampaignPolicy, scores: Scores) -> dataset.Manifest:
-        revealed = {
-            int(event.args["submissionId"]): event
-            for event in self._history.find("Revealed", "SubmissionRegistry", jobId=campaign)
-        }
+        revealed = {event.submission_id: event for event in self._history.find(Revealed, job_id=campaign)}
         entries = tuple(
             _entry(submission, revealed[submission.id]) for submission in scores.submissions if submission.accepted
         )
@@ -255,13 +252,13 @@ class Sponsor:
         )
 
 
-def _entry(submission: ScoredSubmission, event: Event) -> dataset.Entry:
+def _entry(submission: ScoredSubmission, event: Revealed) -> dataset.Entry:
     return dataset.Entry(
         submission=submission.id,
-        contributor=str(event.args["contributor"]),
-        payload=Cid.parse(str(event.args["cid"])),
-        licence_hash=bytes(event.args["licenceHash"]),
-        consent_hash=bytes(event.args["consentHash"]),
+        contributor=event.contributor,
+        payload=Cid.parse(event.cid),
+        licence_hash=event.licence_hash,
+        consent_hash=event.consent_hash,
         accepted=submission.accepted,
         scores=tuple(submission.buckets[index] for index in submission.accepted),
     )

@@ -24,11 +24,11 @@ from hydra_node.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPol
 from hydra_node.campaigns.scores import InvalidScoresError, read_scores, submission_bit
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -94,16 +94,16 @@ class SubmissionResult:
 async def fetch_policy(client: ChainClient, host: Host, history: EventStore, campaign: int) -> CampaignPolicy:
     """Fetch a policy and verify its on-chain hash. Raises NoSuchCampaignError or InvalidPolicyError."""
     await asyncio.to_thread(history.refresh)
-    opened = history.find("JobOpened", jobId=campaign)
-    if not opened or opened[0].args["kind"] != Kind.CAMPAIGN:
+    opened = history.find(events.JobOpened, job_id=campaign)
+    if not opened or opened[0].kind != Kind.CAMPAIGN:
         raise NoSuchCampaignError(
             f"there is no campaign {campaign} on this chain", remedy="see: hydra-node campaign list"
         )
-    cid = Cid.parse(opened[0].args["terms"].spec_cid)
+    cid = Cid.parse(opened[0].terms.spec_cid)
     data = await asyncio.to_thread(host.ipfs.cat, cid, MAX_POLICY_BYTES)
-    policy = CampaignPolicy.from_bytes(data, digest=opened[0].args["terms"].spec_hash)
+    policy = CampaignPolicy.from_bytes(data, digest=opened[0].terms.spec_hash)
     # A submission above the limit on chain could be committed but not revealed, which burns its bond.
-    limit = history.find("CampaignOpened", jobId=campaign)[0].args["terms"].max_items
+    limit = history.find(events.CampaignOpened, job_id=campaign)[0].terms.max_items
     return policy.model_copy(update={"max_items": min(policy.max_items, limit)})
 
 
@@ -159,20 +159,21 @@ def commit_for(client: ChainClient, campaign: int, contributor: str, commitment:
             # Anyone who sees the signature can send it first, which creates the same submission.
             client.history.refresh()
             if found := client.history.find(
-                "Committed", jobId=campaign, contributor=contributor, commitment=commitment
+                events.Committed, job_id=campaign, contributor=contributor, commitment=commitment
             ):
-                return int(found[0].args["submissionId"])
+                return found[0].submission_id
             raise
-    return int(receipt.event("Committed").args["submissionId"])
+    return receipt.event(events.Committed).submission_id
 
 
 def reveal_due(client: ChainClient, secrets: SecretStore, campaign: int) -> None:
     """Reveal the stored commitments that this account paid for, if the reveal window is open. Blocking."""
     history = client.history
-    closed = {each.args["submissionId"] for name in ("Revealed", "Revoked") for each in history.find(name)}
-    commits = history.find("Committed", jobId=campaign, payer=client.address)
-    waiting = {
-        each.args["commitment"]: number for each in commits if (number := each.args["submissionId"]) not in closed
+    closed = {each.submission_id for each in history.find(events.Revealed)}
+    closed |= {each.submission_id for each in history.find(events.Revoked)}
+    commits = history.find(events.Committed, job_id=campaign, payer=client.address)
+    waiting: dict[object, int] = {
+        each.commitment: each.submission_id for each in commits if each.submission_id not in closed
     }
     if not waiting:
         return
@@ -327,7 +328,7 @@ class Submitter:
         fee = await asyncio.to_thread(self._client.submissions.submission_fee, self._campaign, submission % 2**32)
         text = f"submission {submission} {kind}: {prepared.item_count} items, fee {format_hydra(fee)}"
         self._report(kind, text, {**fields, "fee_wei": fee})
-        if not self._history.find("Revealed", submissionId=submission):
+        if not self._history.find(events.Revealed, submission_id=submission):
             await self._reveal(submission, prepared, cid, salt)
         if not prepared.sealed:  # not before the reveal, when others could still commit to a copy
             await asyncio.to_thread(self._host.store.mark_public, Cid.parse(cid))
@@ -341,10 +342,10 @@ class Submitter:
         finally:
             repair.cancel()
             await asyncio.wait([repair])
-        await asyncio.to_thread(settle_bonds, self._client, submissionId=submission)
+        await asyncio.to_thread(settle_bonds, self._client, submission_id=submission)
         await asyncio.to_thread(self._history.refresh)
-        for event in self._history.find("BondSettled", submissionId=submission):
-            bond, returned = event.args["bond"], event.args["returned"]
+        for event in self._history.find(events.BondSettled, submission_id=submission):
+            bond, returned = event.bond, event.returned
             fate = "returned" if returned else "burned: the data was revoked, or the validators could not fetch it"
             fields = {"submission": submission, "bond_wei": bond, "returned": returned}
             self._report("bond_settled", f"the bond of {format_hydra(bond)} was {fate}", fields)
@@ -365,7 +366,7 @@ class Submitter:
                 self._client, self._campaign, lambda job: job if job.ended_at or probe() else None, "its end"
             )
 
-        proposals = partial(self._history.find, "ResultProposed", jobId=self._campaign)
+        proposals = partial(self._history.find, events.ResultProposed, job_id=self._campaign)
         if not (await until(lambda: proposals() or self._is_held(submission))).ended_at and self._is_held(submission):
             text = "the validators hold the data, so you may go offline; collect the bond and reward later with: "
             text += self._client.command("claim")
@@ -376,21 +377,19 @@ class Submitter:
 
     def _is_held(self, submission: int) -> bool:
         """Return whether a quorum has reported that it holds the submission."""
-        for opened in self._history.find("VoteOpened", jobId=self._campaign):
-            reports = [event.args for event in self._history.find("Reported", voteId=opened.args["voteId"])]
-            holders = [
-                each for each in reports if int.from_bytes(each["holdings"], "little") & submission_bit(submission)
-            ]
-            if sum(each["weight"] for each in holders) >= opened.args["vote"].quorum:
+        for opened in self._history.find(events.VoteOpened, job_id=self._campaign):
+            reports = self._history.find(events.Reported, vote_id=opened.vote_id)
+            holders = [each for each in reports if int.from_bytes(each.holdings, "little") & submission_bit(submission)]
+            if sum(each.weight for each in holders) >= opened.vote.quorum:
                 return True
         return False
 
-    async def _report_proposal(self, submission: int, proposed: Event) -> None:
+    async def _report_proposal(self, submission: int, proposed: events.ResultProposed) -> None:
         try:
-            _, text = await self._read(submission, proposed.args["result"])
+            _, text = await self._read(submission, proposed.result)
         except (StorageError, InvalidScoresError) as error:
             text = f"unreadable ({error})"
-        end, command = proposed.args["appealEnd"], self._client.command(f"campaign appeal {self._campaign}")
+        end, command = proposed.appeal_end, self._client.command(f"campaign appeal {self._campaign}")
         remedy = f"to contest it before {format_timestamp(end)}, keep this running and run: {command}"
         self._report(
             "proposed", f"provisional result: {text}; {remedy}", {"submission": submission, "appeal_until_at": end}
@@ -439,9 +438,9 @@ class Submitter:
         """Return the ID of the contributor's submission with this commitment. Others may have copied the commitment."""
         await asyncio.to_thread(self._history.refresh)
         commits = self._history.find(
-            "Committed", jobId=self._campaign, contributor=self._contributor, commitment=commitment
+            events.Committed, job_id=self._campaign, contributor=self._contributor, commitment=commitment
         )
-        return int(commits[0].args["submissionId"]) if commits else None
+        return commits[0].submission_id if commits else None
 
     def _commit(self, commitment: bytes, signature: bytes) -> int:
         if self._contributor == self._client.address:
@@ -468,9 +467,9 @@ class Submitter:
 
     async def _require_revealable(self, submission: int) -> None:
         """Raise NotRevealedError unless the submission is revealed or still can be."""
-        if self._history.find("Revoked", submissionId=submission, deferred=False):
+        if self._history.find(events.Revoked, submission_id=submission, deferred=False):
             raise NotRevealedError(f"submission {submission} was revoked")
-        if self._history.find("Revealed", submissionId=submission):
+        if self._history.find(events.Revealed, submission_id=submission):
             return
         end = lifecycle.job_state(self._history, self._campaign).work_end
         if await asyncio.to_thread(chain_time, self._client.rpc) >= end:
@@ -479,7 +478,7 @@ class Submitter:
 
     @property
     def _bond(self) -> int:
-        return int(self._history.find("CampaignOpened", jobId=self._campaign)[0].args["terms"].bond)
+        return int(self._history.find(events.CampaignOpened, job_id=self._campaign)[0].terms.bond)
 
 
 def _describe_penalty(bond: int) -> str:

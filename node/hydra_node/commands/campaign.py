@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hydra_node.chain.amounts import format_hydra, parse_hydra
+from hydra_node.chain.bindings.events import Revealed
 from hydra_node.console import session
 from hydra_node.console.campaign_models import (
     CivilOption,
@@ -463,7 +464,7 @@ def show(
         "submission_fee_wei": client.submissions.submission_fee(number, min(count + 1, terms.max_submissions)),
         "max_submissions": terms.max_submissions,
         "submissions": count,
-        "revealed": len(client.history.find("Revealed", jobId=number)),
+        "revealed": len(client.history.find(Revealed, job_id=number)),
     }
 
     async def main() -> None:

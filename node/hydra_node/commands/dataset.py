@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.bindings.events import Revoked
 from hydra_node.commands.store import ensure_local
 from hydra_node.console import session
 from hydra_node.console.confirm import confirm
@@ -269,7 +270,7 @@ def renew(
 
     async def main() -> None:
         await asyncio.to_thread(client.history.refresh)
-        revoked = {int(event.args["submissionId"]) for event in client.history.find("Revoked", "SubmissionRegistry")}
+        revoked = {event.submission_id for event in client.history.find(Revoked)}
         output = Output(as_json)
         async with local_ipfs(options, client) as ipfs:
             manifest = await fetch_manifest(ipfs, dataset)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from hydra_node.chain.bindings.events import RoundSettled, TrainerJoined
 from hydra_node.commands.job_create import create
 from hydra_node.console import session
 from hydra_node.console.confirm import confirm
@@ -190,13 +191,13 @@ def show(
     client = session.open_chain(rpc, deployment)
     fields = require_job(client, number, Kind.TRAINING)
     terms = client.training.terms(number)
-    joined = dict.fromkeys(event.args["trainer"] for event in client.history.find("TrainerJoined", jobId=number))
+    joined = dict.fromkeys(event.trainer for event in client.history.find(TrainerJoined, job_id=number))
     fields |= {
         "rate_per_sample_wei": terms.rate_per_sample,
         "min_stake_wei": terms.stake,
         "steps": terms.steps,
         "round_steps": terms.round_steps,
-        "settled_rounds": len(client.history.find("RoundSettled", jobId=number)),
+        "settled_rounds": len(client.history.find(RoundSettled, job_id=number)),
         "trainers": [account for account in joined if any(client.training.trainer(number, account).peer_key)],
     }
 
@@ -237,7 +238,7 @@ def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]
         document = settlements.read(ipfs, rounds[-1], FETCH_TIMEOUT)
     except HydraError as error:
         return [{"account": account.lower(), "explanation": str(error)} for account in trainers]
-    last = rounds[-1].args["result"].last
+    last = rounds[-1].result.last
     return [each.summary() | {"explanation": each.explain(last=last)} for each in document.trainers]
 
 

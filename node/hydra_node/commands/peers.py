@@ -76,7 +76,7 @@ def _reputations(client: ChainClient) -> dict[PeerId, Reputation]:
 
     client.history.refresh()
     deployment = client.deployment
-    events = [event for event in client.history.all() if event.contract == "TrainingRegistry"]
+    events = client.history.all()
     return reputations(events, deployment.chain_id, deployment.address("TrainingRegistry"))
 
 

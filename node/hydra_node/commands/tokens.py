@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from hydra_node.chain.amounts import format_coin, format_hydra
+from hydra_node.chain.bindings.events import Allocated, Committed, TrainerJoined, Withdrawn, WithdrawRequested
 from hydra_node.console import session
 from hydra_node.console.confirm import confirm
 from hydra_node.console.jobs import ephemeral_host
@@ -96,13 +97,13 @@ def unstake(
     if wei:
         with waiting_for("the chain"):
             _require_unallocated(client, chosen, wei)
-            ready = int(client.stakes.request_withdraw(chosen, wei).event("WithdrawRequested").args["readyAt"])
+            ready = client.stakes.request_withdraw(chosen, wei).event(WithdrawRequested).ready_at
         then = f"hydra-node unstake --role {role} --wallet {wallet}"
         text = f"{format_hydra(wei, 'exact')} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
         output.event("unstaking", text, role=role, amount_wei=wei, ready_at=ready)
         return
     with waiting_for("the chain"):
-        paid = int(client.stakes.withdraw(chosen).event("Withdrawn").args["amount"])
+        paid = client.stakes.withdraw(chosen).event(Withdrawn).amount
     output.event("withdrawn", f"{format_hydra(paid)} withdrawn", role=role, amount_wei=paid)
 
 
@@ -111,7 +112,7 @@ def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
     from hydra_node.chain.contracts.lifecycle import advance
 
     client.history.refresh()
-    for job in {event.args["jobId"] for event in client.history.find("Allocated", role=role, operator=client.address)}:
+    for job in {event.job_id for event in client.history.find(Allocated, role=role, operator=client.address)}:
         advance(client, job)
         if client.training.is_releasable(job, client.address):
             client.training.release(job, client.address)
@@ -253,9 +254,9 @@ def _pending_results(client: ChainClient, address: str) -> list[dict[str, Any]]:
     """Describe the results that are not final yet, in the jobs that an account worked on."""
     from hydra_node.chain.contracts.phases import display_name
 
-    work = client.history.find("TrainerJoined", trainer=address) + client.history.find("Committed", contributor=address)
+    work = client.history.find(TrainerJoined, trainer=address) + client.history.find(Committed, contributor=address)
     pending = []
-    for job in sorted({event.args["jobId"] for event in work}):
+    for job in sorted({event.job_id for event in work}):
         if end := client.settlements.round(job).appeal_end:
             name = display_name(client.escrow.job(job).kind, job)
             message = f"{name}: a result becomes claimable at {format_value('final_at', end)}, or when its appeals end"

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings.events import Declined
 from hydra_node.console import background, session
 from hydra_node.console.confirm import confirm
 from hydra_node.console.node_options import NodeOptions
@@ -81,8 +82,8 @@ def require_job(client: ChainClient, number: int, kind: Kind) -> dict[str, Any]:
         "retention_days": RETENTION_DAYS,
         "retained_until_at": retained_until(client.history, number),
         "committee": list(client.committees.members(number)),
-        "declined": sorted({repr(e.args["reason"]) for e in client.history.find("Declined", jobId=number)}) or None,
-        "spec_hash": opening(client.history, number).args["terms"].spec_hash.hex(),
+        "declined": sorted({repr(e.reason) for e in client.history.find(Declined, job_id=number)}) or None,
+        "spec_hash": opening(client.history, number).terms.spec_hash.hex(),
     }
 
 

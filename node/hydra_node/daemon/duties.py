@@ -14,6 +14,7 @@ from hydra_node.campaigns.claims import claim_job, final_result, settle_bonds
 from hydra_node.campaigns.sponsor import CampaignFailedError, Sponsor
 from hydra_node.campaigns.submit import reveal_due
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings.events import Committed, JobOpened, TrainerJoined, TrainerLeft
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
@@ -55,12 +56,12 @@ class Ledger:
         """Return the unfinished duties. Blocking."""
         history, account = self._client.history, self._account
         history.refresh()
-        left = Counter(event.args["jobId"] for event in history.find("TrainerLeft", trainer=account))
-        joined = Counter(event.args["jobId"] for event in history.find("TrainerJoined", trainer=account))
-        commits = history.find("Committed", payer=account) + history.find("Committed", contributor=account)
+        left = Counter(event.job_id for event in history.find(TrainerLeft, trainer=account))
+        joined = Counter(event.job_id for event in history.find(TrainerJoined, trainer=account))
+        commits = history.find(Committed, payer=account) + history.find(Committed, contributor=account)
         jobs = {
-            "sponsor": [event.args["jobId"] for event in history.find("JobOpened", sponsor=account)],
-            "contributor": [event.args["jobId"] for event in commits],
+            "sponsor": [event.job_id for event in history.find(JobOpened, sponsor=account)],
+            "contributor": [event.job_id for event in commits],
             "trainer": [job for job in joined if joined[job] > left[job] or self._has_work(job)],
         }
         duties = {Duty(job, role) for role, found in jobs.items() for job in found}
@@ -166,7 +167,7 @@ class Duties:
             await self._claim(duty.job)
             await asyncio.to_thread(disk.discard_job, host.store, host.directory / "training", duty.job)
         elif duty.role == "contributor":
-            await asyncio.to_thread(settle_bonds, client, jobId=duty.job)
+            await asyncio.to_thread(settle_bonds, client, job_id=duty.job)
             await self._claim(duty.job)
         elif lifecycle.job_state(client.history, duty.job).kind == Kind.TRAINING:
             with contextlib.suppress(NoModelError):

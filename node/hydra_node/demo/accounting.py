@@ -9,11 +9,13 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+from hydra_node.chain.bindings import events
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import Event, JobEvent
 
 ESCROW, STAKES, BONDS = "JobEscrow", "StakeManager", "SubmissionRegistry"
 ZERO_ADDRESS = "0x" + "0" * 40
+_STAKE_COLUMNS = {events.Staked: "deposited", events.Withdrawn: "refunded", events.Slashed: "slashed"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +43,7 @@ class Account:
         return {**asdict(self), "remaining": self.remaining, "balanced": self.remaining >= 0}
 
 
-def accounts(events: Iterable[Event], name_of: Callable[[str], str]) -> dict[str, Account]:
+def accounts(history: Iterable[Event], name_of: Callable[[str], str]) -> dict[str, Account]:
     """Fold events into accounts, keyed by name. `name_of` maps an address to a participant's name."""
     by_name: dict[str, Account] = {}
     bonds: dict[int, int] = {}
@@ -49,41 +51,44 @@ def accounts(events: Iterable[Event], name_of: Callable[[str], str]) -> dict[str
     def post(name: str, contract: str, amounts: Mapping[str, int]) -> None:
         by_name[name] = by_name.get(name, Account(contract)).plus(amounts)
 
-    for event in events:
-        args, job = event.args, event.args.get("jobId", 0)
-        if event.name == "CampaignOpened":
-            bonds[job] = args["terms"].bond
-        elif event.name == "Committed":
-            post(f"bonds of campaign {job}", BONDS, {"deposited": bonds[job] + args["fee"], "burned": args["fee"]})
-        elif (event.contract, event.name) == (BONDS, "BondSettled"):
-            post(f"bonds of campaign {job}", BONDS, {"refunded" if args["returned"] else "burned": args["bond"]})
-        elif column := _STAKE_COLUMNS.get(event.name):
-            owner = f"{Role(args['role']).name.lower()} stake of {name_of(args['operator'])}"
-            post(owner, STAKES, {column: args["amount"]})
-        if amounts := _ESCROW_AMOUNTS.get(event.name):
-            post(f"escrow of job {job}", ESCROW, amounts(args))
+    for event in history:
+        match event:
+            case events.CampaignOpened():
+                bonds[event.job_id] = event.terms.bond
+            case events.Committed():
+                deposited = bonds[event.job_id] + event.fee
+                post(f"bonds of campaign {event.job_id}", BONDS, {"deposited": deposited, "burned": event.fee})
+            case events.BondSettled():
+                post(
+                    f"bonds of campaign {event.job_id}", BONDS, {"refunded" if event.returned else "burned": event.bond}
+                )
+            case events.Staked() | events.Withdrawn() | events.Slashed():
+                owner = f"{Role(event.role).name.lower()} stake of {name_of(event.operator)}"
+                post(owner, STAKES, {_STAKE_COLUMNS[type(event)]: event.amount})
+        if isinstance(event, JobEvent) and (amounts := _escrow_amounts(event)):
+            post(f"escrow of job {event.job_id}", ESCROW, amounts)
     return by_name
 
 
-def token_balances(events: Iterable[Event]) -> dict[str, int]:
+def token_balances(history: Iterable[Event]) -> dict[str, int]:
     """Return each address's balance in wei from `Transfer` events. The zero address holds minus the supply."""
     balances: dict[str, int] = {}
-    for event in events:
-        if event.name == "Transfer":
-            source, target, value = str(event.args["from"]), str(event.args["to"]), int(event.args["value"])
+    for event in history:
+        if isinstance(event, events.Transfer):
+            source, target, value = event.from_, event.to, event.value
             balances[source] = balances.get(source, 0) - value
             balances[target] = balances.get(target, 0) + value
     return balances
 
 
 def to_report(
-    by_name: Mapping[str, Account], held: Mapping[str, int], supply: int, events: Iterable[Event]
+    by_name: Mapping[str, Account], held: Mapping[str, int], supply: int, history: Iterable[Event]
 ) -> dict[str, Any]:
     """Reconcile the accounts with the contracts' token balances (`held`) and the total supply."""
     owed = dict.fromkeys(held, 0)
     for account in by_name.values():
         owed[account.contract] = owed.get(account.contract, 0) + account.remaining
-    balances = token_balances(events)
+    balances = token_balances(history)
     contracts = {name: {"owed_wei": owed[name], "held_wei": held.get(name, 0)} for name in owed}
     supply_matches = -balances.get(ZERO_ADDRESS, 0) == supply
     balanced = (
@@ -102,13 +107,20 @@ def to_report(
     }
 
 
-_STAKE_COLUMNS = {"Staked": "deposited", "Withdrawn": "refunded", "Slashed": "slashed"}
-_ESCROW_AMOUNTS: Mapping[str, Callable[[Mapping[str, Any]], dict[str, int]]] = {
-    "JobOpened": lambda args: {"deposited": args["terms"].reward + args["openingFee"], "burned": args["openingFee"]},
-    "RoundOpened": lambda args: {"deposited": args["fee"], "burned": args["fee"]},
-    "Appealed": lambda args: {"deposited": args["fee"]},
-    "Slashed": lambda args: {"deposited": args["amount"]},
-    "Claimed": lambda args: {"paid": args["amount"]},
-    "FeePaid": lambda args: {"burned" if args["account"] == ZERO_ADDRESS else "paid": args["amount"]},
-    "JobEnded": lambda args: {"refunded": args["refund"], "burned": args["burned"]},
-}
+def _escrow_amounts(event: JobEvent) -> dict[str, int]:  # noqa: PLR0911  one for each event
+    match event:
+        case events.JobOpened():
+            return {"deposited": event.terms.reward + event.opening_fee, "burned": event.opening_fee}
+        case events.RoundOpened():
+            return {"deposited": event.fee, "burned": event.fee}
+        case events.Appealed():
+            return {"deposited": event.fee}
+        case events.Slashed():
+            return {"deposited": event.amount}
+        case events.FeePaid() if event.account == ZERO_ADDRESS:
+            return {"burned": event.amount}
+        case events.Claimed() | events.FeePaid():
+            return {"paid": event.amount}
+        case events.JobEnded():
+            return {"refunded": event.refund, "burned": event.burned}
+    return {}

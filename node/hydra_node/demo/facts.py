@@ -14,9 +14,9 @@ from typing import Any
 import numpy as np
 
 from hydra_node.campaigns.scores import read_scores
+from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
-from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.collective.protocol import record as records
@@ -56,10 +56,10 @@ class Sources:
 
     def job(self, kind: Kind) -> int:
         """Return the ID of the latest campaign or training job. Raises MissingDataError."""
-        opened = self.history.find("JobOpened", kind=kind)
+        opened = self.history.find(events.JobOpened, kind=kind)
         if not opened:
             raise MissingDataError(f"no {kind.name.lower()} was opened")
-        return int(opened[-1].args["jobId"])
+        return opened[-1].job_id
 
     def of_kind(self, kind: str) -> list[tuple[str, str]]:
         """Return (name, address) for every participant of a kind."""
@@ -69,25 +69,25 @@ class Sources:
             if participant["kind"] == kind
         ]
 
-    def settlement(self, job: int) -> Event:
+    def settlement(self, job: int) -> events.RoundSettled:
         """Return a job's latest `RoundSettled` event. Raises MissingDataError."""
-        if not (found := self.history.find("RoundSettled", jobId=job)):
+        if not (found := self.history.find(events.RoundSettled, job_id=job)):
             raise MissingDataError(f"job {job} has no final result on chain")
         return found[-1]
 
     def latest_evidence(self, job: int) -> Any:
         """Return the evidence document of a job's latest final result. Raises MissingDataError."""
-        return self.ipfs.get_node(Cid.parse(self.settlement(job).args["result"].evidence_cid))
+        return self.ipfs.get_node(Cid.parse(self.settlement(job).result.evidence_cid))
 
     def paid(self, address: str) -> int:
         """Return the rewards and fees paid to an address, in wei."""
-        payments = self.history.find("Claimed") + self.history.find("FeePaid")
-        return sum(int(e.args["amount"]) for e in payments if _same(e.args["account"], address))
+        payments = self.history.find(events.Claimed) + self.history.find(events.FeePaid)
+        return sum(e.amount for e in payments if _same(e.account, address))
 
     def slashed(self, role: Role, address: str) -> int:
         """Return the total slashed from an address's stake in a role, in wei."""
-        slashed = self.history.find("Slashed", role=role)
-        return sum(int(e.args["amount"]) for e in slashed if _same(e.args["operator"], address))
+        slashed = self.history.find(events.Slashed, role=role)
+        return sum(e.amount for e in slashed if _same(e.operator, address))
 
 
 def chain_facts(rpc: Rpc, addresses: Mapping[str, str], last: int) -> dict[str, Any]:
@@ -112,12 +112,12 @@ def chain_facts(rpc: Rpc, addresses: Mapping[str, str], last: int) -> dict[str, 
 
 def scoring_facts(sources: Sources) -> dict[str, Any]:
     """Return who decided the campaign's final result, and the weight that backed it."""
-    settled = sources.settlement(sources.job(Kind.CAMPAIGN)).args
-    vote = sources.client.voting.vote(settled["voteId"])
-    ballots = sources.history.find("BallotRevealed", voteId=settled["voteId"])
+    settled = sources.settlement(sources.job(Kind.CAMPAIGN))
+    vote = sources.client.voting.vote(settled.vote_id)
+    ballots = sources.history.find(events.BallotRevealed, vote_id=settled.vote_id)
     return {
         "decided_by": "jury" if vote.snapshot else "committee",
-        "backing": sum(e.args["weight"] for e in ballots if e.args["ballot"].result.root == settled["result"].root),
+        "backing": sum(e.weight for e in ballots if e.ballot.result.root == settled.result.root),
         "total": vote.total,
     }
 
@@ -130,8 +130,8 @@ def contributor_facts(sources: Sources) -> dict[str, Any]:
     for name, address in sources.of_kind("contributor"):
         entries = [entry for entry in scores.submissions if _same(entry.contributor, address)]
         buckets = b"".join(entry.buckets for entry in entries)
-        revealed = sources.history.find("Revealed", "SubmissionRegistry", jobId=campaign)
-        items = sum(int(e.args["itemCount"]) for e in revealed if _same(e.args["contributor"], address))
+        revealed = sources.history.find(events.Revealed, job_id=campaign)
+        items = sum(e.item_count for e in revealed if _same(e.contributor, address))
         facts[name] = {
             "items": items,
             "accepted": sum(1 for bucket in buckets if bucket),
@@ -144,13 +144,13 @@ def contributor_facts(sources: Sources) -> dict[str, Any]:
 def validator_facts(sources: Sources) -> dict[str, Any]:
     """Return each validator's commits, reveals, payment and slashed stake."""
 
-    def count(name: str, address: str) -> int:
-        return sum(_same(e.args["validator"], address) for e in sources.history.find(name))
+    def count(kind: type[events.BallotCommitted | events.BallotRevealed], address: str) -> int:
+        return sum(_same(e.validator, address) for e in sources.history.find(kind))
 
     return {
         name: {
-            "commits": count("BallotCommitted", address),
-            "reveals": count("BallotRevealed", address),
+            "commits": count(events.BallotCommitted, address),
+            "reveals": count(events.BallotRevealed, address),
             "paid_wei": sources.paid(address),
             "slashed_wei": sources.slashed(Role.VALIDATOR, address),
         }
@@ -177,7 +177,7 @@ async def archiving(history: EventStore, api: str) -> AsyncIterator[None]:
     async def follow(ipfs: IpfsClient) -> None:
         while True:
             await asyncio.to_thread(history.refresh)
-            for cid in {event.args["cid"] for event in history.find("RecordPosted")} - stored:
+            for cid in {event.cid for event in history.find(events.RecordPosted)} - stored:
                 with contextlib.suppress(ContentNotFoundError):  # retried on the next pass
                     data = await asyncio.to_thread(ipfs.cat, Cid.parse(cid), MAX_SEGMENT, timeout=ARCHIVE_TIMEOUT)
                     await asyncio.to_thread(ipfs.add, data)
@@ -201,12 +201,12 @@ def posted_segments(sources: Sources, job: int) -> dict[str, list[SegmentDocumen
     Unavailable segments are skipped: the trainer crashed before serving them and was not paid for them.
     """
     segments: dict[str, list[SegmentDocument]] = defaultdict(list)
-    for event in sources.history.find("RecordPosted", jobId=job):
+    for event in sources.history.find(events.RecordPosted, job_id=job):
         try:
-            data = sources.ipfs.cat(Cid.parse(str(event.args["cid"])), MAX_SEGMENT)
+            data = sources.ipfs.cat(Cid.parse(event.cid), MAX_SEGMENT)
         except ContentNotFoundError:
             continue
-        segments[str(event.args["trainer"]).lower()].append(read_segment(data, bytes(event.args["digest"])))
+        segments[event.trainer.lower()].append(read_segment(data, event.digest))
     return segments
 
 
@@ -224,7 +224,7 @@ def trainer_facts(sources: Sources, steps: Mapping[int, StepRecord]) -> dict[str
     """Return each trainer's work, restarts, local batch sizes over time, payment and slashed stake."""
     job = sources.job(Kind.TRAINING)
     settled = {entry["account"]: entry for entry in sources.latest_evidence(job)["trainers"]}
-    peers = {str(e.args["trainer"]).lower(): bytes(e.args["peerKey"]) for e in sources.history.find("TrainerJoined")}
+    peers = {e.trainer.lower(): e.peer_key for e in sources.history.find(events.TrainerJoined)}
     facts = {}
     for name, address in sources.of_kind("trainer"):
         work = settled.get(address.lower(), {})

@@ -113,7 +113,7 @@ class _ReportBuilder:
 
         sources = self._sources
         job = sources.job(Kind.TRAINING)
-        opened = opening(sources.history, job).args["terms"]
+        opened = opening(sources.history, job).terms
         document = sources.ipfs.cat(Cid.parse(opened.spec_cid), 1 << 20)
         spec = parse_published(document, opened.spec_hash)
         self.add("dataset", lambda: facts.dataset_facts(sources, spec.dataset))

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 
+from hydra_node.chain.bindings.events import CampaignOpened, Committed, Revealed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
@@ -45,9 +46,9 @@ class TimeWarp:
     def skippable_deadlines(self) -> Iterator[int]:
         """Yield the end times of windows in which all expected actions have happened."""
         history = self._client.history
-        for opened in history.find("CampaignOpened"):
-            job = job_state(history, number := opened.args["jobId"])
-            if job.has_work and len(history.find("Committed", jobId=number)) == self._contributors:
-                yield job.work_end - opened.args["terms"].reveal_seconds
-                if len(history.find("Revealed", jobId=number)) == self._contributors:
+        for opened in history.find(CampaignOpened):
+            job = job_state(history, number := opened.job_id)
+            if job.has_work and len(history.find(Committed, job_id=number)) == self._contributors:
+                yield job.work_end - opened.terms.reveal_seconds
+                if len(history.find(Revealed, job_id=number)) == self._contributors:
                     yield job.work_end

@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.bindings.events import Claimed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.gateway import protocol
@@ -205,8 +206,8 @@ class ComputeService:
                 samples = account.released + account.held
                 wei = state.payroll.pay(samples, int(state.rate))
                 text = protocol.receipt(escrow, job_id, browser, samples, wei)
-                claims = client.history.find("Claimed", jobId=job_id)
-                paid = sum(each.args["amount"] for each in claims if each.args["account"].lower() == browser.payout)
+                claims = client.history.find(Claimed, job_id=job_id)
+                paid = sum(each.amount for each in claims if each.account.lower() == browser.payout)
                 fields = {"gateway": client.address, "paid": str(paid), "banned": account.banned}
                 receipts.append({"text": text, "signature": f"0x{self._sign(text.encode()).hex()}", **fields})
         return receipts

@@ -10,10 +10,10 @@ from typing import NoReturn
 from hydra_node import settlements
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings.events import Claimed, RoundSettled
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.deployment import chain_name
-from hydra_node.chain.events.logs import Event
 from hydra_node.chain.files import write_private
 from hydra_node.chain.rewards.tree import RewardTree, claim
 from hydra_node.errors import HydraError
@@ -42,7 +42,7 @@ class Payouts:
     def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path, min_payout: int, report: Reporter) -> None:
         self._client, self._ipfs, self._folder, self._report = client, ipfs, folder, report
         self._min_payout = min_payout
-        self._handled: dict[int, Event] = {}
+        self._handled: dict[int, RoundSettled] = {}
         select_deployment(folder, f"{chain_name(client.rpc)}-{client.deployment.fingerprint}")
 
     async def run(self) -> NoReturn:
@@ -75,8 +75,8 @@ class Payouts:
 
     def _claim_all(self, tree: RewardTree, payees: set[str], *, final: bool) -> None:
         paid = Counter[str]()
-        for event in self._client.history.find("Claimed", jobId=tree.job_id):
-            paid[event.args["account"].lower()] += event.args["amount"]
+        for event in self._client.history.find(Claimed, job_id=tree.job_id):
+            paid[event.account.lower()] += event.amount
 
         def send(account: str) -> None:
             try:

@@ -25,12 +25,13 @@ from hydra_node.campaigns.scores import Scores, read_scores
 from hydra_node.campaigns.submit import commit_authorization, commitment_of, prepare_items
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import MAX_AMOUNT
+from hydra_node.chain.bindings.events import BondSettled, CampaignOpened, Committed, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import State
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import E
 from hydra_node.chain.rewards.tree import NO_ROOT, RewardTree, claim
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.fees import market_fees
@@ -130,12 +131,12 @@ class Relayer:
 
     def open_campaigns(self) -> dict[int, CampaignPolicy]:
         """Return the best-funded campaigns that accept data and whose policies have been fetched."""
-        numbers = [event.args["jobId"] for event in self._history.find("CampaignOpened")]
+        numbers = [event.job_id for event in self._history.find(CampaignOpened)]
         found = {}
         # Opening burns a share of the reward, so hiding another campaign is not cheap.
         rewards = {each: lifecycle.job_state(self._history, each).reward for each in numbers if self._is_open(each)}
         for number in sorted(rewards, key=lambda each: (rewards[each], each), reverse=True)[:MAX_CAMPAIGNS]:
-            terms = lifecycle.opening(self._history, number).args["terms"]
+            terms = lifecycle.opening(self._history, number).terms
             if policy := self._documents.load(_read_policy, terms.spec_cid, terms.spec_hash).value:
                 limit = min(policy.max_items, self._terms(number).max_items)
                 found[number] = policy.model_copy(update={"max_items": limit})
@@ -162,7 +163,7 @@ class Relayer:
         return status
 
     def _terms(self, campaign: int) -> CampaignTerms:
-        terms: CampaignTerms = self._history.find("CampaignOpened", jobId=campaign)[0].args["terms"]
+        terms: CampaignTerms = self._history.find(CampaignOpened, job_id=campaign)[0].terms
         return terms
 
     def _is_open(self, campaign: int) -> bool:
@@ -171,28 +172,29 @@ class Relayer:
         is_allowed = not self._allowed or campaign in self._allowed
         return is_active and is_allowed and self.now + CLOSING_SECONDS < self.commit_end(campaign)
 
-    def _commit_event(self, each: Submission) -> Event | None:
+    def _commit_event(self, each: Submission) -> Committed | None:
         # Anyone may send the signed commitment first, or copy it under another name.
-        query: dict[str, Any] = {"jobId": each.campaign, "contributor": each.account, "commitment": each.commitment}
-        events = self._history.find("Committed", "SubmissionRegistry", **query)
+        events = self._history.find(
+            Committed, job_id=each.campaign, contributor=each.account, commitment=each.commitment
+        )
         # The contributor can also commit a decoy, which must not hide the one that holds the gateway's bond.
-        return min(events, key=lambda event: event.args["payer"] != self.client.address, default=None)
+        return min(events, key=lambda event: event.payer != self.client.address, default=None)
 
     def _number(self, submission: Submission) -> int:
         event = self._commit_event(submission)
-        return int(event.args["submissionId"]) if event else 0
+        return event.submission_id if event else 0
 
-    def _events(self, name: str, submission: Submission) -> list[Event]:
-        return self._history.find(name, jobId=submission.campaign, submissionId=self._number(submission))
+    def _events(self, kind: type[E], submission: Submission) -> list[E]:
+        return self._history.find(kind, job_id=submission.campaign, submission_id=self._number(submission))
 
     def _stage(self, submission: Submission) -> Stage:
         job = lifecycle.job_state(self._history, submission.campaign)
         if not self._number(submission):
             is_late = job.ended_at or self.now >= self.commit_end(submission.campaign)
             return "failed" if is_late or submission.id in self._failures else "queued"
-        if any(event.timestamp < job.work_end for event in self._events("Revoked", submission)):
+        if any(event.timestamp < job.work_end for event in self._events(Revoked, submission)):
             return "revoked"
-        if not self._events("Revealed", submission):
+        if not self._events(Revealed, submission):
             return "committed" if self.now < job.work_end else "missed"
         if final_result(self._history, submission.campaign):
             return "scored"
@@ -271,10 +273,10 @@ class Relayer:
         return sum(each.max_fee + self._terms(each.campaign).bond for each in submissions)
 
     def _charge(self, each: Submission) -> Charge:
-        event, settled = self._commit_event(each), self._events("BondSettled", each)
-        recent, fee = self.now < each.created_at + DAY_SECONDS, event.args["fee"] if event else each.max_fee
+        event, settled = self._commit_event(each), self._events(BondSettled, each)
+        recent, fee = self.now < each.created_at + DAY_SECONDS, event.fee if event else each.max_fee
         if settled:  # a burned bond is a cost of the day on which it is burned
-            holds_bond = not settled[0].args["returned"] and self.now < settled[0].timestamp + DAY_SECONDS
+            holds_bond = not settled[0].returned and self.now < settled[0].timestamp + DAY_SECONDS
         else:
             holds_bond = recent or event is not None
         tokens = recent * fee + holds_bond * self._terms(each.campaign).bond

@@ -4,7 +4,8 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.bindings import events
+from hydra_node.chain.events.base import Event, JobEvent
 from hydra_node.p2p.identity import Identity, PeerId, peer_id_of, verify
 
 _DOMAIN = "peer-binding"
@@ -26,12 +27,12 @@ def verify_binding(peer_key: bytes, signature: bytes, chain_id: int, registry: s
     return len(peer_key) == 32 and verify(peer_id_of(peer_key), message, signature, domain=_DOMAIN)
 
 
-def bound_peers(bindings: Iterable[Event], chain_id: int, registry: str) -> dict[str, PeerId]:
-    """Return each wallet's latest validly bound peer, given `PeerBound` events in chain order."""
+def bound_peers(bindings: Iterable[events.PeerBound], chain_id: int, registry: str) -> dict[str, PeerId]:
+    """Return each wallet's latest validly bound peer, given the events in chain order."""
     return {
-        event.args["wallet"]: peer_id_of(event.args["peerKey"])
+        event.wallet: peer_id_of(event.peer_key)
         for event in bindings
-        if verify_binding(event.args["peerKey"], event.args["signature"], chain_id, registry, event.args["wallet"])
+        if verify_binding(event.peer_key, event.signature, chain_id, registry, event.wallet)
     }
 
 
@@ -61,26 +62,25 @@ class Reputation:
     banned: int = 0
 
 
-def reputations(events: Iterable[Event], chain_id: int, registry: str) -> dict[PeerId, Reputation]:
-    """Return the reputation of every peer that ever joined a job, given registry events in chain order."""
+def reputations(history: Iterable[Event], chain_id: int, registry: str) -> dict[PeerId, Reputation]:
+    """Return the reputation of every peer that ever joined a job, given events in chain order."""
     bound: set[tuple[str, bytes]] = set()
     joined: dict[tuple[int, str], PeerId] = {}
     banned: set[tuple[int, str]] = set()
-    for event in events:
-        args = event.args
-        if event.name == "PeerBound":
-            if verify_binding(args["peerKey"], args["signature"], chain_id, registry, args["wallet"]):
-                bound.add((args["wallet"], args["peerKey"]))
-        elif event.name == "TrainerJoined" and (args["trainer"], args["peerKey"]) in bound:
-            joined[args["jobId"], args["trainer"]] = peer_id_of(args["peerKey"])
-        elif event.name == "TrainerBanned":
-            banned.add((args["jobId"], args["trainer"]))
+    for event in history:
+        if isinstance(event, events.PeerBound):
+            if verify_binding(event.peer_key, event.signature, chain_id, registry, event.wallet):
+                bound.add((event.wallet, event.peer_key))
+        elif isinstance(event, events.TrainerJoined) and (event.trainer, event.peer_key) in bound:
+            joined[event.job_id, event.trainer] = peer_id_of(event.peer_key)
+        elif isinstance(event, events.TrainerBanned):
+            banned.add((event.job_id, event.trainer))
     jobs = Counter(joined.values())
     caught = Counter(peer for place, peer in joined.items() if place in banned)
     return {peer: Reputation(count, caught[peer]) for peer, count in jobs.items()}
 
 
-def roster(events: Iterable[Event], job_id: int, chain_id: int, registry: str) -> Roster:
+def roster(history: Iterable[Event], job_id: int, chain_id: int, registry: str) -> Roster:
     """Build a job's roster from events in chain order.
 
     The contract cannot verify Ed25519 signatures, so anyone can claim any key. A trainer is admitted only if its
@@ -92,25 +92,28 @@ def roster(events: Iterable[Event], job_id: int, chain_id: int, registry: str) -
     left: set[str] = set()
     accused: Collection[int] = ()
     began = False
-    for event in events:
-        args = event.args
-        if args.get("jobId", job_id) != job_id:
+    for event in history:
+        if isinstance(event, JobEvent) and event.job_id != job_id:
             continue
-        match event.name:
-            case "PeerBound" if verify_binding(args["peerKey"], args["signature"], chain_id, registry, args["wallet"]):
-                bound.add((args["wallet"], args["peerKey"]))
-            case "TrainerJoined" if (args["trainer"], args["peerKey"]) in bound:
-                joined.setdefault(peer_id_of(args["peerKey"]), args["trainer"])
-            case "ViewRecorded":
+        match event:
+            case events.PeerBound() if verify_binding(
+                event.peer_key, event.signature, chain_id, registry, event.wallet
+            ):
+                bound.add((event.wallet, event.peer_key))
+            case events.TrainerJoined() if (event.trainer, event.peer_key) in bound:
+                joined.setdefault(peer_id_of(event.peer_key), event.trainer)
+            case events.ViewRecorded():
                 began = True
-            case "TrainerLeft" if began:
-                left.add(args["trainer"])
-            case "TrainerLeft":  # the wallet may join again, with any key
-                joined = {peer: wallet for peer, wallet in joined.items() if wallet != args["trainer"]}
-            case "TrainerBanned":
-                banned.add(args["trainer"])
-            case "ResultProposed" | "RoundSettled" | "RoundFailed":
-                accused = args["result"].penalties if event.name == "ResultProposed" else ()
+            case events.TrainerLeft() if began:
+                left.add(event.trainer)
+            case events.TrainerLeft():  # the wallet may join again, with any key
+                joined = {peer: wallet for peer, wallet in joined.items() if wallet != event.trainer}
+            case events.TrainerBanned():
+                banned.add(event.trainer)
+            case events.ResultProposed():
+                accused = event.result.penalties
+            case events.RoundSettled() | events.RoundFailed():
+                accused = ()
     return Roster(
         {peer: wallet for peer, wallet in joined.items() if wallet not in banned},
         {peer: wallet for peer, wallet in joined.items() if wallet in banned},

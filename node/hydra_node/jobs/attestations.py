@@ -8,7 +8,8 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.bindings.events import Attested, CommitteeDrawn, RecordPosted, ViewRecorded
+from hydra_node.chain.events.base import Event
 
 BITS = 256  # posts in one attestation
 
@@ -30,24 +31,24 @@ class Attestations:
     """
 
     def __init__(self, events: Sequence[Event]) -> None:
-        self.posts: list[Event] = []
+        self.posts: list[RecordPosted] = []
         self.attested: dict[int, int] = {}
         self._named: dict[str, set[int]] = {}
         weights, support = dict[str, int](), Counter[int]()
         total = self._anchored = 0
         for index, event in enumerate(events):
-            if event.name == "CommitteeDrawn":
-                weights = dict(zip(event.args["validators"], event.args["weights"], strict=True))
-                total = event.args["committee"].total
-            elif event.name == "ViewRecorded" and not event.args["number"]:
+            if isinstance(event, CommitteeDrawn):
+                weights = dict(zip(event.validators, event.weights, strict=True))
+                total = event.committee.total
+            elif isinstance(event, ViewRecorded) and not event.number:
                 self._anchored = len(self.posts)
-            elif event.name == "RecordPosted":
+            elif isinstance(event, RecordPosted):
                 self.posts.append(event)
-            elif event.name == "Attested":
-                named = self._named.setdefault(event.args["validator"], set())
+            elif isinstance(event, Attested):
+                named = self._named.setdefault(event.validator, set())
                 for number in self._numbers(event) - named:
                     named.add(number)
-                    support[number] += weights[event.args["validator"]]
+                    support[number] += weights[event.validator]
                     if 2 * support[number] > total:
                         self.attested.setdefault(number, index)
 
@@ -61,16 +62,16 @@ class Attestations:
             yield Attestation(batch[0], bitmap, self.posts[batch[-1]].block_hash)
             del left[: len(batch)]
 
-    def unattested(self, trainer: str, confirmed: int) -> list[Event]:
+    def unattested(self, trainer: str, confirmed: int) -> list[RecordPosted]:
         """Return a trainer's posts in the current log after its latest attested one and the first `confirmed`."""
-        own = [number for number, post in enumerate(self.posts) if post.args["trainer"] == trainer][confirmed:]
+        own = [number for number, post in enumerate(self.posts) if post.trainer == trainer][confirmed:]
         first = max(self._anchored, max(self.attested.keys() & own, default=-1) + 1)
         # A post that only claims unconfirmed contributions names step 0, and is never attested.
-        return [self.posts[number] for number in own if number >= first and self.posts[number].args["lastStep"]]
+        return [self.posts[number] for number in own if number >= first and self.posts[number].last_step]
 
-    def _numbers(self, event: Event) -> set[int]:
-        first, bitmap = event.args["first"], event.args["posts"]
+    def _numbers(self, event: Attested) -> set[int]:
+        first, bitmap = event.first, event.posts
         last = first + bitmap.bit_length() - 1
-        if not bitmap or last >= len(self.posts) or self.posts[last].block_hash != event.args["blockHash"]:
+        if not bitmap or last >= len(self.posts) or self.posts[last].block_hash != event.post_block_hash:
             return set()
         return {first + bit for bit in range(bitmap.bit_length()) if bitmap >> bit & 1}

@@ -50,7 +50,7 @@ async def pin_model(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: 
         StorageError: A part is larger than the spec warrants, or the local store failed.
     """
     checkpoint, tag = await final_checkpoint(client, ipfs, job_id), tag or f"model/{job_id}"
-    document = settlements.settled_rounds(client.history, job_id)[-1].args["result"].evidence_cid
+    document = settlements.settled_rounds(client.history, job_id)[-1].result.evidence_cid
 
     def download() -> None:
         pin(ipfs, Cid.parse(document), MAX_BLOCK_BYTES, tag, document)

@@ -6,6 +6,7 @@ import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
@@ -152,13 +153,13 @@ def load_spec(
     """Return a job's spec and terms after checking that they match, and pin the spec like `pin`. Blocking."""
     history = client.history
     history.refresh()
-    opened = history.find("JobOpened", "JobEscrow", jobId=job_id)
-    if not opened or opened[0].args["kind"] != Kind.TRAINING:
+    opened = history.find(JobOpened, job_id=job_id)
+    if not opened or opened[0].kind != Kind.TRAINING:
         raise InvalidJobError(f"there is no training job {job_id} on this chain", remedy="see: hydra-node job list")
     terms = client.training.terms(job_id)
-    cid = Cid.parse(opened[0].args["terms"].spec_cid)
+    cid = Cid.parse(opened[0].terms.spec_cid)
     document = ipfs.cat(cid, MAX_SPEC_BYTES)
-    spec = parse_published(document, opened[0].args["terms"].spec_hash)
+    spec = parse_published(document, opened[0].terms.spec_hash)
     pin(ipfs, cid, MAX_SPEC_DAG_BYTES, tag, "spec")
     if (spec.steps, spec.round_steps, spec.min_trainers) != (terms.steps, terms.round_steps, terms.min_trainers):
         raise InvalidJobError(

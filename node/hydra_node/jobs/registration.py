@@ -3,6 +3,7 @@
 from functools import partial
 
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
@@ -147,13 +148,15 @@ def release_ended(client: ChainClient) -> int:
     The jobs follow from the cached history. Returns the sum of the bonds, in wei.
     """
     history, me, bonds = client.history, client.address, 0
-    for job_id in {event.args["jobId"] for event in history.find("TrainerJoined", trainer=me)}:
-        find, ended = partial(history.find, jobId=job_id), job_state(history, job_id).ended_at
-        if ended and find("TakeoverProposed", proposer=me) and client.arbiter.takeover(job_id).proposer == me:
+    for job_id in {event.job_id for event in history.find(events.TrainerJoined, trainer=me)}:
+        find, ended = partial(history.find, job_id=job_id), job_state(history, job_id).ended_at
+        if ended and find(events.TakeoverProposed, proposer=me) and client.arbiter.takeover(job_id).proposer == me:
             client.arbiter.complete_takeover(job_id)
             bonds += client.arbiter.bond()
-        allocated = len(find("TrainerJoined", trainer=me)) > len(find("Released", role=Role.TRAINER, operator=me))
-        if allocated and (ended or find("TrainerLeft", trainer=me)) and client.training.is_releasable(job_id, me):
+        allocated = len(find(events.TrainerJoined, trainer=me)) > len(
+            find(events.Released, role=Role.TRAINER, operator=me)
+        )
+        if allocated and (ended or find(events.TrainerLeft, trainer=me)) and client.training.is_releasable(job_id, me):
             client.training.release(job_id, me)
     return bonds
 
@@ -176,7 +179,7 @@ def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
     """
     open_ones = [
         job_id
-        for job_id in (int(event.args["jobId"]) for event in reversed(client.history.find("TrainingOpened")))
+        for job_id in (event.job_id for event in reversed(client.history.find(events.TrainingOpened)))
         if job_state(client.history, job_id).state == State.ACTIVE
         and not client.training.trainer(job_id, client.address).banned
     ]
@@ -191,8 +194,8 @@ def needs_trainers(client: ChainClient, job_id: int) -> bool:
     if has_joined(client, job_id):
         return True
     members = arbiter_state(history.all(), job_id).members
-    last = history.find("RecordPosted", jobId=job_id, lastStep=client.training.terms(job_id).steps - 1)
-    return not any(post.args["trainer"] in members for post in last)
+    last = history.find(events.RecordPosted, job_id=job_id, last_step=client.training.terms(job_id).steps - 1)
+    return not any(post.trainer in members for post in last)
 
 
 def _is_in_progress(client: ChainClient, identity: Identity, job_id: int) -> bool:
@@ -200,4 +203,4 @@ def _is_in_progress(client: ChainClient, identity: Identity, job_id: int) -> boo
     if client.training.trainer(job_id, client.address).peer_key != identity.public_key:
         return False
     last = client.training.terms(job_id).steps - 1
-    return not client.history.find("RecordPosted", jobId=job_id, trainer=client.address, lastStep=last)
+    return not client.history.find(events.RecordPosted, job_id=job_id, trainer=client.address, last_step=last)

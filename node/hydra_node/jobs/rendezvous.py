@@ -8,6 +8,7 @@ import random
 from collections.abc import AsyncIterator
 from ipaddress import IPv6Address, ip_address
 
+from hydra_node.chain.bindings.events import JobEnded, JobOpened, PeerAnnounced, PeerBound, SeatChanged
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
@@ -32,8 +33,8 @@ def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> b
     bind_peer(client, identity)
     host = _pack_ip(address.host)
     client.history.refresh()
-    previous = client.history.find("PeerAnnounced", wallet=client.address)
-    if previous and (previous[-1].args["host"], previous[-1].args["port"]) == (host, address.port):
+    previous = client.history.find(PeerAnnounced, wallet=client.address)
+    if previous and (previous[-1].host, previous[-1].port) == (host, address.port):
         return False
     client.training.announce_peer(host, address.port)
     return True
@@ -42,7 +43,7 @@ def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> b
 def announced_peers(client: ChainClient) -> list[PeerAddress]:
     """Return the self-reported addresses of the peers of staked wallets. Blocking."""
     client.history.refresh()
-    wallets = {event.args["wallet"] for event in client.history.find("PeerAnnounced")}
+    wallets = {event.wallet for event in client.history.find(PeerAnnounced)}
     return _addresses(client, {each for each in wallets if any(client.stakes.stake_of(role, each) for role in Role)})
 
 
@@ -50,22 +51,22 @@ def validator_peers(client: ChainClient) -> list[PeerAddress]:
     """Return the addresses of all possible voters: those seated at any time since the oldest running job opened."""
     history = client.history
     history.refresh()
-    ended = {event.args["jobId"] for event in history.find("JobEnded")}
-    since = min((each.block for each in history.find("JobOpened") if each.args["jobId"] not in ended), default=math.inf)
-    seats = {event.args["operator"]: event for event in history.find("SeatChanged")}
-    return _addresses(client, {wallet for wallet, last in seats.items() if last.args["seated"] or last.block >= since})
+    ended = {event.job_id for event in history.find(JobEnded)}
+    since = min((each.block for each in history.find(JobOpened) if each.job_id not in ended), default=math.inf)
+    seats = {event.operator: event for event in history.find(SeatChanged)}
+    return _addresses(client, {wallet for wallet, last in seats.items() if last.seated or last.block >= since})
 
 
 def _addresses(client: ChainClient, wallets: set[str]) -> list[PeerAddress]:
     history, deployment = client.history, client.deployment
-    newest = {event.args["wallet"]: event.args for event in history.find("PeerAnnounced")}
+    newest = {event.wallet: event for event in history.find(PeerAnnounced)}
     announced = wallets & newest.keys()
-    bindings = [event for event in history.find("PeerBound") if event.args["wallet"] in announced]
+    bindings = [event for event in history.find(PeerBound) if event.wallet in announced]
     bound = bound_peers(bindings, deployment.chain_id, deployment.address("TrainingRegistry"))
     return [
-        PeerAddress(_unpack_ip(newest[wallet]["host"]), newest[wallet]["port"], peer)
+        PeerAddress(_unpack_ip(newest[wallet].host), newest[wallet].port, peer)
         for wallet, peer in bound.items()
-        if newest[wallet]["port"]
+        if newest[wallet].port
     ]
 
 

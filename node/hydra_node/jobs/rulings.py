@@ -13,11 +13,10 @@ A job has one valid log at a time. A rollback abandons it, and the next one shar
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.bindings import events
+from hydra_node.chain.events.base import Event, JobEvent
 from hydra_node.collective.protocol.ruling import Ruling
 from hydra_node.jobs.admission import Roster
-
-EVENTS = ("ViewRecorded", "TakeoverProposed", "TakeoverCancelled", "TakeoverCompleted", "RoundSettled")
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,32 +65,31 @@ class ArbiterState:
         )
 
 
-def arbiter_state(events: Iterable[Event], job_id: int) -> ArbiterState:
+def arbiter_state(history: Iterable[Event], job_id: int) -> ArbiterState:
     """Fold events, in chain order, into a job's arbiter state."""
     state = ArbiterState()
-    for event in events:
-        args = event.args
-        if args.get("jobId") != job_id:
+    for event in history:
+        if not isinstance(event, JobEvent) or event.job_id != job_id:
             continue
-        match event.name:
-            case "RoundSettled" if args["result"].rollback:
+        match event:
+            case events.RoundSettled() if event.result.rollback:
                 state = ArbiterState(state.epoch + 1, state.rollbacks + 1, state.anchors, cancelled=state.cancelled)
-            case "ViewRecorded":
-                state = replace(state, number=args["number"], members=tuple(args["members"]))
+            case events.ViewRecorded():
+                state = replace(state, number=event.number, members=tuple(event.members))
                 if not state.number:
                     state = replace(state, anchors={**state.anchors, state.epoch: state.members})
-            case "TakeoverProposed":
-                pending = PendingTakeover(args["proposer"], tuple(args["members"]), args["effectiveAt"])
+            case events.TakeoverProposed():
+                pending = PendingTakeover(event.proposer, tuple(event.members), event.effective_at)
                 state = replace(state, pending=pending)
-            case "TakeoverCancelled":
-                state = replace(state, cancelled=state.cancelled + 1, pardoned=args["pardoned"], pending=None)
-            case "TakeoverCompleted" if state.pending is not None:
+            case events.TakeoverCancelled():
+                state = replace(state, cancelled=state.cancelled + 1, pardoned=event.pardoned, pending=None)
+            case events.TakeoverCompleted() if state.pending is not None:
                 founders, members = (*state.founders, state.pending.proposer), state.pending.members
                 state = replace(
                     state,
                     epoch=state.epoch + 1,
                     founders=founders,
-                    number=args["number"],
+                    number=event.number,
                     members=members,
                     pending=None,
                 )

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 
+from hydra_node.chain.bindings.events import PeerBound
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
@@ -32,7 +33,7 @@ class StakeGate:
         """Reload bindings and stakes from the chain. Blocking."""
         self._client.history.refresh()
         deployment = self._client.deployment
-        bindings = self._client.history.find("PeerBound")
+        bindings = self._client.history.find(PeerBound)
         bound = bound_peers(bindings, deployment.chain_id, deployment.address("TrainingRegistry"))
         stakes = self._client.stakes
         self._staked = frozenset(

@@ -14,10 +14,11 @@ from typing import Protocol
 from hydra_node import settlements
 from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.bindings.events import ResultProposed, RoundSettled, TrainerBanned
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards.tree import RewardTree, claim
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.datasets.errors import INVALID_DATA
@@ -183,7 +184,7 @@ class Trainer:
         self._journal_folder: Path | None = None
         self._steps = self._credited = 0
         self._claiming = threading.Lock()
-        self._explained: Event | None = None
+        self._explained: RoundSettled | None = None
         self._samples_per_s = float("inf")
 
     async def run(self) -> TrainerResult:
@@ -477,16 +478,18 @@ class Trainer:
             try:
                 for event in (monitor.proposed, *settlements.settled_rounds(self._history, job_id)[-1:]):
                     if event is not None and event not in seen:
-                        await (self._review(event) if event.name == "ResultProposed" else self._apply(event, monitor))
+                        await (
+                            self._review(event) if isinstance(event, ResultProposed) else self._apply(event, monitor)
+                        )
                         seen = [*seen[-2:], event]
             except (HydraError, OSError) as error:
                 self._report("settlement_unavailable", f"job {job_id}: {error}", {"job": job_id})
                 await asyncio.sleep(JOB_RETRY_SECONDS)
 
-    async def _review(self, proposed: Event) -> None:
+    async def _review(self, proposed: ResultProposed) -> None:
         """Warn of a result that slashes or underpays this trainer, while it can be appealed."""
-        args, me = proposed.args, self._client.address
-        if int(me, 16) in args["result"].penalties:
+        me = self._client.address
+        if int(me, 16) in proposed.result.penalties:
             problem = "slashes this trainer, which is suspended meanwhile"
         else:
             try:
@@ -495,21 +498,21 @@ class Trainer:
                 problem = f"could not be checked ({error.what})"
         if problem:
             text = (
-                f"job {args['jobId']}: the proposed result {problem}. If it is wrong, run before"
-                f" {format_timestamp(args['appealEnd'])}: hydra-validator verify {args['jobId']} --appeal"
+                f"job {proposed.job_id}: the proposed result {problem}. If it is wrong, run before"
+                f" {format_timestamp(proposed.appeal_end)}: hydra-validator verify {proposed.job_id} --appeal"
             )
-            self._report("result_adverse", text, {"job": args["jobId"], "appeal_end": args["appealEnd"]})
+            self._report("result_adverse", text, {"job": proposed.job_id, "appeal_end": proposed.appeal_end})
 
-    def _underpayment(self, proposed: Event) -> str:
+    def _underpayment(self, proposed: ResultProposed) -> str:
         """Describe any shortfall. Later rounds may pay for more samples, so only the last one must pay for all."""
         document, me = settlements.read(self._host.ipfs, proposed), self._client.address
         mine, reward = document.statement(me), document.tree(proposed).reward_of(me)
-        samples = max(mine.samples, self._credited) if proposed.args["result"].last else mine.samples_paid
+        samples = max(mine.samples, self._credited) if proposed.result.last else mine.samples_paid
         paid = (reward.cumulative if reward else 0) + int(mine.for_browsers or 0)
-        earned = samples * self._client.training.terms(proposed.args["jobId"]).rate_per_sample
+        earned = samples * self._client.training.terms(proposed.job_id).rate_per_sample
         return f"pays this trainer {format_hydra(paid)} instead of {format_hydra(earned)}" if paid < earned else ""
 
-    async def _apply(self, settled: Event, monitor: JobMonitor) -> None:
+    async def _apply(self, settled: RoundSettled, monitor: JobMonitor) -> None:
         """Follow a final result's ejections, delete the evidence that is no longer needed, and claim."""
         job_id, me, document = monitor.job_id, self._client.address.lower(), await self._explain(settled)
         if me in document.ejected and me not in monitor.ejected:
@@ -524,9 +527,9 @@ class Trainer:
             if self._options.claim and self._client.escrow.ledger(tree.job_id).root == tree.root:
                 claim(self._client, tree, self._client.address)
 
-    async def _explain(self, settled: Event) -> settlements.SettlementDocument:
-        job_id, number, last = settled.args["jobId"], settled.args["round"], settled.args["result"].last
-        if not self._banned and self._history.find("TrainerBanned", jobId=job_id, trainer=self._client.address):
+    async def _explain(self, settled: RoundSettled) -> settlements.SettlementDocument:
+        job_id, number, last = settled.job_id, settled.round, settled.result.last
+        if not self._banned and self._history.find(TrainerBanned, job_id=job_id, trainer=self._client.address):
             self._banned = True
             self._report("banned", f"banned from job {job_id}", {"job": job_id})
         document = await asyncio.to_thread(settlements.read, self._host.ipfs, settled)
@@ -547,7 +550,7 @@ class Trainer:
         await asyncio.to_thread(registration.release_ended, self._client)
         client, rounds = self._client, settlements.settled_rounds(self._history, job_id)
         mine, paid = settlements.TrainerStatement(client.address), 0
-        if not (rounds and rounds[-1].args["result"].last):
+        if not (rounds and rounds[-1].result.last):
             text = f"job {job_id} ended: {lifecycle.end_reason(self._history, job_id)}. Unsettled work is unpaid"
             self._report("job_expired", text, {"job": job_id})
         if rounds:

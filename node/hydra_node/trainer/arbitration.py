@@ -99,7 +99,7 @@ class Arbitration:
         self._report_cancellation(before)
         # Leases are not renewed while a takeover is pending, so all of them expire before it takes effect.
         until = self.ruling.until if self._state.pending is not None else monitor.read_at + self._window / 2
-        if paused or (monitor.proposed is not None and monitor.proposed.args["result"].rollback):
+        if paused or (monitor.proposed is not None and monitor.proposed.result.rollback):
             until = -math.inf  # further steps might never be paid
         self.ruling = replace(self._state.ruling(monitor.roster, self.ruling.first_step), until=until)
 

@@ -52,8 +52,8 @@ class Exposure:
         self.paused = self._unattested or monitor.now < self._resume_at
         if step is None:  # the journal may still hold steps that the swarm has abandoned
             return -1
-        foreign = (post for post in news if post.args["trainer"] != monitor.client.address)
-        due = max((post.args["lastStep"] for post in foreign), default=-1)
+        foreign = (post for post in news if post.trainer != monitor.client.address)
+        due = max((post.last_step for post in foreign), default=-1)
         since, marked = self._mark = self._mark or (monitor.now, step)
         if 2 * (monitor.now - since) > EXPOSURE_SECONDS and 2 * (step - marked) >= self._steps:
             # A complete round has usually posted the marked step by now.

@@ -3,9 +3,10 @@
 import asyncio
 from collections.abc import Callable, Collection
 
+from hydra_node.chain.bindings.events import RecordPosted, ResultProposed, RoundFailed, RoundSettled
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import JobEvent
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.jobs.admission import Roster, roster
 from hydra_node.jobs.attestations import Attestations
@@ -14,8 +15,6 @@ from hydra_node.jobs.rulings import ArbiterState, arbiter_state
 from hydra_node.p2p.identity import PeerId
 from hydra_node.trainer.posting import Reporter
 from hydra_node.trainer.rpc_retry import POLL_SECONDS, retry_rpc
-
-_RESULT_EVENTS = frozenset({"ResultProposed", "RoundSettled", "RoundFailed"})
 
 
 class JobMonitor:
@@ -40,14 +39,14 @@ class JobMonitor:
         self.roster = Roster({}, {})
         self.ejected: Collection[str] = ()
         self.confirmed = 0
-        self.posts: list[Event] = []
-        self.unattested: list[Event] = []
+        self.posts: list[RecordPosted] = []
+        self.unattested: list[RecordPosted] = []
         self.active: dict[PeerId, str] = {}
         self.arbiter = ArbiterState()
-        self.proposed: Event | None = None
+        self.proposed: ResultProposed | None = None
         self.closed = False
         self.now, self.read_at = 0, 0.0
-        self._attestations, self._tallied = Attestations(()), list[Event]()
+        self._attestations, self._tallied = Attestations(()), list[JobEvent]()
         self._polled = asyncio.Condition()
 
     async def run(self) -> None:
@@ -69,7 +68,7 @@ class JobMonitor:
         now = await asyncio.to_thread(chain_time, client.rpc)
         await asyncio.to_thread(client.history.refresh)
         events, deployment = client.history.all(), client.deployment
-        own = [event for event in events if event.args.get("jobId") == job_id]
+        own = [event for event in events if isinstance(event, JobEvent) and event.job_id == job_id]
         if own[-1:] != self._tallied:
             self._attestations, self._tallied = await asyncio.to_thread(Attestations, own), own[-1:]
         self.roster = roster(events, job_id, deployment.chain_id, deployment.address("TrainingRegistry"))
@@ -77,7 +76,7 @@ class JobMonitor:
         self.arbiter = arbiter_state(events, job_id)
         self.posts = self._attestations.posts
         self.unattested = self._attestations.unattested(client.address, self.confirmed)
-        results = [event for event in own if event.name in _RESULT_EVENTS]
-        self.proposed = results[-1] if results and results[-1].name == "ResultProposed" else None
+        results = [event for event in own if isinstance(event, ResultProposed | RoundSettled | RoundFailed)]
+        self.proposed = results[-1] if results and isinstance(results[-1], ResultProposed) else None
         self.closed = not seconds_left(job_state(client.history, job_id), now)
         self.now, self.read_at = now, started

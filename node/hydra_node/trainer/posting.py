@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, Self
 
 from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import RecordPosted
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.collective.errors import MalformedMessageError
 from hydra_node.collective.tensor.packing import VectorFormat
@@ -212,8 +213,8 @@ def discard_evidence(store: BlockStore, job_id: int) -> int:
 
 def discard_settled(host: Host, client: ChainClient, job_id: int, document: SettlementDocument) -> int:
     """Delete the posted vectors that no round after a final `document` needs; return the bytes freed. Blocking."""
-    posts = client.history.find("RecordPosted", jobId=job_id, trainer=client.address)
-    done = {f"journal/{job_id}/{post.args['cid']}" for post in posts[: document.statement(client.address).posts]}
+    posts = client.history.find(RecordPosted, job_id=job_id, trainer=client.address)
+    done = {f"journal/{job_id}/{post.cid}" for post in posts[: document.statement(client.address).posts]}
     retained = document.retained(host.ipfs)
 
     def obsolete(name: str) -> bool:

@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from hydra_node import settlements
 from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.bindings.events import RecordPosted, RoundSettled
 from hydra_node.collective.errors import EjectedError
 from hydra_node.collective.member import Member
 from hydra_node.collective.options import Options
@@ -120,9 +120,9 @@ class TrainingSession:
     def _is_current(self) -> bool:
         return not self._monitor.closed and self._monitor.arbiter.rollbacks == self._rollbacks
 
-    def _rollback_event(self) -> Event:
-        settled = self._history.find("RoundSettled", jobId=self._job.job_id)
-        return [event for event in settled if event.args["result"].rollback][self._rollbacks - 1]
+    def _rollback_event(self) -> RoundSettled:
+        settled = self._history.find(RoundSettled, job_id=self._job.job_id)
+        return [event for event in settled if event.result.rollback][self._rollbacks - 1]
 
     async def _restore_verified(self, workload: TrainingWorkload) -> bool:
         """Load the checkpoint that the latest rollback names; return False if it became obsolete first."""
@@ -247,8 +247,8 @@ class TrainingSession:
         """Return whether this trainer has found no swarm, or the swarm finished without it."""
         last = self._job.spec.steps - 1
         since = self._rollback_event().block if self._rollbacks else 0
-        posts = self._history.find("RecordPosted", jobId=self._job.job_id, lastStep=last)
-        finished = any(post.block > since and post.args["trainer"] in self._monitor.arbiter.members for post in posts)
+        posts = self._history.find(RecordPosted, job_id=self._job.job_id, last_step=last)
+        finished = any(post.block > since and post.trainer in self._monitor.arbiter.members for post in posts)
         return role is Role.FORMING or (role is not Role.MEMBER and finished)
 
     async def _post(self, collective: Collective, model: asyncio.Task[str]) -> None:

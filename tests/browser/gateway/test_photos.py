@@ -18,7 +18,9 @@ from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.campaigns.reading import infer_schema, to_items
 from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.campaigns.terms import Offer
+from hydra_node.chain.bindings.events import BondSettled, Claimed, Committed, Revealed
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.base import Event
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets import images
 from hydra_node.datasets.items import pack
@@ -91,12 +93,12 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path)
 
 
-def wait_for_events(background: Background, client: ChainClient, name: str, count: int) -> None:
+def wait_for_events(background: Background, client: ChainClient, kind: type[Event], count: int) -> None:
     def has_all() -> bool:
         client.history.refresh()
-        return len(client.history.find(name)) == count
+        return len(client.history.find(kind)) == count
 
-    background.run(eventually(has_all, f"{count} {name} events", 120), 130)
+    background.run(eventually(has_all, f"{count} {kind.__name__} events", 120), 130)
 
 
 def choose(page: Page, title: str) -> None:
@@ -183,14 +185,14 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
             page.close()
 
         gateway.start()
-        wait_for_events(background, client, "Committed", 3)
+        wait_for_events(background, client, Committed, 3)
         world.rpc.request("evm_increaseTime", WINDOW)
-        wait_for_events(background, client, "Revealed", 3)
+        wait_for_events(background, client, Revealed, 3)
         gateway.kill()
         gateway.start()
         world.rpc.request("evm_increaseTime", WINDOW)
-        wait_for_events(background, client, "Claimed", 3)
-        wait_for_events(background, client, "BondSettled", 3)
+        wait_for_events(background, client, Claimed, 3)
+        wait_for_events(background, client, BondSettled, 3)
 
         pages = [open_page(phone, gateway.url) for phone in phones]
         for page, account in zip(pages, accounts, strict=True):
@@ -200,8 +202,8 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
         expect(pages[1].locator(".verdict").last).to_have_text("Rejected: a copy of another item")
         check_layout(pages[0], "verdicts")
         balances = [client.token.balance_of(account) for account in accounts]
-        assert sorted(balances) == sorted(event.args["amount"] for event in client.history.find("Claimed"))
-        fees = sum(event.args["fee"] for event in client.history.find("Committed"))
+        assert sorted(balances) == sorted(event.amount for event in client.history.find(Claimed))
+        fees = sum(event.fee for event in client.history.find(Committed))
         assert client.token.balance_of(client.address) == before - fees
         assert [each["primaryType"] for each in extension.signed] == ["Commit"]
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, BrowserContext, Page, async_playwright, expect
 
+from hydra_node.chain.bindings.events import TrainerBanned
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.gateway.server import STATIC
 from hydra_node.jobs.final_checkpoint import final_checkpoint
@@ -147,7 +148,7 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
             assert signer == world.client("gateway").address and int(wei) == int(samples) * RATE * 85 // 100
             assert page is liar or paid[-1] == int(wei)
         assert paid[2] < min(paid[:2]) and result["banned"] == 1
-        assert not job.sponsor.history.find("TrainerBanned")
+        assert not job.sponsor.history.find(TrainerBanned)
         await steady.screenshot(path=SCREENSHOTS / "phone-paid.png", full_page=True)
         await steady.evaluate(AXE.read_text(encoding="utf-8"))
         assert [each["id"] for each in (await steady.evaluate("axe.run()"))["violations"]] == []

@@ -12,8 +12,9 @@ import numpy as np
 import pytest
 
 from hydra_node.campaigns.sponsor import Sponsor
+from hydra_node.chain.bindings.events import RoundOpened
 from hydra_node.chain.contracts import lifecycle
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import Event
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack
 from hydra_node.host import Host
@@ -66,7 +67,7 @@ async def open_round(world: World, services: Services, *cids: str) -> tuple[Camp
     skip_time(client, WINDOW)
     lifecycle.advance(client, campaign.id)
     client.history.refresh()
-    return CampaignJudge(services, campaign.id), client.history.find("RoundOpened")[0], valid
+    return CampaignJudge(services, campaign.id), client.history.find(RoundOpened)[0], valid
 
 
 async def test_an_invalid_cid_is_the_fault_of_its_author(world: World) -> None:
@@ -133,7 +134,7 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
         skip_time(client, WINDOW)
         lifecycle.advance(client, campaign.id)
         client.history.refresh()
-        (opened,), judge = client.history.find("RoundOpened"), CampaignJudge(services, campaign.id)
+        (opened,), judge = client.history.find(RoundOpened), CampaignJudge(services, campaign.id)
 
         def inputs(*reports: int) -> Inputs:
             return Inputs(opened, len(reports), 2, tuple((1, bitmap.to_bytes(8, "little")) for bitmap in reports))
@@ -181,7 +182,7 @@ async def test_withholding_a_copy_of_ones_own_data_costs_the_challenger_nothing(
         skip_time(client, WINDOW)
         lifecycle.advance(client, campaign.id)
         client.history.refresh()
-        (opened,), judge = client.history.find("RoundOpened"), CampaignJudge(services, campaign.id)
+        (opened,), judge = client.history.find(RoundOpened), CampaignJudge(services, campaign.id)
         second, both = (Inputs(opened, 1, 1, ((1, bitmap.to_bytes(8, "little")),)) for bitmap in (0b10, 0b11))
         proposal = Proposal(second, (await judge.ballot(second, None)).result, CHALLENGER)
         result = (await judge.ballot(both, proposal)).result

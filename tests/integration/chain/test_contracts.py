@@ -10,6 +10,7 @@ from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import names
 from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import CampaignOpened, JobOpened, JobUpdated, Staked, Transfer, WithdrawRequested
 from hydra_node.chain.contracts.base import NotAContractError, NoWalletError
 from hydra_node.chain.contracts.client import ChainClient, connect, deploy
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
@@ -30,9 +31,8 @@ def test_transfer_moves_tokens_and_returns_a_receipt(network: Network) -> None:
     receipt = client.token.transfer(other, 2 * HYDRA)
     assert client.token.balance_of(other) == 2 * HYDRA
     assert client.token.balance_of(client.address) == 3 * HYDRA
-    transfer = receipt.event("Transfer")
-    assert transfer.args == {"from": client.address, "to": other, "value": 2 * HYDRA}
-    assert transfer.contract == "HydraToken"
+    transfer = receipt.event(Transfer)
+    assert (transfer.from_, transfer.to, transfer.value) == (client.address, other, 2 * HYDRA)
     assert (transfer.block, transfer.block_hash, transfer.timestamp) == (
         receipt.block,
         receipt.block_hash,
@@ -54,19 +54,19 @@ def test_view_reads_historical_state(network: Network) -> None:
     client = network.client(tokens=HYDRA)
     receipt = client.token.transfer(Wallet.create().address, HYDRA)
     assert client.token.balance_of(client.address) == 0
-    assert client.token.balance_of(client.address, at=receipt.block - 1) == HYDRA
+    assert client.token.view("balanceOf", client.address, at=receipt.block - 1) == HYDRA
 
 
 def test_open_job_and_campaign(network: Network) -> None:
     sponsor = network.client(tokens=100 * HYDRA)
     sponsor.token.approve(sponsor.escrow.address, 100 * HYDRA)
     receipt = sponsor.submissions.open_campaign(JOB, CAMPAIGN)
-    opened = receipt.event("JobOpened").args
-    assert opened["kind"] is Kind.CAMPAIGN and opened["terms"] == JOB
-    job = sponsor.escrow.job(opened["jobId"])
+    opened = receipt.event(JobOpened)
+    assert opened.kind is Kind.CAMPAIGN and opened.terms == JOB
+    job = sponsor.escrow.job(opened.job_id)
     assert (job.sponsor, job.state, job.reward) == (sponsor.address, State.FORMING, JOB.reward)
-    assert receipt.event("JobUpdated").args["job"] == job
-    assert receipt.event("CampaignOpened").args["terms"] == sponsor.submissions.terms(opened["jobId"]) == CAMPAIGN
+    assert receipt.event(JobUpdated).job == job
+    assert receipt.event(CampaignOpened).terms == sponsor.submissions.terms(opened.job_id) == CAMPAIGN
 
 
 def test_revert_is_decoded_before_sending(network: Network) -> None:
@@ -99,13 +99,13 @@ def test_view_revert_is_decoded(network: Network) -> None:
 def test_staking_by_role(network: Network) -> None:
     client = network.client(tokens=50 * HYDRA)
     client.token.approve(client.stakes.address, 50 * HYDRA)
-    staked = client.stakes.stake(Role.TRAINER, 50 * HYDRA).event("Staked")
-    assert staked.args["role"] is Role.TRAINER
+    staked = client.stakes.stake(Role.TRAINER, 50 * HYDRA).event(Staked)
+    assert staked.role is Role.TRAINER
     assert client.stakes.stake_of(Role.TRAINER, client.address) == 50 * HYDRA
     assert client.stakes.stake_of(Role.VALIDATOR, client.address) == 0
-    asked = client.stakes.request_withdraw(Role.TRAINER, 50 * HYDRA).event("WithdrawRequested")
+    asked = client.stakes.request_withdraw(Role.TRAINER, 50 * HYDRA).event(WithdrawRequested)
     account = client.stakes.account_of(Role.TRAINER, client.address)
-    assert (account.thawing, account.ready_at) == (50 * HYDRA, asked.args["readyAt"])
+    assert (account.thawing, account.ready_at) == (50 * HYDRA, asked.ready_at)
 
 
 def test_account_without_gas_raises_insufficient_funds(network: Network) -> None:
@@ -124,7 +124,7 @@ def test_a_client_without_a_wallet_only_reads(network: Network) -> None:
 
 def test_connect_checks_the_chain_and_the_contracts(network: Network, tmp_path: Path) -> None:
     network.deployment.save(tmp_path / "good.json")
-    assert connect(network.url, tmp_path / "good.json").token.symbol() == "HYDRA"
+    assert connect(network.url, tmp_path / "good.json").token.view("symbol") == "HYDRA"
 
     other = network.deployment.model_copy(update={"chain_id": 5})
     other.save(tmp_path / "other.json")

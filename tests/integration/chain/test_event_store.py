@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.chain.bindings.events import Transfer
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.wallet.keystore import Wallet
@@ -19,7 +20,7 @@ READER = multiprocessing.get_context("spawn")
 
 def transfers_to(client: ChainClient, receiver: str) -> list[bytes]:
     client.history.refresh()
-    return [event.tx_hash for event in client.history.find("Transfer", "HydraToken", to=receiver)]
+    return [event.tx_hash for event in client.history.find(Transfer, to=receiver)]
 
 
 def test_each_event_is_stored_once(network: Network) -> None:
@@ -59,11 +60,11 @@ def test_three_block_reorg_is_followed(anvil_network: Network) -> None:
         client.token.transfer(receiver, 1)
     store = EventStore(client.events, finality=1)
     store.refresh()
-    before = [event.block_hash for event in store.find("Transfer", to=receiver)]
+    before = [event.block_hash for event in store.find(Transfer, to=receiver)]
     anvil_network.rpc.request("anvil_reorg", 3, [])
     anvil_network.rpc.request("anvil_mine", "0x1")
     store.refresh()
-    after = [event.block_hash for event in store.find("Transfer", to=receiver)]
+    after = [event.block_hash for event in store.find(Transfer, to=receiver)]
     assert not set(before) & set(after)
     assert store.all() == client.events.poll(0)
 
@@ -74,10 +75,10 @@ def test_final_events_require_confirmations(anvil_network: Network) -> None:
     store = EventStore(client.events, finality=2)
     sent = client.token.transfer(receiver, 1)
     store.refresh()
-    assert store.find("Transfer", to=receiver, final=True) == []
+    assert store.find(Transfer, to=receiver, final=True) == []
     anvil_network.rpc.request("anvil_mine", "0x2")
     store.refresh()
-    assert [event.tx_hash for event in store.find("Transfer", to=receiver, final=True)] == [sent.tx_hash]
+    assert [event.tx_hash for event in store.find(Transfer, to=receiver, final=True)] == [sent.tx_hash]
 
 
 def refresh_forever(url: str, deployment: Path, folder: Path) -> None:

@@ -2,6 +2,16 @@
 
 from __future__ import annotations
 
+from hydra_node.chain.bindings.events import (
+    Accepted,
+    Allocated,
+    CampaignOpened,
+    Committed,
+    CommitteeDrawn,
+    DrawRequested,
+    JobOpened,
+    Transfer,
+)
 from hydra_node.chain.contracts.actions import commit_submission, open_job, stake
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import EventLog
@@ -21,23 +31,27 @@ def test_events_of_all_contracts_are_in_chain_order(network: Network) -> None:
     submission_id = commit_submission(client, job_id, b"\x07" * 32)
 
     events = client.events.poll(start)
-    expected = ["JobOpened", "CampaignOpened", "DrawRequested", "CommitteeDrawn", "Accepted", "Allocated", "Committed"]
-    assert [event.name for event in events if event.name in expected] == expected
-    assert {event.name for event in events if event.contract == "HydraToken"} == {"Approval", "Transfer"}
-    committed = next(event for event in events if event.name == "Committed")
-    assert committed.args == {
-        "submissionId": submission_id,
-        "jobId": job_id,
-        "contributor": client.address,
-        "commitment": b"\x07" * 32,
-        "payer": client.address,
-        "fee": client.submissions.submission_fee(job_id, 1),
-    }
+    expected = [JobOpened, CampaignOpened, DrawRequested, CommitteeDrawn, Accepted, Allocated, Committed]
+    assert [type(event) for event in events if type(event) in expected] == expected
+    assert any(isinstance(event, Transfer) for event in events)
+    committed = next(event for event in events if isinstance(event, Committed))
+    assert (committed.submission_id, committed.job_id, committed.commitment) == (submission_id, job_id, b"\x07" * 32)
+    assert committed.contributor == committed.payer == client.address
+    assert committed.fee == client.submissions.submission_fee(job_id, 1)
     block = network.rpc.request("eth_getBlockByNumber", hex(committed.block), False)
     assert committed.block_hash == bytes.fromhex(block["hash"][2:])
     assert committed.timestamp == int(block["timestamp"], 16)
     order = [(event.block, event.log_index) for event in events]
     assert order == sorted(order)
+
+
+def test_an_event_without_a_binding_is_skipped(network: Network) -> None:
+    client = network.client()
+    receipt = client.token.approve(client.escrow.address, 1)
+    client.history.refresh()
+    assert receipt.events == ()
+    assert client.events.poll(receipt.block, receipt.block) == []
+    assert all(event.block != receipt.block for event in client.history.all())
 
 
 def test_pagination_has_no_gaps_or_duplicates(network: Network) -> None:
@@ -61,5 +75,5 @@ def test_invalid_utf8_does_not_break_log_reading(network: Network) -> None:
     assert client.sender is not None
     hostile = type(call)(call.title, call.address, call.data.replace(b"bafy", b"\xff\xfe\xfd\xfc"))
     receipt = client.sender.send(hostile)
-    (opened,) = [event for event in client.events.poll(receipt.block, receipt.block) if event.name == "JobOpened"]
-    assert opened.args["sponsor"] == client.address
+    (opened,) = [event for event in client.events.poll(receipt.block, receipt.block) if isinstance(event, JobOpened)]
+    assert opened.sponsor == client.address

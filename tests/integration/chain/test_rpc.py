@@ -198,7 +198,7 @@ def test_web3_does_not_retry_a_send() -> None:
 @pytest.mark.parametrize("block", [None, 0, 7])
 def test_view_call_is_one_request(block: int | None) -> None:
     with server([answer({**GOOD, "result": f"0x{5:064x}"})]) as (url, asked):
-        assert HydraToken(Rpc(url), ACCOUNT).balance_of(ACCOUNT, at=block) == 5
+        assert HydraToken(Rpc(url), ACCOUNT).view("balanceOf", ACCOUNT, at=block) == 5
     assert asked == ["eth_call"]
 
 
@@ -208,7 +208,7 @@ def test_offchain_lookup_is_an_ordinary_revert() -> None:
     )
     error = {"code": 3, "message": "execution reverted", "data": f"0x556f1830{lookup.hex()}"}
     with server([answer({"error": error})]) as (url, asked), pytest.raises(RevertedError, match="0x556f1830"):
-        HydraToken(Rpc(url), ACCOUNT).cap()
+        HydraToken(Rpc(url), ACCOUNT).view("cap")
     assert asked == ["eth_call"]
 
 

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import Transfer
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
@@ -162,7 +163,7 @@ def test_on_chain_revert_reports_its_reason(anvil_network: Network) -> None:
         simulated = client.sender.simulate(client.token.call("transfer", network.treasury.address, 10))
         sent = [client.sender.submit(simulated) for _ in range(2)]
         network.rpc.request("anvil_mine", "0x1")
-    assert client.sender.wait(sent[0]).event("Transfer").args["value"] == 10
+    assert client.sender.wait(sent[0]).event(Transfer).value == 10
     with pytest.raises(RevertedError) as caught:
         client.sender.wait(sent[1])
     assert caught.value.error_name == "ERC20InsufficientBalance"

@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from hydra_node.chain.bindings.events import JobEnded, TrainerJoined
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
 from hydra_node.daemon.registry import processes
@@ -97,7 +98,7 @@ def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, creat
             assert any(json.loads(line)["event"] in awaited for line in trainer.stdout or ())
             time.sleep(rng.uniform(0, 5))  # the moment of the fault
     with started(home, *FOLLOW):
-        asyncio.run(client.history.wait_for(lambda it: it.find("JobEnded", jobId=job), "the job's end", 400))
+        asyncio.run(client.history.wait_for(lambda it: it.find(JobEnded, job_id=job), "the job's end", 400))
     command = [sys.executable, "-m", "hydra_node", "serve", "--wallet", "tom", "--unlock", "--until-idle"]
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
     subprocess.run(command, env=environment, timeout=120, check=True, stdout=subprocess.DEVNULL)
@@ -108,5 +109,5 @@ def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, creat
     account = client.stakes.account_of(Role.TRAINER, client.address)
     assert (account.active, account.allocated) == (200 * HYDRA, 0)
     assert client.token.balance_of(client.address) + account.active == before + earned
-    assert len(client.history.find("TrainerJoined", jobId=job)) == 1
+    assert len(client.history.find(TrainerJoined, job_id=job)) == 1
     assert not psutil.wait_procs([sponsor], 60)[1] or sponsor.status() == psutil.STATUS_ZOMBIE

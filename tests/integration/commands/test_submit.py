@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
 from hydra_node.devnet import network_file
@@ -71,7 +72,7 @@ def test_node_reveals_for_a_killed_command(home: Path, hydra: Command, campaign:
     assert hydra("node", "start").returncode == 0
     try:
         history = client_of(home, "me").history
-        asyncio.run(history.wait_for(lambda it: it.find("Revealed", submissionId=due["submission"]), "the reveal", 60))
+        asyncio.run(history.wait_for(lambda it: it.find(Revealed, submission_id=due["submission"]), "the reveal", 60))
     finally:
         assert hydra("node", "stop").returncode == 0
 

@@ -80,7 +80,7 @@ def test_deploy_with_a_profile_overrides_and_a_beacon(hydra: Command, home: Path
     assert done.returncode == 0, done.stderr
     client = ChainClient(client_of(home, "me").rpc, Deployment.load(file))
     limits = client.escrow.limits()
-    assert (limits.min_window, limits.appeal_seconds, client.committees.beacon()) == (3600, 77, beacon)
+    assert (limits.min_window, limits.appeal_seconds, client.committees.view("beacon")) == (3600, 77, beacon)
 
 
 def test_mistyped_address_is_rejected(hydra: Command) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.campaigns.submit import commit_for
+from hydra_node.chain.bindings.events import Committed, Revealed
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
@@ -138,10 +139,10 @@ async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scen
     draft = relayer.draft(scene.campaign, found, "CC0-1.0", account=attacker.address, payout="", subnet="a")
     await asyncio.to_thread(relayer.accept, draft, signature := attacker.sign_typed_data(draft.authorization), b"")
     with actions.ensure_allowance(attacker, attacker.submissions.address, 50 * HYDRA):
-        decoy = attacker.submissions.commit(scene.campaign, draft.submission.commitment, 10 * HYDRA).event("Committed")
+        decoy = attacker.submissions.commit(scene.campaign, draft.submission.commitment, 10 * HYDRA).event(Committed)
     own = commit_for(scene.client, scene.campaign, attacker.address, draft.submission.commitment, signature)
-    attacker.submissions.revoke(decoy.args["submissionId"])
+    attacker.submissions.revoke(decoy.submission_id)
     skip_time(attacker, WINDOW)
     async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.reach(relayer, "revealed")
-    assert scene.client.history.find("Revealed", submissionId=own)
+    assert scene.client.history.find(Revealed, submission_id=own)

@@ -6,6 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from hydra_node.chain.bindings.events import JobOpened, RecordPosted, TrainerLeft
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
@@ -46,9 +47,9 @@ def posted(world: World, job: int) -> dict[str, list[SegmentDocument]]:
     client = world.client(0)
     found: dict[str, list[SegmentDocument]] = {}
     for event in client.events.poll(0):
-        if event.name == "RecordPosted" and event.args["jobId"] == job:
-            data = world.host.ipfs.cat(Cid.parse(event.args["cid"]), MAX_SEGMENT)
-            found.setdefault(event.args["trainer"], []).append(read_segment(data, event.args["digest"]))
+        if isinstance(event, RecordPosted) and event.job_id == job:
+            data = world.host.ipfs.cat(Cid.parse(event.cid), MAX_SEGMENT)
+            found.setdefault(event.trainer, []).append(read_segment(data, event.digest))
     return found
 
 
@@ -68,12 +69,10 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
         for trainer in trainers:
             await trainer.wait_for(is_("awaiting_settlement"))
 
-        opened = next(e for e in world.client(0).events.poll(0) if e.name == "JobOpened" and e.args["jobId"] == job)
+        opened = next(e for e in world.client(0).events.poll(0) if isinstance(e, JobOpened) and e.job_id == job)
         for account in (A, B, C):
             kept = [tags.read(world.store(account), pin)[1] for pin in world.store(account).pins()]
-            assert {Cid.parse(opened.args["terms"].spec_cid), Cid.parse(spec.dataset)} <= set(kept), (
-                "only the sponsor has it"
-            )
+            assert {Cid.parse(opened.terms.spec_cid), Cid.parse(spec.dataset)} <= set(kept), "only the sponsor has it"
 
         segments = await asyncio.to_thread(posted, world, job)
         assert {wallet(account).address for account in (A, B, C)} == set(segments)
@@ -245,8 +244,8 @@ async def test_a_follower_leaves_a_stalled_job_and_is_paid_for_its_work(tmp_path
         silent.process.kill()
         await follower.wait_for(is_("left"))
         await follower.wait_for(is_("awaiting_settlement"))
-        await seen(world, "RecordPosted", trainer=wallet(A).address, lastStep=follower.steps()[-1]["step"])
-        await seen(world, "TrainerLeft", trainer=wallet(A).address)
+        await seen(world, RecordPosted, trainer=wallet(A).address, last_step=follower.steps()[-1]["step"])
+        await seen(world, TrainerLeft, trainer=wallet(A).address)
         await asyncio.to_thread(world.settle, job, {A: HYDRA})
         assert (await follower.wait_for(is_("done")))["claimed"] == HYDRA
         assert unallocated_stake(world.client(A)) == STAKE

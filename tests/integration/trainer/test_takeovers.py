@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.chain.bindings.events import TakeoverCancelled, TakeoverCompleted, ViewRecorded
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.contracts.deploy import Parameters
-from hydra_node.chain.events.logs import Event
 from hydra_node.jobs.attestations import Attestations
 from hydra_node.jobs.rulings import ArbiterState
 from hydra_node.trainer.arbitration import ArbiterRequest, build_typed_data
@@ -35,9 +35,9 @@ async def test_sole_survivor_takes_over_and_killed_trainers_rejoin(tmp_path: Pat
         same = await left.wait_for(lambda event: event["event"] == "step" and event["step"] == first["step"])
         assert first["step"] > reached and same["digest"] == first["digest"]
         # Rejoined members must be recorded on chain to be able to object or take over.
-        recorded = await seen(world, "ViewRecorded", epoch=1)
-        assert set(recorded.args["members"]) == {wallet(A).address, wallet(B).address}
-        assert (await seen(world, "TakeoverCompleted")).args["jobId"] == job
+        recorded = await seen(world, ViewRecorded, epoch=1)
+        assert set(recorded.members) == {wallet(A).address, wallet(B).address}
+        assert (await seen(world, TakeoverCompleted)).job_id == job
 
 
 async def test_cold_restart_resumes_from_local_checkpoints(tmp_path: Path) -> None:
@@ -55,7 +55,7 @@ async def test_cold_restart_resumes_from_local_checkpoints(tmp_path: Path) -> No
             same = await trainer.wait_for(lambda event: event["event"] == "step" and event["step"] == there["step"])
             assert same["digest"] == there["digest"]
         assert min(trainer.steps()[0]["step"] for trainer in back) >= ROUND_STEPS, "the training began anew"
-        assert (await seen(world, "TakeoverCompleted")).args["epoch"] == 1
+        assert (await seen(world, TakeoverCompleted)).epoch == 1
 
 
 async def test_trainers_wait_for_validators_to_attest_their_posts(tmp_path: Path) -> None:
@@ -71,11 +71,11 @@ async def test_trainers_wait_for_validators_to_attest_their_posts(tmp_path: Path
         await asyncio.to_thread(validator.history.refresh)
         known = Attestations(validator.history.all())
         (attestation,) = known.missing(validator.address, range(len(known.posts)))
-        await asyncio.to_thread(validator.committees.attest, job, *attestation)
+        await asyncio.to_thread(validator.committees.send, "attest", job, *attestation)
         await asyncio.gather(*(trainer.wait_for(at(reached + ROUND_STEPS)) for trainer in trainers))
 
 
-async def cancelled_takeover(path: Path, window: int, at_work: float) -> tuple[Event, int]:
+async def cancelled_takeover(path: Path, window: int, at_work: float) -> tuple[TakeoverCancelled, int]:
     """Propose a solo takeover of a swarm active for `at_work` seconds; return the cancellation and its cost."""
     async with World.start(path, Parameters(takeover_seconds=window)) as world:
         job, trainers = await begin(world, 100_000, A, B, C, cpu_limit=0.05)
@@ -86,7 +86,7 @@ async def cancelled_takeover(path: Path, window: int, at_work: float) -> tuple[E
         client, lonely = connect(world.rpc_url, world.deployment, wallet(C), path / f"trainer-{C}"), wallet(C)
         before = client.token.balance_of(client.address)
         typed = build_typed_data(client, job, ArbiterState(), ArbiterRequest("takeover", (lonely.address,)))
-        members = (await seen(world, "ViewRecorded")).args["members"]
+        members = (await seen(world, ViewRecorded)).members
         place = members.index(lonely.address)
 
         def propose() -> None:
@@ -94,7 +94,7 @@ async def cancelled_takeover(path: Path, window: int, at_work: float) -> tuple[E
                 client.arbiter.propose_takeover(job, members, [place], [lonely.sign_typed_data(typed)])
 
         await asyncio.to_thread(propose)
-        cancelled = await seen(world, "TakeoverCancelled")
+        cancelled = await seen(world, TakeoverCancelled)
         reached = trainers[2].steps()[-1]["step"]
         await asyncio.gather(*(trainer.wait_for(at(reached + 3)) for trainer in trainers))
         return cancelled, before - client.token.balance_of(client.address)
@@ -102,9 +102,9 @@ async def cancelled_takeover(path: Path, window: int, at_work: float) -> tuple[E
 
 async def test_live_majority_objects_to_a_takeover(tmp_path: Path) -> None:
     cancelled, cost = await cancelled_takeover(tmp_path, window=30, at_work=16)
-    assert not cancelled.args["pardoned"] and cost == 50 * HYDRA
+    assert not cancelled.pardoned and cost == 50 * HYDRA
 
 
 async def test_recently_recovered_majority_pardons_a_takeover(tmp_path: Path) -> None:
     cancelled, cost = await cancelled_takeover(tmp_path, window=600, at_work=0)
-    assert cancelled.args["pardoned"] and cost == 0
+    assert cancelled.pardoned and cost == 0

@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from hydra_node import settlements
+from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened
 from hydra_node.host import Host
 from hydra_node.jobs.attestations import Attestations
 from hydra_node.jobs.final_checkpoint import final_checkpoint
@@ -61,7 +62,7 @@ async def test_disk_use_stays_flat_and_an_absent_trainer_is_paid_after_a_restart
         await job.post(swarm, [ben])
         validator.start()
         assert [await job.profit(name) for name in ("ann", "ben", "val")] == [216 * RATE, 24 * RATE, FEE]
-        assert len(job.sponsor.history.find("RoundOpened")) == 6
+        assert len(job.sponsor.history.find(RoundOpened)) == 6
         cid = await final_checkpoint(job.sponsor, job.host.ipfs, job.job.job_id)
         model = await asyncio.to_thread(job.host.ipfs.cat, cid)
         assert np.array_equal(read_checkpoint(job.job.task, model), swarm.state.parameters)
@@ -90,7 +91,7 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
         for number in (1, 2):
             await asyncio.to_thread(swarm.train, 4)
             await job.post(swarm)
-            proposed = await job.event("ResultProposed", round=number)
+            proposed = await job.event(ResultProposed, round=number)
             if number == 1:
                 skip_time(job.sponsor, 600)
                 await world.validators[0].wait_for("evidence_deleted")
@@ -105,7 +106,7 @@ async def test_a_new_juror_with_a_failing_store_reproduces_a_later_round(world: 
                     ballot = await judge.ballot(proposal.inputs, proposal)
                 except FlakyStore.FAILURES as error:
                     assert "injected" in str(error)
-            assert ballot == job.sponsor.history.find("BallotRevealed")[-1].args["ballot"]
+            assert ballot == job.sponsor.history.find(BallotRevealed)[-1].ballot
 
             judge = TrainingJudge(Services(watch, host, MagicMock(), quiet), job.job.job_id)
             false = replace(proposal, result=replace(proposal.result, total=1))
@@ -130,7 +131,7 @@ async def test_attested_work_is_paid_after_the_committee_and_the_jury_have_faile
             await job.post(swarm)
         member.history.refresh()
         for attestation in Attestations(member.history.all()).missing(member.address, range(2)):
-            member.committees.attest(job_id, *attestation)
+            member.committees.send("attest", job_id, *attestation)
         skip_time(member, member.escrow.job(job_id).duration)
         for _ in range(2):
             await asyncio.to_thread(decide, member, job_id, ABSTENTION.result)

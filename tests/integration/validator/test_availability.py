@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.chain.bindings.events import RoundOpened
 from hydra_node.trainer.posting import discard_evidence
 from tests.support.chain.committee import skip_time
 from tests.support.validator.audited_job import RATE, audited_job
@@ -45,4 +46,4 @@ async def test_late_evidence_is_paid_and_withheld_evidence_forfeits_only_pay(wor
         assert list((await job.settled(2)).rewards().values()) == [24 * RATE]
         skip_time(job.sponsor, 3600)
         assert [await job.profit(name) for name in ("ann", "ben")] == [24 * RATE, 0]
-        assert len(job.sponsor.history.find("RoundOpened")) == 3
+        assert len(job.sponsor.history.find(RoundOpened)) == 3

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from hydra_node.campaigns.claims import claim_job
+from hydra_node.chain.bindings.events import BallotRevealed, FeePaid
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.host import Host
 from hydra_validator.campaign.published import fetch
@@ -86,7 +87,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
 
         assert (await copier.wait_for("reveal_refused"))["error"] == "BallotMismatch"
         history = sponsor_client.history
-        await history.wait_for(lambda h: h.find("BallotRevealed")[1:], "the reveals", 300)
+        await history.wait_for(lambda h: h.find(BallotRevealed)[1:], "the reveals", 300)
         skip_time(sponsor_client, WINDOW)
         await honest[0].wait_for("round_settled")
         report = (await fetch(sponsor_client, host, campaign)).report
@@ -95,7 +96,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
         assert sum(scores[submissions[1]]) <= 0.05 * 40
         assert await claim_job(world.client("honest"), host.ipfs, campaign) == OFFER.reward - OFFER.validator_fee
 
-        fees = {event.args["account"]: event.args["amount"] for event in history.find("FeePaid")}
+        fees = {event.account: event.amount for event in history.find(FeePaid)}
         share = OFFER.validator_fee // 3
         assert [fees.get(world.client(name).address) for name in NAMES[3:]] == [share, share, None]
         assert len(honest[0].events("scored")) == 1, "the committed vote is not recomputed after the crash"

@@ -12,11 +12,21 @@ from typing import Any, cast
 
 import pytest
 
+from hydra_node.chain.bindings.events import (
+    Accepted,
+    Allocated,
+    BallotCommitted,
+    BallotRevealed,
+    JobEnded,
+    ResultProposed,
+    RoundSettled,
+    VoteRescheduled,
+)
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, JobTerms, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Review, Role, State
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.storage.blockstore.store import BlockStore
@@ -108,15 +118,15 @@ class Scenario:
             running.cancel()
             polling.cancel()
 
-    async def event(self, name: str, count: int = 1) -> Any:
-        """Mine blocks until there are `count` such events, and return the arguments of the last."""
+    async def event(self, kind: type[E], count: int = 1) -> E:
+        """Mine blocks until there are `count` such events, and return the last."""
 
-        def found() -> list[Event]:
+        def found() -> list[E]:
             self.sponsor.rpc.request("evm_mine")
             self.sponsor.history.refresh()
-            return self.sponsor.history.find(name)[count - 1 :]
+            return self.sponsor.history.find(kind)[count - 1 :]
 
-        return (await eventually(found, name, 120))[0].args
+        return (await eventually(found, kind.__name__, 120))[0]
 
     def profit(self, client: ChainClient) -> int:
         held = client.token.balance_of(client.address) + client.stakes.stake_of(Role.VALIDATOR, client.address)
@@ -134,13 +144,13 @@ async def test_a_restarted_member_reveals_and_a_lazy_one_earns_nothing(scenario:
     a, b, lazy = scenario.stake("a", "b", "c")
     async with scenario.agent(b), scenario.agent(lazy, kind=Lazy):
         async with scenario.agent(a, kind=NeverReveals):
-            await scenario.event("Accepted", 3)
+            await scenario.event(Accepted, 3)
             scenario.finish_work()
-            await scenario.event("BallotCommitted", 3)
+            await scenario.event(BallotCommitted, 3)
         async with scenario.agent(a, BrokenJudge):
-            await scenario.event("ResultProposed")
+            await scenario.event(ResultProposed)
             skip_time(a, WINDOW)
-            assert (await scenario.event("JobEnded"))["state"] is State.SETTLED
+            assert (await scenario.event(JobEnded)).state is State.SETTLED
     assert [scenario.profit(each) for each in (a, b, lazy)] == [FEE // 3, FEE // 3, 0]
 
 
@@ -168,8 +178,8 @@ async def test_a_validator_appeals_a_false_result_once_its_budget_allows(scenari
         await eventually(lambda: "appeal_skipped" in scenario.logged, "the warning")
     assert scenario.profit(watcher) == 0
     async with scenario.agent(watcher), scenario.agent(liar):
-        settled = await scenario.event("RoundSettled")
-    assert (settled["result"], settled["review"]) == (TRUE, Review.FAULTED)
+        settled = await scenario.event(RoundSettled)
+    assert (settled.result, settled.review) == (TRUE, Review.FAULTED)
     assert scenario.profit(liar) < 0 < scenario.profit(watcher)
 
 
@@ -177,14 +187,14 @@ async def test_a_validator_appeals_a_false_result_once_its_budget_allows(scenari
 async def test_a_local_error_becomes_an_abstention_and_costs_no_stake(scenario: Scenario) -> None:
     (member,) = scenario.stake("a")
     async with scenario.agent(member, BrokenJudge):
-        await scenario.event("Accepted")
+        await scenario.event(Accepted)
         scenario.finish_work()
-        commit_end = (await scenario.event("VoteRescheduled"))["commitEnd"]
+        commit_end = (await scenario.event(VoteRescheduled)).commit_end
         await eventually(lambda: "retrying" in scenario.logged, "the error")
         skip_time(member, commit_end - chain_time(member.rpc) - WINDOW // 11)
-        assert not (await scenario.event("BallotRevealed"))["ballot"].result.evidence_cid
+        assert not (await scenario.event(BallotRevealed)).ballot.result.evidence_cid
     async with scenario.agent(member):
-        assert (await scenario.event("RoundSettled"))["result"] == TRUE
+        assert (await scenario.event(RoundSettled)).result == TRUE
     assert member.stakes.stake_of(Role.VALIDATOR, member.address) == STAKE
 
 
@@ -192,6 +202,6 @@ async def test_a_local_error_becomes_an_abstention_and_costs_no_stake(scenario: 
 @pytest.mark.parametrize("policy", [{"hourly_fee": 2 * FEE}, {"annual_return": 1e6}], ids=["work", "stake"])
 async def test_an_underpaid_job_is_declined_and_refunded(scenario: Scenario, policy: dict[str, Any]) -> None:
     async with scenario.agent(scenario.stake("a")[0], **policy):
-        assert (await scenario.event("JobEnded"))["refund"] == JOB.reward
-    assert not scenario.sponsor.history.find("Allocated")
+        assert (await scenario.event(JobEnded)).refund == JOB.reward
+    assert not scenario.sponsor.history.find(Allocated)
     assert "raise --validator-fee" in lifecycle.end_reason(scenario.sponsor.history, scenario.job)

@@ -17,6 +17,7 @@ from hydra_node.campaigns.claims import claim_everything
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.campaigns.sponsor import Sponsor
 from hydra_node.campaigns.submit import prepare
+from hydra_node.chain.bindings.events import JobEnded
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import dataset
@@ -70,7 +71,7 @@ async def test_a_sponsor_exports_after_the_trainers_and_then_the_validators_have
         swarm = await job.anchor("ann", "ben")
         await asyncio.to_thread(swarm.train, 4)
         await job.post(swarm)
-        await job.event("JobEnded")
+        await job.event(JobEnded)
     kept = await world.validators[0].wait_for("model_kept")
     assert (await asyncio.to_thread(export, world, "first.safetensors"))["cid"] == kept["cid"]
     world.validators[0].kill()

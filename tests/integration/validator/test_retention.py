@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Role
@@ -53,7 +54,7 @@ async def test_inputs_of_a_job_without_a_result_are_deleted_unless_the_operator_
             await TrainingJudge(services, job.job.job_id).assess()
             for campaign in campaigns:
                 await CampaignJudge(services, campaign.id).assess()
-            terms = lifecycle.opening(services.watch.client.history, campaigns[0].id).args["terms"]
+            terms = lifecycle.opening(services.watch.client.history, campaigns[0].id).terms
             store.pin(policy := Cid.parse(terms.spec_cid))
             assert store.has(dataset)
             for job_id in (campaigns[0].id, job.job.job_id):
@@ -105,7 +106,7 @@ async def test_jobs_that_fit_only_one_at_a_time_are_not_both_accepted(world: Wor
     async with audited_job(world, {}, "val") as job, validator(job) as services:
         other, store, job_id = (await open_campaign(world, job.host)).id, services.host.store, job.job.job_id
         await TrainingJudge(services, job_id).assess()
-        await services.watch.until(lambda: services.watch.find("JobOpened", jobId=other) or None, "the campaign")
+        await services.watch.until(lambda: services.watch.find(JobOpened, job_id=other) or None, "the campaign")
         store.set_quota(store.usage().size + 10**6)
         retention.reserve(services, job_id, 600_000)
         with pytest.raises(UnsuitableJobError, match="other jobs"):

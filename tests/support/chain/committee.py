@@ -20,14 +20,14 @@ def form_committee(validator: ChainClient, job_id: int) -> None:
     committees, account = validator.committees, validator.stakes.account_of(Role.VALIDATOR, validator.address)
     needed = validator.escrow.job(job_id).reward * committees.collateral_percent() // 50
     if (missing := needed - account.active + account.allocated) > 0:
-        actions.stake(validator, Role.VALIDATOR, max(missing, validator.stakes.min_validator_stake()))
+        actions.stake(validator, Role.VALIDATOR, max(missing, validator.stakes.view("minValidatorStake")))
         skip_time(validator, validator.stakes.maturity_seconds() + 1)
     for _ in range(MAX_BLOCKS):
-        if committees.committee(job_id).total:
+        if committees.view("committee", job_id).total:
             break
         if not lifecycle.advance(validator, job_id):
             validator.rpc.request("evm_mine")
-    committees.accept(job_id, committees.committee(job_id).draw)
+    committees.send("accept", job_id, committees.view("committee", job_id).draw)
 
 
 def decide(validator: ChainClient, job_id: int, result: Result) -> None:
@@ -35,9 +35,9 @@ def decide(validator: ChainClient, job_id: int, result: Result) -> None:
     settlements, voting = validator.settlements, validator.voting
     lifecycle.advance(validator, job_id)
     if (latest := settlements.round(job_id)).stage == Stage.IDLE:
-        settlements.open_round(job_id, latest.number + 1)
+        settlements.send("openRound", job_id, latest.number + 1)
     vote_id, ballot, salt = settlements.round(job_id).vote_id, Ballot(result, 0, fault=False), bytes(32)
-    voting.report(vote_id, b"")
-    voting.commit(vote_id, voting.commitment_of(vote_id, validator.address, ballot, salt))
-    voting.reveal(vote_id, ballot, salt)
+    voting.send("report", vote_id, b"")
+    voting.send("commit", vote_id, voting.view("commitmentOf", vote_id, validator.address, ballot, salt))
+    voting.send("reveal", vote_id, ballot, salt)
     lifecycle.advance(validator, job_id)

@@ -36,7 +36,6 @@ def _assert_rounds(client: ChainClient, held: Projection) -> None:
             held.rewards.get(number),
         )
         assert held.rounds.get(number, Round()) == Round(actual.number, actual.stage, actual.vote_id, actual.appeal_end)
-        assert held.committees.get(number, ()) == tuple(client.committees.members(number))
         assert (ledger.root, ledger.total) == ((result.root, result.total) if result else (bytes(32), 0))
     for number, vote in held.votes.items():
         assert vote.reveal_end == client.voting.vote(number).reveal_end

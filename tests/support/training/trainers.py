@@ -18,7 +18,7 @@ from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.logs import Event as ChainEvent
+from hydra_node.chain.events.base import E
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
@@ -248,9 +248,11 @@ async def begin(world: World, steps: int, *accounts: int, **options: Any) -> tup
     return await asyncio.to_thread(world.open_job, spec), trainers
 
 
-async def seen(world: World, name: str, **args: object) -> ChainEvent:
+async def seen(world: World, kind: type[E], /, **values: object) -> E:
     """Wait for a matching chain event, past or future."""
-    return await world.client(0).history.wait_for(lambda history: history.find(name, **args), name, HUNG_SECONDS)
+    return await world.client(0).history.wait_for(
+        lambda history: history.find(kind, **values), kind.__name__, HUNG_SECONDS
+    )
 
 
 def at(step: int) -> Callable[[Event], bool]:

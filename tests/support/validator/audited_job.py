@@ -13,11 +13,12 @@ import numpy as np
 
 from hydra_node import settlements
 from hydra_node.campaigns.claims import claim_everything
+from hydra_node.chain.bindings.events import JobEnded, RoundSettled
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.datasets import dataset, items
 from hydra_node.host import Host
@@ -96,8 +97,10 @@ class AuditedJob:
 
         await asyncio.gather(*map(post, peers or swarm.peers))
 
-    async def event(self, name: str, **args: Any) -> Event:
-        return await self.sponsor.history.wait_for(lambda history: history.find(name, **args), name, HUNG_SECONDS)
+    async def event(self, kind: type[E], /, **values: Any) -> E:
+        return await self.sponsor.history.wait_for(
+            lambda history: history.find(kind, **values), kind.__name__, HUNG_SECONDS
+        )
 
     async def attested(self, peer: str) -> None:
         """Wait until a trainer's latest post is attested."""
@@ -110,11 +113,11 @@ class AuditedJob:
 
     async def settled(self, number: int) -> settlements.SettlementDocument:
         """Wait for a round's final result."""
-        return await asyncio.to_thread(settlements.read, self.host.ipfs, await self.event("RoundSettled", round=number))
+        return await asyncio.to_thread(settlements.read, self.host.ipfs, await self.event(RoundSettled, round=number))
 
     async def profit(self, name: str) -> int:
         """Claim after the job has ended, and return the change of an account's tokens and stake, in wei."""
-        await self.event("JobEnded")
+        await self.event(JobEnded)
         client = self.world.client(name)
         await claim_everything(client, self.host.ipfs)
         stake = sum(client.stakes.stake_of(role, client.address) for role in Role)

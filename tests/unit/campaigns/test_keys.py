@@ -12,60 +12,54 @@ import pytest
 from hydra_node.campaigns import keys
 from hydra_node.campaigns.access import Access, get_access, is_revoked
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
+from hydra_node.chain.bindings.events import (
+    Accepted,
+    CommitteeDrawn,
+    JobUpdated,
+    Revealed,
+    Revoked,
+    SeatChanged,
+    VoteOpened,
+)
 from hydra_node.chain.enums import State
+from hydra_node.chain.events.base import Event
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.datasets.sealing import Keys
 from hydra_node.storage.ipld.cid import Cid, Codec
+from tests.support.events import FakeHistory, make_event
 
 PAYLOAD = Cid.of(Codec.RAW, b"payload")
 SPONSOR, VALIDATOR, JUROR, STRANGER = ("0x" + digit * 40 for digit in "aBcD")
 
-FakeEvent = tuple[str, dict[str, Any]]
 ROOT = b"r" * 32
 NOTICE_END = 130
 
 
-def job(state: State) -> FakeEvent:
+def job(state: State) -> Event:
     times = {"started_at": int(state > State.FORMING), "ended_at": 100 * (state > State.ACTIVE), "notice_seconds": 30}
-    return "JobUpdated", {"job": SimpleNamespace(sponsor=SPONSOR, state=state, **times)}
+    return make_event(JobUpdated, job_id=1, job=SimpleNamespace(sponsor=SPONSOR, state=state, **times))
 
 
-def drawn(draw: int, *weights: int) -> FakeEvent:
-    return "CommitteeDrawn", {
-        "committee": SimpleNamespace(draw=draw),
-        "validators": [VALIDATOR, JUROR],
-        "weights": weights,
-    }
+def drawn(draw: int, *weights: int) -> Event:
+    committee = SimpleNamespace(draw=draw)
+    return make_event(CommitteeDrawn, job_id=1, committee=committee, validators=[VALIDATOR, JUROR], weights=weights)
 
 
-def accepted(draw: int, job_id: int = 1) -> FakeEvent:
-    return "Accepted", {"jobId": job_id, "validator": VALIDATOR, "draw": draw}
+def accepted(draw: int, job_id: int = 1) -> Event:
+    return make_event(Accepted, job_id=job_id, validator=VALIDATOR, draw=draw)
 
 
-def revoked(submission: int, *, deferred: bool) -> FakeEvent:
-    return "Revoked", {"submissionId": submission, "deferred": deferred}
+def revoked(submission: int, *, deferred: bool) -> Event:
+    return make_event(Revoked, job_id=1, submission_id=submission, deferred=deferred)
 
 
 ACTIVE, SETTLED = job(State.ACTIVE), job(State.SETTLED)
-REVEALED: FakeEvent = ("Revealed", {"submissionId": 7, "cid": str(PAYLOAD), "itemsRoot": ROOT})
-COPY: FakeEvent = ("Revealed", {"submissionId": 6, "cid": str(PAYLOAD), "itemsRoot": bytes(32)})
-JURY: FakeEvent = ("VoteOpened", {"vote": SimpleNamespace(snapshot=5)})
-SEATS: list[FakeEvent] = [("SeatChanged", {"operator": each}) for each in (JUROR, STRANGER)]
-
-
-def fake_find(*events: FakeEvent) -> Any:
-    """Return a fake `EventStore.find` over these events."""
-
-    def find(name: str, _contract: str = "", **args: Any) -> list[Any]:
-        return [
-            SimpleNamespace(args=values)
-            for kind, values in events
-            if kind == name and all({"jobId": 1, **values}[key] == value for key, value in args.items())
-        ]
-
-    return find
+REVEALED = make_event(Revealed, job_id=1, submission_id=7, cid=str(PAYLOAD), items_root=ROOT)
+COPY = make_event(Revealed, job_id=1, submission_id=6, cid=str(PAYLOAD), items_root=bytes(32))
+JURY = make_event(VoteOpened, job_id=1, vote=SimpleNamespace(snapshot=5))
+SEATS = [make_event(SeatChanged, operator=each) for each in (JUROR, STRANGER)]
 
 
 @pytest.mark.parametrize(
@@ -87,9 +81,9 @@ def fake_find(*events: FakeEvent) -> Any:
         ([SETTLED], STRANGER, Access.NONE),
     ],
 )
-def test_access_follows_the_chain(events: list[FakeEvent], wallet: str, access: Access) -> None:
+def test_access_follows_the_chain(events: list[Event], wallet: str, access: Access) -> None:
     client: Any = SimpleNamespace(
-        history=SimpleNamespace(find=fake_find(ACTIVE, drawn(1, 1, 17), *SEATS, *events)),
+        history=FakeHistory(ACTIVE, drawn(1, 1, 17), *SEATS, *events),
         stakes=SimpleNamespace(validators_at=lambda _time: ([STRANGER, JUROR], [1, 300], 301)),
     )
     assert get_access(client, 1, wallet) is access
@@ -107,8 +101,8 @@ def test_access_follows_the_chain(events: list[FakeEvent], wallet: str, access: 
         ([COPY, revoked(7, deferred=True), SETTLED], NOTICE_END, True),
     ],
 )
-def test_only_the_owner_revokes_and_not_before_delivery(events: list[FakeEvent], now: int, destroyed: bool) -> None:
-    history: Any = SimpleNamespace(find=fake_find(ACTIVE, REVEALED, *events))
+def test_only_the_owner_revokes_and_not_before_delivery(events: list[Event], now: int, destroyed: bool) -> None:
+    history: Any = FakeHistory(ACTIVE, REVEALED, *events)
     assert is_revoked(history, KeyRecord(PAYLOAD, 1, Keys(), ROOT), now) == destroyed
 
 
@@ -148,7 +142,7 @@ async def test_revocation_watcher_survives_a_corrupt_key_file(tmp_path: Path, mo
     refreshed = asyncio.Semaphore(0)
     history = SimpleNamespace(
         refresh=lambda: loop.call_soon_threadsafe(refreshed.release),
-        find=fake_find(ACTIVE, REVEALED, revoked(7, deferred=False)),
+        find=FakeHistory(ACTIVE, REVEALED, revoked(7, deferred=False)).find,
     )
     exchange = keys.KeyExchange(host, SimpleNamespace(history=history, rpc=None))  # type: ignore[arg-type]
     exchange.ring.add(KeyRecord(PAYLOAD, 1, Keys.new()))

@@ -1,4 +1,5 @@
 import re
+from functools import cache
 
 import pytest
 
@@ -13,6 +14,28 @@ def test_bindings_are_up_to_date() -> None:
     """When this fails: python -m scripts.generate_bindings."""
     present = {path.name: path.read_text() for path in generate_bindings.BINDINGS.glob("*.py")}
     assert present == generate_bindings.render_all()
+
+
+@cache
+def production_source() -> str:
+    paths = [*(ROOT / "node" / "hydra_node").rglob("*.py"), *(ROOT / "validator" / "hydra_validator").rglob("*.py")]
+    return "\n".join(path.read_text() for path in paths if path.parent != generate_bindings.BINDINGS)
+
+
+def test_every_bound_function_is_used() -> None:
+    """When this fails, remove the names from `FUNCTIONS` in the generator, and run it."""
+    attributes = set(re.findall(r"\.(\w+)", production_source()))
+    bound = {name for names in generate_bindings.FUNCTIONS.values() for name in names.split()}
+    assert bound - attributes == set()
+
+
+def test_every_bound_event_is_used() -> None:
+    """When this fails, remove the names from `EVENTS` in the generator, and run it."""
+    qualified = re.findall(r"\bevents\.(\w+)", production_source())
+    imported = re.findall(r"bindings\.events import (\([^)]*|.*)", production_source())
+    used = {*qualified, *re.findall(r"\w+", " ".join(imported))}
+    bound = {name for names in generate_bindings.EVENTS.values() for name in names.split()}
+    assert bound - used == set()
 
 
 def test_generation_is_deterministic() -> None:

@@ -8,18 +8,20 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from hydra_node.campaigns.claims import Rewards
+from hydra_node.chain.bindings.events import TakeoverProposed, TrainerJoined
 from hydra_node.commands import node, tokens
 from hydra_node.console import session
 from hydra_node.console.background import NodeError
 from hydra_node.console.output import Output
 from hydra_node.jobs import registration
+from tests.support.events import make_event
 
 
 def test_claim_recovers_the_takeover_bond_and_the_stake_of_an_ended_job(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    client, events = MagicMock(address="0xMe"), ("TrainerJoined", "TakeoverProposed")
-    client.history.find = lambda name, **_: [SimpleNamespace(args={"jobId": 3})] if name in events else []
+    client, events = MagicMock(address="0xMe"), (TrainerJoined, TakeoverProposed)
+    client.history.find = lambda kind, **_: [make_event(kind, job_id=3)] if kind in events else []
     client.arbiter.takeover(3).proposer, client.settlements.round(3).appeal_end = "0xMe", 0
     client.arbiter.bond.return_value = 50 * 10**18
     monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)

@@ -58,7 +58,7 @@ def test_interrupted_sponsor_gets_resume_hint(capsys: pytest.CaptureFixture[str]
 
 def test_unstake_reports_the_end_of_unbonding_and_spares_allocated_stake(monkeypatch: pytest.MonkeyPatch) -> None:
     client = MagicMock()
-    client.stakes.request_withdraw().event().args = {"readyAt": 1_900_000_000}
+    client.stakes.request_withdraw().event().ready_at = 1_900_000_000
     client.stakes.account_of.return_value = SimpleNamespace(active=150 * 10**18, allocated=50 * 10**18)
     monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
     assert "50 HYDRA is allocated" in str(CliRunner().invoke(app, ["unstake", "101 HYDRA"]).exception)

@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from hydra_node.campaigns.sponsor import CampaignFailedError, Sponsor
+from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.errors import RpcUnavailableError
@@ -17,6 +18,7 @@ from hydra_node.daemon import duties as module
 from hydra_node.daemon.duties import Duties
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.storage.errors import StorageError
+from tests.support.events import make_event
 from tests.unit.daemon.test_sharing import eventually
 
 
@@ -27,7 +29,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
     monkeypatch.setattr(module, "chain_name", lambda _rpc: "devnet")
     monkeypatch.setattr(lifecycle, "job_state", lambda *_: SimpleNamespace(ended_at=1, kind=Kind.CAMPAIGN))
     client = MagicMock(deployment=SimpleNamespace(chain_id=1337, fingerprint="f"))
-    client.history.find = lambda name, **_: [SimpleNamespace(args={"jobId": 7})] if name == "JobOpened" else []
+    client.history.find = lambda kind, **_: [make_event(kind, job_id=7)] if kind == JobOpened else []
     return client
 
 

@@ -14,6 +14,7 @@ from PIL import Image
 
 from hydra_node.campaigns.documents import DocumentCache, Loaded
 from hydra_node.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.chain.bindings.events import JobUpdated, RecordPosted, Revealed, ViewRecorded
 from hydra_node.chain.enums import Kind, SubmissionState
 from hydra_node.chain.rewards.tree import NO_ROOT
 from hydra_node.curves import StepMetrics
@@ -22,17 +23,18 @@ from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import HydraError
 from hydra_node.storage.ipld.unixfs import cid_of
+from tests.support.events import make_event
 from tests.unit.dashboard import test_pages
-from tests.unit.dashboard.test_pages import ADA, BOB, RESULT, TRAINING, committed, event, snapshot
+from tests.unit.dashboard.test_pages import ADA, BOB, RESULT, TRAINING, committed, snapshot
 
 
 def training_page(posts: list[tuple[int, int]], now: int, load: Any = lambda *_: Loaded(), result: Any = None) -> Any:
     """Return the page of a job of 1,000 steps that began at time 100, given each post's last step and time."""
-    args = {"jobId": 1, "trainer": ADA, "firstStep": 0, "digest": b""}
+    args = {"job_id": 1, "trainer": ADA, "first_step": 0, "digest": b""}
     seen = snapshot(
-        event("ViewArbiter", "ViewRecorded", jobId=1, number=0),
-        *(replace(event("", "RecordPosted", **args, lastStep=last, cid=last), timestamp=at) for last, at in posts),
-        event("JobEscrow", "JobUpdated", jobId=1, job=test_pages.job()),
+        make_event(ViewRecorded, job_id=1, number=0),
+        *(replace(make_event(RecordPosted, **args, last_step=last, cid=last), timestamp=at) for last, at in posts),
+        make_event(JobUpdated, job_id=1, job=test_pages.job()),
         now=now,
         load=load,
     )
@@ -133,7 +135,7 @@ def test_other_data_than_the_committed_is_not_shown() -> None:
 def test_examples_cover_every_verdict_until_the_submission_is_revoked() -> None:
     entry = {"id": 7, "contributor": BOB, "fault": "", "amount": 0, "buckets": b"\x40" * 38 + bytes(2)}
     scores = {"rule": "", "reasons": ["", "derived"], "submissions": [entry | {"reasons": bytes(38) + b"\1\xff"}]}
-    seen = snapshot(committed(ADA), event("", "Revealed", submissionId=7), document=lambda _: scores)
+    seen = snapshot(committed(ADA), make_event(Revealed, submission_id=7), document=lambda _: scores)
     page = examples.page(seen, 7)
     assert [each["verdict"] for each in page["items"]] == ["accepted"] * 22 + ["derived", "rejected"]
     assert msgspec.json.encode(page)

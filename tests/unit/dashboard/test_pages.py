@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 from dataclasses import replace
 from pathlib import Path
@@ -11,12 +12,20 @@ from typing import Any
 import pytest
 
 from hydra_node.campaigns.documents import Loaded
-from hydra_node.chain.abi.artifacts import ARTIFACTS
+from hydra_node.chain.bindings.events import (
+    AppealDecided,
+    Committed,
+    JobEnded,
+    JobOpened,
+    RecordPosted,
+    Slashed,
+    TrainerJoined,
+)
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Result, TrainingTerms
 from hydra_node.chain.contracts import phases
 from hydra_node.chain.contracts.projection import Campaign, Projection, Round, Stake, Submission
 from hydra_node.chain.enums import Kind, Review, Role, Stage, State, SubmissionState
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.dashboard.metrics import render_metrics
@@ -25,30 +34,13 @@ from hydra_node.dashboard.pages import PAGES, activity, money, overview, swarm
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.progress import Progress, ProgressReader, Step, downsample
 from hydra_node.dashboard.snapshot import Balances, Snapshot
+from tests.support.events import FakeHistory, make_event
 
 HYDRA = 10**18
 ADA, BOB = "0x" + "a" * 40, "0x" + "b" * 40
 TERMS = CampaignTerms(100, 100, 64, HYDRA)
 TRAINING = TrainingTerms(1, 1, 8, 4, 5, 1)
 RESULT = Result(b"root", 30 * HYDRA, 0, True, False, (), "")
-
-
-class History:
-    """An in-memory fake of EventStore."""
-
-    def __init__(self, *events: Event) -> None:
-        self.events = list(events)
-
-    def all(self) -> list[Event]:
-        return self.events
-
-    def find(self, name: str, contract: str = "", **args: Any) -> list[Event]:
-        fitting = (each for each in self.events if each.name == name and contract in {"", each.contract})
-        return [each for each in fitting if all(each.args[key] == value for key, value in args.items())]
-
-
-def event(contract: str, name: str, **args: Any) -> Event:
-    return Event(contract, name, args, 1, b"\1" * 32, b"\2" * 32, 0, 0, 100)
 
 
 def job(kind: Kind = Kind.CAMPAIGN, **changed: Any) -> Job:
@@ -68,11 +60,11 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
     )
     tree = RewardTree(1, [Reward(ADA, 30 * HYDRA, bytes(32))])
     terms = JobTerms(b"", "", 500 * HYDRA, 25 * HYDRA, 199, 60)
-    opened = event("JobEscrow", "JobOpened", jobId=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms)
+    opened = make_event(JobOpened, job_id=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms)
     values: dict[str, Any] = {
         "chain_id": 1337,
         "now": now,
-        "history": History(opened, *events),
+        "history": FakeHistory(opened, *events),
         "projection": held,
         "document": lambda _: None,
         "rewards": lambda _: tree,
@@ -107,9 +99,7 @@ def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
     ],
 )
 def test_job_phase(changed: dict[str, Any], stage: Stage, posted: int, label: str) -> None:
-    history: Any = History(
-        *snapshot().history.all(), event("TrainingRegistry", "RecordPosted", jobId=1, lastStep=posted)
-    )
+    history: Any = FakeHistory(*snapshot().history.all(), make_event(RecordPosted, job_id=1, last_step=posted))
     held = Projection({1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: Round(1, stage, 1, 300)})
     assert str(phases.phase_of(history, held, 100, 1)) == label
     seen = snapshot(history=history, projection=held, now=100)
@@ -117,13 +107,12 @@ def test_job_phase(changed: dict[str, Any], stage: Stage, posted: int, label: st
 
 
 def committed(contributor: str) -> Event:
-    args = {"submissionId": 7, "jobId": 1, "contributor": contributor, "commitment": b"commitment"}
-    return event("SubmissionRegistry", "Committed", **args)
+    return make_event(Committed, submission_id=7, job_id=1, contributor=contributor, commitment=b"commitment")
 
 
 @pytest.mark.parametrize(("ended_at", "expected"), [(0, [10, 20, 25, 0, 450]), (300, [10, 20, 25, 450, 0])])
 def test_escrow_parts_add_up(ended_at: int, expected: list[int]) -> None:
-    seen = snapshot(event("JobEscrow", "JobEnded", jobId=1, refund=450 * HYDRA))
+    seen = snapshot(make_event(JobEnded, job_id=1, refund=450 * HYDRA))
     seen.projection.jobs[1] = job(ended_at=ended_at)
     seen.projection.rewards[1] = replace(RESULT, compensation=5 * HYDRA)
     (row,) = money.page(seen)["jobs"]
@@ -132,11 +121,9 @@ def test_escrow_parts_add_up(ended_at: int, expected: list[int]) -> None:
 
 
 def test_activity_templates_match_the_contracts() -> None:
-    entries = [entry for path in ARTIFACTS.glob("*.json") for entry in json.loads(path.read_text()).get("abi", [])]
-    for name, template in (activity._TEMPLATES | activity._ROUTINE).items():
-        (inputs,) = [entry["inputs"] for entry in entries if entry["type"] == "event" and entry["name"] == name]
-        used = {"jobId" if key in {"job", "reward"} else key for _, key, _, _ in Formatter().parse(template) if key}
-        assert used <= {each["name"] for each in inputs}, name
+    for kind, template in (activity._TEMPLATES | activity._ROUTINE).items():
+        used = {"job_id" if key in {"job", "reward"} else key for _, key, _, _ in Formatter().parse(template) if key}
+        assert used <= {field.name for field in dataclasses.fields(kind)}, kind
 
 
 def test_accuracy_is_read_under_the_trainers_key(tmp_path: Path) -> None:
@@ -161,8 +148,8 @@ def test_claimable_excludes_claimed_rewards() -> None:
 
 
 def test_activity_is_newest_first() -> None:
-    decided = event("Settlements", "AppealDecided", jobId=1, round=1, review=Review.UPHELD)
-    slashed = event("StakeManager", "Slashed", jobId=1, role=Role.VALIDATOR, operator=ADA, amount=60 * HYDRA)
+    decided = make_event(AppealDecided, job_id=1, round=1, review=Review.UPHELD)
+    slashed = make_event(Slashed, job_id=1, role=Role.VALIDATOR, operator=ADA, amount=60 * HYDRA)
     result = [each["text"] for each in overview.page(snapshot(decided, slashed))["happened"]]
     assert result == [
         "ada was slashed 60 HYDRA as validator",
@@ -175,7 +162,7 @@ def test_local_batches_use_on_chain_trainer_names() -> None:
     from hydra_node.p2p.identity import Identity, public_key_of
 
     peer, other = (str(Identity.from_seed(bytes([seed]) * 32).peer_id) for seed in (1, 2))
-    joined = event("TrainingRegistry", "TrainerJoined", jobId=3, trainer=ADA, peerKey=public_key_of(peer))
+    joined = make_event(TrainerJoined, job_id=3, trainer=ADA, peer_key=public_key_of(peer))
     steps = (Step(1, shares={peer: 90, other: 38}), Step(2, shares={peer: 128}))
     shares = swarm.page(snapshot(joined, progress=[Progress("tom", 3, steps)]))["shares"]
     assert {each["name"]: each["samples"] for each in shares["peers"]} == {"ada": [90, 128], f"…{other[-6:]}": [38, 0]}

@@ -4,36 +4,47 @@ from __future__ import annotations
 
 from typing import Any
 
+from hydra_node.chain.bindings.events import (
+    Appealed,
+    BondSettled,
+    CampaignOpened,
+    Claimed,
+    Committed,
+    FeePaid,
+    JobEnded,
+    JobOpened,
+    Slashed,
+    Staked,
+    Transfer,
+    Withdrawn,
+)
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import Event
 from hydra_node.demo import accounting
+from tests.support.events import make_event
 
 SPONSOR, WORKER, ESCROW, STAKES = (f"0x{n:040x}" for n in range(1, 5))
 NAMES = {SPONSOR: "sponsor", WORKER: "worker"}
 
 
-def event(contract: str, name: str, **args: Any) -> Event:
-    return Event(contract, name, args, 1, b"", b"", 0, 0, 0)
-
-
 def sample_events() -> list[Event]:
     terms = CampaignTerms(1, 1, 64, bond=7)
     return [
-        event("HydraToken", "Transfer", **{"from": accounting.ZERO_ADDRESS, "to": SPONSOR, "value": 1000}),
-        event("HydraToken", "Transfer", **{"from": SPONSOR, "to": ESCROW, "value": 500}),
-        event("JobEscrow", "JobOpened", jobId=1, terms=JobTerms(b"", "", 500, 30, 2, 1), openingFee=2),
-        event("SubmissionRegistry", "CampaignOpened", jobId=1, terms=terms),
-        event("SubmissionRegistry", "Committed", jobId=1, fee=1, submissionId=1),
-        event("SubmissionRegistry", "Committed", jobId=1, fee=1, submissionId=2),
-        event("SubmissionRegistry", "BondSettled", jobId=1, bond=7, returned=True),
-        event("JobEscrow", "Claimed", jobId=1, account=WORKER, amount=120),
-        event("JobEscrow", "JobEnded", jobId=1, refund=350, burned=30),
-        event("Settlements", "Appealed", jobId=1, fee=60),
-        event("Settlements", "FeePaid", jobId=1, account=WORKER, amount=80),
-        event("Settlements", "FeePaid", jobId=1, account=accounting.ZERO_ADDRESS, amount=10),
-        event("StakeManager", "Staked", role=1, operator=WORKER, amount=90),
-        event("StakeManager", "Slashed", jobId=1, role=1, operator=WORKER, amount=30),
-        event("StakeManager", "Withdrawn", role=1, operator=WORKER, amount=20),
+        make_event(Transfer, from_=accounting.ZERO_ADDRESS, to=SPONSOR, value=1000),
+        make_event(Transfer, from_=SPONSOR, to=ESCROW, value=500),
+        make_event(JobOpened, job_id=1, terms=JobTerms(b"", "", 500, 30, 2, 1), opening_fee=2),
+        make_event(CampaignOpened, job_id=1, terms=terms),
+        make_event(Committed, job_id=1, fee=1, submission_id=1),
+        make_event(Committed, job_id=1, fee=1, submission_id=2),
+        make_event(BondSettled, job_id=1, bond=7, returned=True),
+        make_event(Claimed, job_id=1, account=WORKER, amount=120),
+        make_event(JobEnded, job_id=1, refund=350, burned=30),
+        make_event(Appealed, job_id=1, fee=60),
+        make_event(FeePaid, job_id=1, account=WORKER, amount=80),
+        make_event(FeePaid, job_id=1, account=accounting.ZERO_ADDRESS, amount=10),
+        make_event(Staked, role=1, operator=WORKER, amount=90),
+        make_event(Slashed, job_id=1, role=1, operator=WORKER, amount=30),
+        make_event(Withdrawn, role=1, operator=WORKER, amount=20),
     ]
 
 
@@ -63,7 +74,7 @@ def test_missing_contract_is_unbalanced() -> None:
 
 
 def test_overpayment_is_unbalanced() -> None:
-    events = [*sample_events(), event("JobEscrow", "Claimed", jobId=1, account=WORKER, amount=1)]
+    events = [*sample_events(), make_event(Claimed, job_id=1, account=WORKER, amount=1)]
     assert not report(events, {**HELD, "JobEscrow": -1})["balanced"]
 
 

@@ -1,13 +1,22 @@
 """Only peers with a valid binding of key and wallet are admitted."""
 
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.bindings.events import (
+    PeerBound,
+    ResultProposed,
+    RoundSettled,
+    TrainerBanned,
+    TrainerJoined,
+    TrainerLeft,
+    ViewRecorded,
+)
+from hydra_node.chain.events.base import Event
 from hydra_node.jobs.admission import Reputation, Roster, reputations, roster, sign_binding, verify_binding
 from hydra_node.p2p.identity import Identity
+from tests.support.events import make_event
 
 CHAIN, REGISTRY = 1337, "0x" + "aB" * 20
 ALICE, MALLORY = "0x" + "A1" * 20, "0x" + "E7" * 20
@@ -18,17 +27,13 @@ def peer() -> Identity:
     return Identity.generate()
 
 
-def event(name: str, **args: Any) -> Event:
-    return Event("TrainingRegistry", name, args, 1, bytes(32), bytes(32), 0, 0, 0)
-
-
 def bound(identity: Identity, wallet: str, signature: bytes | None = None) -> Event:
     signature = sign_binding(identity, CHAIN, REGISTRY, wallet) if signature is None else signature
-    return event("PeerBound", wallet=wallet, peerKey=identity.public_key, signature=signature)
+    return make_event(PeerBound, wallet=wallet, peer_key=identity.public_key, signature=signature)
 
 
 def joined(identity: Identity, wallet: str, job: int = 7) -> Event:
-    return event("TrainerJoined", jobId=job, trainer=wallet, peerKey=identity.public_key)
+    return make_event(TrainerJoined, job_id=job, trainer=wallet, peer_key=identity.public_key)
 
 
 def read(*events: Event) -> Roster:
@@ -51,12 +56,12 @@ def test_a_stolen_key_is_not_admitted(peer: Identity) -> None:
 
 
 def test_banned_trainer_is_removed(peer: Identity) -> None:
-    ban = event("TrainerBanned", jobId=7, trainer=ALICE, slashed=1)
+    ban = make_event(TrainerBanned, job_id=7, trainer=ALICE, slashed=1)
     assert read(bound(peer, ALICE), joined(peer, ALICE), ban) == Roster({}, {peer.peer_id: ALICE})
 
 
 def test_reputation_counts_jobs_and_bans_but_ignores_impostors(peer: Identity) -> None:
-    ban = event("TrainerBanned", jobId=8, trainer=ALICE, slashed=1)
+    ban = make_event(TrainerBanned, job_id=8, trainer=ALICE, slashed=1)
     stolen = sign_binding(peer, CHAIN, REGISTRY, ALICE)
     thief = [bound(peer, MALLORY, stolen), joined(peer, MALLORY, job=9)]
     events = [bound(peer, ALICE), joined(peer, ALICE), joined(peer, ALICE, job=8), ban, *thief]
@@ -80,9 +85,13 @@ def test_malformed_keys_and_signatures_are_rejected(peer: Identity) -> None:
 
 def test_leaving_accusations_and_ejection_end_work_but_keep_the_wallet_known(peer: Identity) -> None:
     start, mine = (bound(peer, ALICE), joined(peer, ALICE)), {peer.peer_id: ALICE}
-    left, anchored = event("TrainerLeft", jobId=7, trainer=ALICE), event("ViewRecorded", jobId=7)
-    accused = event("ResultProposed", jobId=7, result=SimpleNamespace(penalties=[int(ALICE, 16)]))
+    left, anchored = make_event(TrainerLeft, job_id=7, trainer=ALICE), make_event(ViewRecorded, job_id=7)
+    accused = make_event(ResultProposed, job_id=7, result=SimpleNamespace(penalties=[int(ALICE, 16)]))
     for found in (read(*start, anchored, left), read(*start, accused)):
         assert found.trainers == mine and not found.active()
     assert not read(*start).active([ALICE.lower()]) and not read(*start, left).trainers
-    assert read(*start, left, *start).active() == read(*start, accused, event("RoundSettled", jobId=7)).active() == mine
+    assert (
+        read(*start, left, *start).active()
+        == read(*start, accused, make_event(RoundSettled, job_id=7)).active()
+        == mine
+    )

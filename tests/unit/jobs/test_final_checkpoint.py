@@ -20,7 +20,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Any:
     """A chain whose final results are the documents in `settled`."""
     client = MagicMock(settled=[])
     client.training.terms().steps = 10
-    client.history.find()[-1].args["job"].ended_at = 0
+    client.history.find()[-1].job.ended_at = 0
     monkeypatch.setattr(settlements, "settled_rounds", lambda *_: client.settled)
     monkeypatch.setattr(settlements, "read", lambda _ipfs, document: document)
     return client

@@ -5,7 +5,9 @@ from typing import Any
 
 import pytest
 
+from hydra_node.chain.bindings.events import JobUpdated, TrainingOpened
 from hydra_node.chain.enums import State
+from hydra_node.chain.events.base import Event
 from hydra_node.jobs.registration import (
     RegistrationError,
     open_jobs,
@@ -14,6 +16,7 @@ from hydra_node.jobs.registration import (
     require_worthwhile,
 )
 from hydra_node.p2p.identity import Identity
+from tests.support.events import make_event
 
 ME = Identity.generate()
 STEPS = 100
@@ -22,13 +25,13 @@ STEPS = 100
 def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[int, int]) -> Any:
     """Fake a chain from each job's state, the peer key that `joined` it and the step `reached`."""
 
-    def find(name: str, **args: Any) -> list[Any]:
-        if name == "TrainingOpened":
-            return [SimpleNamespace(block=job, log_index=0, args={"jobId": job}) for job in states]
-        if name == "JobUpdated":
-            return [SimpleNamespace(args={"job": SimpleNamespace(state=states[args["jobId"]])})]
+    def find(kind: type[Event], /, **args: Any) -> list[Any]:
+        if kind is TrainingOpened:
+            return [make_event(kind, block=job, job_id=job) for job in states]
+        if kind is JobUpdated:
+            return [make_event(kind, job=SimpleNamespace(state=states[args["job_id"]]))]
         assert args["trainer"] == "0xMe"
-        return [args] if reached.get(args["jobId"]) == args["lastStep"] else []
+        return [args] if reached.get(args["job_id"]) == args["last_step"] else []
 
     return SimpleNamespace(
         address="0xMe",

@@ -1,34 +1,34 @@
 """Filtering of on-chain peer announcements."""
 
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import cast
 
+from hydra_node.chain.bindings.events import PeerAnnounced, PeerBound
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
+from hydra_node.chain.events.base import Event
 from hydra_node.jobs.admission import sign_binding
 from hydra_node.jobs.rendezvous import announced_peers
 from hydra_node.p2p.identity import Identity
+from tests.support.events import FakeHistory, make_event
 
 CHAIN, REGISTRY = 7, "0x" + "ab" * 20
 HOST = bytes(10) + b"\xff\xff" + bytes([192, 0, 2, 7])
 
 
-def bound(wallet: str, identity: Identity, *, signer: Identity | None = None) -> tuple[str, dict[str, Any]]:
+def bound(wallet: str, identity: Identity, *, signer: Identity | None = None) -> Event:
     signature = sign_binding(signer or identity, CHAIN, REGISTRY, wallet)
-    return "PeerBound", {"wallet": wallet, "peerKey": identity.public_key, "signature": signature}
+    return make_event(PeerBound, wallet=wallet, peer_key=identity.public_key, signature=signature)
 
 
-def announcement(wallet: str, host: bytes = HOST, port: int = 4001) -> tuple[str, dict[str, Any]]:
-    return "PeerAnnounced", {"wallet": wallet, "host": host, "port": port}
+def announcement(wallet: str, host: bytes = HOST, port: int = 4001) -> Event:
+    return make_event(PeerAnnounced, wallet=wallet, host=host, port=port)
 
 
-def addresses(staked: list[str], *events: tuple[str, dict[str, Any]]) -> list[str]:
+def addresses(staked: list[str], *events: Event) -> list[str]:
     """Return the addresses discovered from these events, as HOST PORT."""
     client = SimpleNamespace(
-        history=SimpleNamespace(
-            refresh=lambda: None,
-            find=lambda wanted: [SimpleNamespace(args=args) for name, args in events if name == wanted],
-        ),
+        history=FakeHistory(*events),
         stakes=SimpleNamespace(stake_of=lambda role, wallet: role == Role.TRAINER and wallet in staked),
         deployment=SimpleNamespace(chain_id=CHAIN, address=lambda name: REGISTRY),
     )

@@ -45,5 +45,5 @@ def test_only_a_recorded_member_suppresses_takeovers_by_posting_the_last_step() 
     session = MagicMock(_rollbacks=0)
     session._monitor.arbiter = ArbiterState(members=("me", "peer"))
     for author in ("outsider", "peer"):
-        session._history.find.return_value = [SimpleNamespace(block=1, args={"trainer": author})]
+        session._history.find.return_value = [SimpleNamespace(block=1, trainer=author)]
         assert TrainingSession._is_left_behind(session, Role.WAITING) == (author == "peer")

@@ -5,8 +5,11 @@ from typing import Any
 
 import pytest
 
+from hydra_node.chain.bindings.events import Attested, CommitteeDrawn, RecordPosted, ViewRecorded
+from hydra_node.chain.events.base import Event
 from hydra_node.jobs.attestations import BITS, Attestations
 from hydra_node.trainer.exposure import EXPOSURE_SECONDS, Exposure
+from tests.support.events import make_event
 from tests.support.validator.training_round import spec
 
 
@@ -18,18 +21,18 @@ class Chain:
         self.now, self.job_id, self.confirmed = 0, 7, 0
         self.client, self.arbiter = SimpleNamespace(address="me"), SimpleNamespace(pending=None)
         self.reports: list[str] = []
-        self.emit("CommitteeDrawn", validators="abc", weights=(9, 8, 1), committee=SimpleNamespace(total=18))
+        self.emit(CommitteeDrawn, validators="abc", weights=(9, 8, 1), committee=SimpleNamespace(total=18))
 
-    def emit(self, name: str, **args: Any) -> None:
-        self.events.append(SimpleNamespace(name=name, args=args, timestamp=self.now, block_hash=len(self.events)))
+    def emit(self, kind: type[Event], /, **args: Any) -> None:
+        self.events.append(make_event(kind, **args, timestamp=self.now, block_hash=len(self.events)))
 
     def post(self, trainer: str, last: int) -> None:
-        self.emit("RecordPosted", trainer=trainer, lastStep=last)
+        self.emit(RecordPosted, trainer=trainer, last_step=last)
 
     def attest(self, validators: str, *numbers: int) -> None:
         for validator in validators:
             for first, posts, block in Attestations(self.events).missing(validator, numbers):
-                self.emit("Attested", validator=validator, first=first, posts=posts, blockHash=block)
+                self.emit(Attested, validator=validator, first=first, posts=posts, post_block_hash=block)
 
     def report(self, kind: str, *_: object) -> None:
         self.reports.append(kind)
@@ -53,11 +56,11 @@ def test_a_post_needs_most_of_the_weight_on_this_chain() -> None:
         chain.post("me", step)
     chain.attest("a", *range(BITS + 2))
     chain.events.append(chain.events[-1])
-    chain.emit("Attested", validator="b", first=0, posts=1, blockHash="of a replaced block")
-    chain.emit("Attested", validator="b", first=2**255, posts=2**256 - 1, blockHash=0)
+    chain.emit(Attested, validator="b", first=0, posts=1, post_block_hash="of a replaced block")
+    chain.emit(Attested, validator="b", first=2**255, posts=2**256 - 1, post_block_hash=0)
     assert not Attestations(chain.events).attested
     chain.attest("cb", 3, BITS + 1)
-    assert set(Attestations(chain.events).attested) == {3, BITS + 1} and chain.events[-1].args["validator"] == "c"
+    assert set(Attestations(chain.events).attested) == {3, BITS + 1} and chain.events[-1].validator == "c"
 
 
 @pytest.mark.parametrize("ending", ["attested", "confirmed"])
@@ -101,7 +104,7 @@ def test_a_long_segment_is_posted_in_parts_whatever_else_was_posted() -> None:
 def test_claims_and_posts_of_an_earlier_log_need_no_attestation() -> None:
     chain = Chain()
     chain.post("me", 3)
-    chain.emit("ViewRecorded", number=0)
+    chain.emit(ViewRecorded, number=0)
     chain.post("me", 0)
     assert not chain.unattested
 

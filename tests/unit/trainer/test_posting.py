@@ -57,9 +57,7 @@ def fill(journal: Journal, steps: range) -> None:
 
 def settle_first_post(host: Host, chain: MagicMock, *retained: bytes) -> int:
     client, document = MagicMock(), MagicMock(retained=lambda _: {str(cid_of(data)) for data in retained})
-    client.history.find.return_value = [
-        MagicMock(args={"cid": call.args[4]}) for call in chain.training.post_record.mock_calls
-    ]
+    client.history.find.return_value = [MagicMock(cid=call.args[4]) for call in chain.training.post_record.mock_calls]
     document.statement().posts = 1
     return discard_settled(host, client, INFO.job_id, document)
 

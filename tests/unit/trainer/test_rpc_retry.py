@@ -9,7 +9,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.bindings.events import JobUpdated
+from hydra_node.chain.events.base import E
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.collective.tensor.codec import CODECS
@@ -19,6 +20,7 @@ from hydra_node.storage.ipld.unixfs import cid_of
 from hydra_node.trainer.agent import Trainer, TrainerOptions
 from hydra_node.trainer.posting import JournalInfo, Reporter, SegmentPoster
 from hydra_node.training.journal.journal import Journal, JournalEntry
+from tests.support.events import make_event
 
 OUTAGE_SECONDS = 600.0
 SPEED = 500
@@ -69,11 +71,10 @@ class History(EventStore):
         self._chain.answer()
         self._read = True
 
-    def find(self, name: str, contract: str = "", *, final: bool = False, **args: Any) -> list[Event]:
-        settled = Event(
-            "JobEscrow", name, {**args, "job": SimpleNamespace(ended_at=1)}, 1, bytes(32), bytes(32), 0, 0, 0
-        )
-        return [settled] if self._read else []
+    def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
+        if kind is JobUpdated:
+            values["job"] = SimpleNamespace(ended_at=1)
+        return [make_event(kind, **values)] if self._read else []
 
 
 def stored(data: bytes | Iterable[bytes], **_: Any) -> Cid:

@@ -17,9 +17,9 @@ from hydra_node.campaigns.scores import submission_bit
 from hydra_node.campaigns.terms import InvalidTermsError
 from hydra_node.chain import ceilings
 from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.bindings.events import CampaignOpened, JobEnded, ResultProposed, Revealed, Revoked, RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
 from hydra_node.chain.contracts import lifecycle
-from hydra_node.chain.events.logs import Event
 from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.errors import UnsupportedModelError
@@ -94,13 +94,13 @@ class CampaignJudge(Judge):
         self._host, self._watch = services.host, services.watch
         self._client = services.watch.client
         self._history = self._client.history
-        self._find = partial(self._history.find, jobId=job_id)
+        self._find = partial(self._history.find, job_id=job_id)
         self._loaded: _Campaign | None = None
         self._loading = asyncio.Lock()
         self._scores: dict[tuple[bytes, frozenset[Reveal]], CampaignScore] = {}
 
     async def run(self) -> None:
-        await self._watch.until(lambda: self._find("JobEnded", final=True) or None, "the end of the campaign")
+        await self._watch.until(lambda: self._find(JobEnded, final=True) or None, "the end of the campaign")
         if self._loaded:
             self._loaded.payloads.close()
         await asyncio.to_thread(tags.discard, self._host.store, lambda name: name == fault_tag(self.job_id))
@@ -137,7 +137,7 @@ class CampaignJudge(Judge):
             seconds = len(reveals := self._reveals()) / FETCHES_PER_SECOND + 2 * self._stall_seconds
             await self._fetch_until(reveals, self._watch.now + math.ceil(seconds))
 
-    async def holdings(self, opened: Event, deadline: int) -> bytes:
+    async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
         await self._require_keys()
         payloads, reveals = (await self._load()).payloads, self._reveals()
         await payloads.recheck()
@@ -164,7 +164,7 @@ class CampaignJudge(Judge):
         finished = await self._fetch_until(list(included), deadline)
         if not included <= payloads.held:
             return Check.WITHHELD if finished or deadline - started >= self._job.window else Check.UNKNOWN
-        appealed = [event for event in self._find("ResultProposed") if event.args["voteId"] != proposal.inputs.vote_id]
+        appealed = [event for event in self._find(ResultProposed) if event.vote_id != proposal.inputs.vote_id]
         contested = proposal_of(self._history, appealed[0]) if appealed else None
         if await self._result(proposal.inputs, contested) != proposal.result:
             return Check.FALSE
@@ -182,7 +182,7 @@ class CampaignJudge(Judge):
 
     @property
     def _terms(self) -> CampaignTerms:
-        terms: CampaignTerms = self._find("CampaignOpened")[0].args["terms"]
+        terms: CampaignTerms = self._find(CampaignOpened)[0].terms
         return terms
 
     @property
@@ -195,8 +195,8 @@ class CampaignJudge(Judge):
 
     def _reveals(self) -> list[Reveal]:
         """Return the submissions in commit order. The contracts fix them before the round can open."""
-        revoked = {event.args["submissionId"] for event in self._find("Revoked", deferred=False)}
-        reveals = (Reveal.of(event) for event in self._find("Revealed") if event.args["submissionId"] not in revoked)
+        revoked = {event.submission_id for event in self._find(Revoked, deferred=False)}
+        reveals = (Reveal.of(event) for event in self._find(Revealed) if event.submission_id not in revoked)
         return sorted(reveals, key=lambda reveal: reveal.id)
 
     def _included(self, inputs: Inputs) -> frozenset[Reveal]:
@@ -212,7 +212,7 @@ class CampaignJudge(Judge):
         async with self._loading:
             if self._loaded is None:
                 host, stall = self._host, self._stall_seconds
-                terms = lifecycle.opening(self._history, self.job_id).args["terms"]
+                terms = lifecycle.opening(self._history, self.job_id).terms
                 spec = await read_file(host, Cid.parse(terms.spec_cid), MAX_POLICY_BYTES, stall, [])
                 policy = CampaignPolicy.from_bytes(spec, digest=terms.spec_hash)
                 limit = payload_limit(policy.item_schema, MAX_REFERENCE)
@@ -288,7 +288,7 @@ class CampaignJudge(Judge):
 
     # Results
 
-    async def _evaluate(self, opened: Event, included: frozenset[Reveal]) -> CampaignScore:
+    async def _evaluate(self, opened: RoundOpened, included: frozenset[Reveal]) -> CampaignScore:
         if (key := (opened.block_hash, included)) not in self._scores:
             campaign = await self._load()
             await campaign.payloads.fetch(list(included))
@@ -320,12 +320,12 @@ class CampaignJudge(Judge):
         with using(self.services.cluster):
             return score_campaign(reference, submissions, policy.item_schema, seed=seed, models=models, **rules)
 
-    async def _round(self, opened: Event) -> report.Round:
+    async def _round(self, opened: RoundOpened) -> report.Round:
         policy, job = (await self._load()).policy, self._job
         return report.Round(
             chain_id=self._client.deployment.chain_id,
             job_id=self.job_id,
-            round_id=opened.args["round"],
+            round_id=opened.round,
             budget=job.reward - job.validator_fee,
             seed=opened.block_hash,
             reference=str(Cid.parse(policy.reference)),
@@ -396,14 +396,14 @@ class CampaignJudge(Judge):
         await self._host.fetch(cid := Cid.parse(result.evidence_cid), timeout=self._stall_seconds)
         document = await asyncio.to_thread(lambda: dag.decode(self._host.store.get(cid), allow_links=False))
         found = await asyncio.to_thread(report.verify, document, result.root, result.total)
-        if found.job != self.job_id or (found.challenger and self._find("ResultProposed", result=result)):
+        if found.job != self.job_id or (found.challenger and self._find(ResultProposed, result=result)):
             raise report.InvalidReportError(
                 "the report is for another campaign, or reimburses an appeal that it precedes"
             )
         return found
 
-    def _report_score(self, opened: Event, score: CampaignScore, result: Result) -> None:
-        about = {"job": self.job_id, "round": opened.args["round"]}
+    def _report_score(self, opened: RoundOpened, score: CampaignScore, result: Result) -> None:
+        about = {"job": self.job_id, "round": opened.round}
         for entry in score.submissions:
             if entry.fault:
                 fields = {**about, "submission": entry.submission_id, "reason": entry.fault}

@@ -16,7 +16,7 @@ from functools import partial
 from hydra_node.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.campaigns.keys import KeyExchange
 from hydra_node.campaigns.policy import CampaignPolicy
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.bindings.events import Revealed
 from hydra_node.datasets import items, sealing
 from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
 from hydra_node.host import Host
@@ -54,9 +54,9 @@ class Reveal:
     consent_hash: bytes
 
     @classmethod
-    def of(cls, event: Event) -> Reveal:
-        values = (event.args[name] for name in ("itemsRoot", "itemCount", "cid", "licenceHash", "consentHash"))
-        return cls(event.args["submissionId"], event.args["contributor"].lower(), *values)
+    def of(cls, event: Revealed) -> Reveal:
+        values = (event.items_root, event.item_count, event.cid, event.licence_hash, event.consent_hash)
+        return cls(event.submission_id, event.contributor.lower(), *values)
 
     def rejected(self, fault: str) -> Submission:
         return Submission(self.id, self.contributor, (), fault)

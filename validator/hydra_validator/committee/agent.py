@@ -12,11 +12,12 @@ from typing import Any, TypeVar
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Job
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.base import Contract
 from hydra_node.chain.enums import Review, Role
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import E
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
@@ -33,8 +34,8 @@ MAX_REASON_BYTES = 256
 # Estimates are too low for the transaction that happens to complete a quorum. Unused gas is refunded.
 _GAS, _GAS_PER_REPORT_BYTE, _GAS_PER_PENALTY = 700_000, 50, 25_000
 _SUPERSEDED = {"OutsidePhase", "AlreadyVoted", "AcceptanceClosed", "AlreadyResponded", "CannotOpenRound"}
-_STAGE_EVENTS = ("VoteOpened", "ResultProposed", "RoundSettled", "RoundFailed")
 
+_InRound = events.VoteOpened | events.ResultProposed | events.RoundSettled | events.RoundFailed
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
@@ -65,7 +66,7 @@ class JobAgent:
     async def run(self) -> None:
         """Run until the job has ended and its evidence is pruned. Errors are reported and retried."""
         bind_context(job=self._job_id)
-        ended = partial(self._find, "JobEnded", final=True)
+        ended = partial(self._find, events.JobEnded, final=True)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._retry(self._judge.run, permanent=()))
             if not ended():
@@ -92,18 +93,23 @@ class JobAgent:
         stage = self._stage()
         if stage is None:
             await self._open_round()
-        elif stage.name == "ResultProposed":
+        elif isinstance(stage, events.ResultProposed):
             await self._review(stage)
         elif await self._may_vote(stage):
             await self._vote(stage)
 
-    def _stage(self) -> Event | None:
+    def _stage(self) -> events.VoteOpened | events.ResultProposed | None:
         """Return the `VoteOpened` event of a running vote, the `ResultProposed` of an appealable result, or None."""
-        events = [event for name in _STAGE_EVENTS for event in self._find(name)[-1:]]
-        latest = max(events, key=position, default=None)
-        if latest is None or latest.name in {"RoundSettled", "RoundFailed"}:
+        stages: list[_InRound] = [*self._find(events.VoteOpened), *self._find(events.ResultProposed)]
+        stages += [*self._find(events.RoundSettled), *self._find(events.RoundFailed)]
+        latest = max(stages, key=position, default=None)
+        if latest is None or isinstance(latest, events.RoundSettled | events.RoundFailed):
             return None
-        return self._find("ResultProposed")[-1] if self._find("AppealDecided", voteId=latest.args["voteId"]) else latest
+        return (
+            self._find(events.ResultProposed)[-1]
+            if self._find(events.AppealDecided, vote_id=latest.vote_id)
+            else latest
+        )
 
     async def _prefetch(self) -> None:
         if self._job.started_at and self._watch.is_member(self._job_id):
@@ -117,30 +123,34 @@ class JobAgent:
         job, stage = self._job, self._stage()
         if stage is None:
             due = job.work_end if job.started_at else 0
+        elif isinstance(stage, events.ResultProposed):
+            due = stage.appeal_end
         else:
-            due = stage.args.get("appealEnd") or schedule(self._history, stage).reveal_end
+            due = schedule(self._history, stage).reveal_end
         if self._watch.now >= min(due, job.expiry) and await self._read(self._client.settlements.is_due):
             await self._stagger()
             await self._watch.call(lifecycle.advance, self._client, self._job_id)
 
     async def _stagger(self) -> None:
         """Wait in proportion to this validator's rank, so that usually only one pays for a permissionless call."""
-        seats = {event.args["operator"]: event.args["seated"] for event in self._history.find("SeatChanged")}
+        seats = {event.operator: event.seated for event in self._history.find(events.SeatChanged)}
         seated = sorted({self._me, *filter(seats.get, seats)})
         rank = (seated.index(self._me) + self._job_id) % len(seated)
         seconds = 2 if self._client.deployment.chain_id in LOCAL_CHAINS else 30
         await asyncio.sleep(min(rank * seconds, self._job.window * MARGIN))
 
     async def _respond_to_draw(self) -> None:
-        if not (draws := self._find("CommitteeDrawn")):
+        if not (draws := self._find(events.CommitteeDrawn)):
             return
-        drawn, committee = draws[-1], draws[-1].args["committee"]
-        weight = dict(zip(drawn.args["validators"], drawn.args["weights"], strict=True)).get(self._me)
+        drawn, committee = draws[-1], draws[-1].committee
+        weight = dict(zip(drawn.validators, drawn.weights, strict=True)).get(self._me)
 
         def deadline() -> int:
-            return int(committee.deadline) if len(self._find("DrawRequested")) == committee.draw else 0
+            return committee.deadline if len(self._find(events.DrawRequested)) == committee.draw else 0
 
-        answers = (self._find(name, validator=self._me, draw=committee.draw) for name in ("Accepted", "Declined"))
+        answers = (
+            self._find(kind, validator=self._me, draw=committee.draw) for kind in (events.Accepted, events.Declined)
+        )
         if not weight or any(answers) or self._watch.now >= deadline():
             return
         fee, send = self._job.validator_fee * weight // committee.total, partial(self._send, self._client.committees)
@@ -188,40 +198,40 @@ class JobAgent:
         return await work()
 
     async def _open_round(self) -> None:
-        job, opened = self._job, self._find("RoundOpened")
+        job, opened = self._job, self._find(events.RoundOpened)
         earliest = opened[-1].timestamp + job.appeal_seconds if opened else 0
         allowed = job.has_work and earliest <= self._watch.now < job.work_end and self._watch.is_member(self._job_id)
         if allowed and await self._judge.wants_round():
             await self._send(self._client.settlements, "openRound", self._job_id, len(opened) + 1, gas=4 * _GAS)
 
-    async def _may_vote(self, opened: Event) -> bool:
-        if not opened.args["vote"].snapshot:
+    async def _may_vote(self, opened: events.VoteOpened) -> bool:
+        if not opened.vote.snapshot:
             return self._watch.is_member(self._job_id)
-        if (vote_id := opened.args["voteId"]) not in self._weights:
+        if (vote_id := opened.vote_id) not in self._weights:
             self._weights[vote_id] = await self._watch.call(self._client.voting.weight_of, vote_id, self._me)
         return self._weights[vote_id] > 0
 
-    async def _vote(self, opened: Event) -> None:
-        bind_context(round=opened.args["round"])
+    async def _vote(self, opened: events.VoteOpened) -> None:
+        bind_context(round=opened.round)
         now, vote = self._watch.now, schedule(self._history, opened)
-        events = partial(self._history.find, voteId=opened.args["voteId"])
+        own = partial(self._history.find, vote_id=opened.vote_id, validator=self._me)
         if now < vote.report_end:
-            if not events("Reported", validator=self._me):
+            if not own(events.Reported):
                 await self._report_holdings(opened)
         elif now < vote.commit_end:
             # A reorg of the reports would change the inputs, and make an honest ballot false.
-            if not events("BallotCommitted", validator=self._me) and await self._is_final(vote.report_end):
+            if not own(events.BallotCommitted) and await self._is_final(vote.report_end):
                 await self._commit(opened)
         elif now < vote.reveal_end:
-            sealed = events("BallotCommitted", validator=self._me) and not events("BallotRevealed", validator=self._me)
+            sealed = own(events.BallotCommitted) and not own(events.BallotRevealed)
             if sealed and await self._is_final(vote.commit_end):
                 await self._reveal(opened)
 
     async def _is_final(self, time: int) -> bool:
         return await self._watch.call(self._watch.finalized_time) >= time
 
-    async def _report_holdings(self, opened: Event) -> None:
-        vote, vote_id = opened.args["vote"], opened.args["voteId"]
+    async def _report_holdings(self, opened: events.VoteOpened) -> None:
+        vote, vote_id = opened.vote, opened.vote_id
         target = int(vote.report_end - 2 * MARGIN * vote.window)
         work = partial(self._as_voter, partial(self._judge.holdings, inputs_of(self._history, vote_id).opened, target))
         try:
@@ -232,11 +242,11 @@ class JobAgent:
         if await self._send(self._client.voting, "report", vote_id, holdings, gas=gas):
             self._report("reported", "reported its inputs" if holdings else "could not check the inputs", opened)
 
-    async def _commit(self, opened: Event) -> None:
-        vote_id, current = opened.args["voteId"], partial(schedule, self._history, opened)
+    async def _commit(self, opened: events.VoteOpened) -> None:
+        vote_id, current = opened.vote_id, partial(schedule, self._history, opened)
         sealed = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
         if sealed is None:
-            proposed = self._find("ResultProposed", round=opened.args["round"])
+            proposed = self._find(events.ResultProposed, round=opened.round)
             contested = proposal_of(self._history, proposed[0]) if proposed else None
             work = partial(self._as_voter, partial(self._ballot, inputs_of(self._history, vote_id), contested))
             try:
@@ -252,23 +262,24 @@ class JobAgent:
     async def _ballot(self, inputs: Inputs, contested: Proposal | None) -> Ballot:
         return await self._judge.ballot(inputs, contested)
 
-    async def _reveal(self, opened: Event) -> None:
+    async def _reveal(self, opened: events.VoteOpened) -> None:
         sealed = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
         if sealed is None:
             self._announce("ballot_lost", "cannot reveal: the ballot is not in this data directory", opened)
             return
         result = sealed.ballot.result
         gas = _GAS + _GAS_PER_PENALTY * len(result.penalties)
-        if await self._send(self._client.voting, "reveal", opened.args["voteId"], sealed.ballot, sealed.salt, gas=gas):
+        if await self._send(self._client.voting, "reveal", opened.vote_id, sealed.ballot, sealed.salt, gas=gas):
             self._report("revealed", "revealed", opened, root=result.root.hex(), total_wei=result.total)
 
-    async def _review(self, proposed: Event) -> None:
+    async def _review(self, proposed: events.ResultProposed) -> None:
         """Check a result that this validator did not back, and appeal it if it is wrong."""
-        vote_id, number, end = (proposed.args[name] for name in ("voteId", "round", "appealEnd"))
-        ballots = self._history.find("BallotRevealed", voteId=vote_id, validator=self._me)
-        backed = any(event.args["ballot"].result == proposed.args["result"] for event in ballots)
-        upheld = self._find("AppealDecided", round=number, review=Review.UPHELD)
-        if backed or upheld or self._watch.now >= end or self._find("Appealed", round=number, challenger=self._me):
+        vote_id, number, end = proposed.vote_id, proposed.round, proposed.appeal_end
+        ballots = self._history.find(events.BallotRevealed, vote_id=vote_id, validator=self._me)
+        backed = any(event.ballot.result == proposed.result for event in ballots)
+        appealed = self._find(events.Appealed, round=number, challenger=self._me)
+        upheld = self._find(events.AppealDecided, round=number, review=Review.UPHELD)
+        if backed or upheld or appealed or self._watch.now >= end:
             return
         if vote_id not in self._checks:
             target = int(end - 2 * MARGIN * (end - proposed.timestamp))
@@ -285,17 +296,17 @@ class JobAgent:
             async with self._appealing:
                 await self._appeal(proposed)
 
-    async def _appeal(self, proposed: Event) -> None:
+    async def _appeal(self, proposed: events.ResultProposed) -> None:
         await self._watch.call(self._history.refresh)
         fee = await self._read(self._client.settlements.appeal_fee)
         stake = await self._watch.call(self._client.stakes.stake_of, Role.VALIDATOR, self._me)
         # Otherwise a captured committee would be safe in a large job, or after provoking other appeals.
-        reserve = fee if self._checks[proposed.args["voteId"]] is Check.FALSE else 0
+        reserve = fee if self._checks[proposed.vote_id] is Check.FALSE else 0
         if fee > self._policy.remaining_budget(self._history, self._me, stake, self._watch.now, reserve):
             remedy = f"raise --appeal-budget, or run: hydra-validator verify {self._job_id} --appeal"
             self._announce("appeal_skipped", f"an appeal costs {format_hydra(fee, 'up')}; {remedy}", proposed)
         elif self._stage() == proposed:
-            await self._watch.call(actions.appeal, self._client, self._job_id, proposed.args["round"])
+            await self._watch.call(actions.appeal, self._client, self._job_id, proposed.round)
             await self._watch.call(self._history.refresh)
             self._report("appealed", f"appealed for {format_hydra(fee)}", proposed)
 
@@ -353,31 +364,31 @@ class JobAgent:
     async def _read(self, view: Callable[..., T], *args: Any) -> T:
         return await self._watch.call(view, self._job_id, *args)
 
-    def _find(self, name: str, **args: Any) -> list[Event]:
-        return self._history.find(name, jobId=self._job_id, **args)
+    def _find(self, kind: type[E], /, **values: Any) -> list[E]:
+        return self._history.find(kind, job_id=self._job_id, **values)
 
-    def _key(self, opened: Event) -> str:
-        return f"{self._key_prefix}{opened.args['voteId']}-{opened.block_hash[:4].hex()}"
+    def _key(self, opened: events.VoteOpened) -> str:
+        return f"{self._key_prefix}{opened.vote_id}-{opened.block_hash[:4].hex()}"
 
     def _delete_ballots(self) -> None:
         for key in self._secrets.pending(self._key_prefix):
             self._secrets.delete(key)
 
     def _announce_outcomes(self) -> None:
-        for event in self._find("RoundSettled"):
-            self._announce("round_settled", "settled", event, last=event.args["result"].last)
-        for event in self._find("RoundFailed"):
-            self._announce("round_failed", "ended without a result", event)
-        for event in self._find("Slashed", role=Role.VALIDATOR, operator=self._me):
-            self._announce("slashed", f"lost {format_hydra(event.args['amount'])} of stake for backing a false result")
+        for event in self._find(events.RoundSettled):
+            self._announce("round_settled", "settled", event, last=event.result.last)
+        for failed in self._find(events.RoundFailed):
+            self._announce("round_failed", "ended without a result", failed)
+        for slashed in self._find(events.Slashed, role=Role.VALIDATOR, operator=self._me):
+            self._announce("slashed", f"lost {format_hydra(slashed.amount)} of stake for backing a false result")
 
-    def _announce(self, kind: str, text: str, about: Event | None = None, **fields: object) -> None:
+    def _announce(self, kind: str, text: str, about: _InRound | None = None, **fields: object) -> None:
         """Report something once."""
-        if (key := f"{about and about.args['round']} {text}") not in self._announced:
+        if (key := f"{about and about.round} {text}") not in self._announced:
             self._announced.add(key)
             self._report(kind, text, about, **fields)
 
-    def _report(self, kind: str, text: str, about: Event | None = None, **fields: object) -> None:
+    def _report(self, kind: str, text: str, about: _InRound | None = None, **fields: object) -> None:
         if about is not None:
-            text, fields["round"] = f"round {about.args['round']}: {text}", about.args["round"]
+            text, fields["round"] = f"round {about.round}: {text}", about.round
         self._judge.services.report(kind, f"job {self._job_id}: {text}", {"job": self._job_id, **fields})

@@ -7,9 +7,9 @@ from enum import Enum
 from typing import Self, TypeVar
 
 from hydra_node.campaigns.keys import KeyExchange
+from hydra_node.chain.bindings.events import RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.logs import Event
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
 from hydra_node.jobs.attestations import Attestation
@@ -49,7 +49,7 @@ class Inputs:
             then differ from that of earlier votes.
     """
 
-    opened: Event
+    opened: RoundOpened
     vote_id: int
     quorum: int
     reports: tuple[tuple[int, bytes], ...]
@@ -132,7 +132,7 @@ class Judge(ABC):
         return []
 
     @abstractmethod
-    async def holdings(self, opened: Event, deadline: int) -> bytes:
+    async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
         """Fetch and pin a round's inputs, and encode which are held, in 1 to MAX_REPORT_BYTES bytes, by `deadline`."""
 
     @abstractmethod

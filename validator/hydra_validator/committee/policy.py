@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from hydra_node.chain.amounts import format_hydra
+from hydra_node.chain.bindings.events import AppealDecided, Appealed
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.enums import Review
 from hydra_node.chain.events.store import EventStore
@@ -52,11 +53,9 @@ class Policy:
         `reserve` wei are added to the default budget, but never to one that the operator has set.
         """
         spent: int = sum(
-            event.args["fee"]
-            for event in history.find("Appealed", challenger=address)
+            event.fee
+            for event in history.find(Appealed, challenger=address)
             if event.timestamp > now - BUDGET_SECONDS
-            and not history.find(
-                "AppealDecided", jobId=event.args["jobId"], round=event.args["round"], review=Review.FAULTED
-            )
+            and not history.find(AppealDecided, job_id=event.job_id, round=event.round, review=Review.FAULTED)
         )
         return max(0, (stake // 2 + reserve if self.appeal_budget is None else self.appeal_budget) - spent)

@@ -10,6 +10,7 @@ from functools import cache, partial
 from pathlib import Path
 
 from hydra_node.campaigns.claims import final_result
+from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, RoundSettled, VoteOpened
 from hydra_node.chain.contracts.lifecycle import job_state, retained_until
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
@@ -80,7 +81,7 @@ async def fetch_results(services: Services) -> None:
     watch, retry_at = services.watch, dict[int, float]()
     while True:
         await watch.next_update()
-        for job_id in (event.args["jobId"] for event in watch.find("JobEnded", final=True)):
+        for job_id in (event.job_id for event in watch.find(JobEnded, final=True)):
             if retry_at.get(job_id, 0) > watch.now:
                 continue
             retry_at[job_id] = float("inf")
@@ -110,7 +111,7 @@ async def delete_expired(services: Services) -> None:
     watch, checked = services.watch, (-1, -1)
     while True:
         await watch.next_update()
-        if checked != (checked := (len(watch.find("JobEnded", final=True)), watch.now // DAY_SECONDS)):
+        if checked != (checked := (len(watch.find(JobEnded, final=True)), watch.now // DAY_SECONDS)):
             try:
                 await asyncio.to_thread(_delete_expired, services)
             except (HydraError, OSError) as error:
@@ -135,12 +136,12 @@ def _delete_expired(services: Services) -> None:
 def _has_expired(services: Services, job_id: int) -> bool:
     """Return whether a job has ended, and its retention period is over or this validator had no part in its fee."""
     watch, me = services.watch, services.watch.client.address
-    find = partial(watch.find, jobId=job_id)
-    if not find("JobEnded", final=True):
+    find = partial(watch.find, job_id=job_id)
+    if not find(JobEnded, final=True):
         return False
-    voted = any(watch.find("BallotRevealed", voteId=each.args["voteId"], validator=me) for each in find("VoteOpened"))
+    voted = any(watch.find(BallotRevealed, vote_id=each.vote_id, validator=me) for each in find(VoteOpened))
     until = retained_until(watch.client.history, job_id) or 0
-    return not (find("RoundSettled") and (watch.is_member(job_id) or voted)) or watch.now > until
+    return not (find(RoundSettled) and (watch.is_member(job_id) or voted)) or watch.now > until
 
 
 def _final_document(services: Services, job_id: int) -> str:

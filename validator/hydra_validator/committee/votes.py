@@ -6,9 +6,17 @@ import msgspec
 from eth_hash.auto import keccak
 
 from hydra_node.chain.abi.codec import encode_values
+from hydra_node.chain.bindings.events import (
+    Appealed,
+    Reported,
+    ResultProposed,
+    RoundOpened,
+    RoundSettled,
+    VoteOpened,
+    VoteRescheduled,
+)
 from hydra_node.chain.bindings.structs import Ballot, Result, Vote
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.logs import Event
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_validator.committee.judge import Inputs, Proposal
@@ -37,27 +45,26 @@ class SealedBallot:
         return keccak(encode_values(("uint256", "address"), "Voting", "commitmentOf", values))
 
 
-def schedule(history: EventStore, opened: Event) -> Vote:
+def schedule(history: EventStore, opened: VoteOpened) -> Vote:
     """Return the vote of a `VoteOpened` event with its current deadlines."""
-    vote: Vote = opened.args["vote"]
-    for event in history.find("VoteRescheduled", voteId=opened.args["voteId"])[-1:]:
-        ends = event.args
-        vote = replace(vote, report_end=ends["reportEnd"], commit_end=ends["commitEnd"], reveal_end=ends["revealEnd"])
+    vote = opened.vote
+    for event in history.find(VoteRescheduled, vote_id=opened.vote_id)[-1:]:
+        vote = replace(vote, report_end=event.report_end, commit_end=event.commit_end, reveal_end=event.reveal_end)
     return vote
 
 
 def inputs_of(history: EventStore, vote_id: int) -> Inputs:
     """Return the reports of a vote so far."""
-    (vote,) = history.find("VoteOpened", voteId=vote_id)
-    (opened,) = history.find("RoundOpened", jobId=vote.args["jobId"], round=vote.args["round"])
-    reports = ((event.args["weight"], event.args["holdings"]) for event in history.find("Reported", voteId=vote_id))
-    terms: Vote = vote.args["vote"]
-    last_resort = opened.args["closing"] and terms.full_windows and not any(terms.contested)
+    (vote,) = history.find(VoteOpened, vote_id=vote_id)
+    (opened,) = history.find(RoundOpened, job_id=vote.job_id, round=vote.round)
+    reports = ((event.weight, event.holdings) for event in history.find(Reported, vote_id=vote_id))
+    terms = vote.vote
+    last_resort = opened.closing and terms.full_windows and not any(terms.contested)
     return Inputs(opened, vote_id, terms.quorum, tuple(each for each in reports if each[1]), last_resort)
 
 
-def proposal_of(history: EventStore, event: Event) -> Proposal:
+def proposal_of(history: EventStore, event: ResultProposed | RoundSettled) -> Proposal:
     """Return the result of a `ResultProposed` or `RoundSettled` event with its inputs and latest challenger."""
-    appeals = history.find("Appealed", jobId=event.args["jobId"], round=event.args["round"])
-    challenger = appeals[-1].args["challenger"].lower() if appeals else ""
-    return Proposal(inputs_of(history, event.args["voteId"]), event.args["result"], challenger)
+    appeals = history.find(Appealed, job_id=event.job_id, round=event.round)
+    challenger = appeals[-1].challenger.lower() if appeals else ""
+    return Proposal(inputs_of(history, event.vote_id), event.result, challenger)

@@ -5,8 +5,8 @@ from dataclasses import replace
 from typing import Any
 
 from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import BallotCommitted, BallotRevealed, ResultProposed, TrainerJoined, VoteOpened
 from hydra_node.chain.bindings.structs import Ballot
-from hydra_node.chain.events.logs import Event
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.errors import HydraError
 from hydra_node.storage.ipld.cid import Cid
@@ -19,21 +19,21 @@ DEAD_CID = "bafyrei" + "a" * 52
 class CopyCommitment(JobAgent):
     """Copies another validator's commitment, which it then cannot reveal."""
 
-    async def _commit(self, opened: Event) -> None:
-        vote_id = opened.args["voteId"]
-        for other in self._history.find("BallotCommitted", voteId=vote_id)[:1]:
-            if await self._send(self._client.voting, "commit", vote_id, other.args["commitment"]):
+    async def _commit(self, opened: VoteOpened) -> None:
+        vote_id = opened.vote_id
+        for other in self._history.find(BallotCommitted, vote_id=vote_id)[:1]:
+            if await self._send(self._client.voting, "commit", vote_id, other.commitment):
                 self._report("committed", "copied a commitment", opened)
 
-    async def _reveal(self, opened: Event) -> None:
-        vote_id = opened.args["voteId"]
-        for other in self._history.find("BallotRevealed", voteId=vote_id)[:1]:
+    async def _reveal(self, opened: VoteOpened) -> None:
+        vote_id = opened.vote_id
+        for other in self._history.find(BallotRevealed, vote_id=vote_id)[:1]:
             try:
-                await self._send(self._client.voting, "reveal", vote_id, other.args["ballot"], bytes(32))
+                await self._send(self._client.voting, "reveal", vote_id, other.ballot, bytes(32))
             except RevertedError as error:
                 self._announce("reveal_refused", str(error), opened, error=error.error_name)
 
-    async def _review(self, proposed: Event) -> None:
+    async def _review(self, proposed: ResultProposed) -> None:
         """Check nothing."""
 
 
@@ -48,7 +48,7 @@ class FalseResult(JobAgent):
         document: Any = await asyncio.to_thread(ipfs.get_node, Cid.parse(honest.result.evidence_cid))
         document.update(leaves=tree.leaves(), total=str(tree.total))
         cid = await asyncio.to_thread(ipfs.put_node, document)
-        accused = [int(event.args["trainer"], 16) for event in self._find("TrainerJoined")]
+        accused = [int(event.trainer, 16) for event in self._find(TrainerJoined)]
         forged = replace(honest.result, root=tree.root, total=tree.total, penalties=accused, evidence_cid=str(cid))
         return replace(honest, result=forged)
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import keyword
+import re
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -13,6 +15,7 @@ from eth_utils.abi import abi_to_signature
 from hydra_node.errors import HydraError
 
 ARTIFACTS = Path(__file__).parents[1] / "artifacts"
+_RENAMED_FIELDS = {"blockHash": "post_block_hash"}  # of `Attested`; `block_hash` is that of the event's own block
 
 
 class UnknownContractError(HydraError):
@@ -57,6 +60,17 @@ def load(name: str) -> Artifact:
         raise UnknownContractError(f"unknown contract {name[:80]!r}", expected=f"one of {', '.join(names())}")
     artifact = json.loads((ARTIFACTS / f"{name}.json").read_text())
     return Artifact(name, artifact["abi"], artifact["bytecode"], artifact["runtime"])
+
+
+def snake(name: str) -> str:
+    """Convert to snake_case: stakeOf -> stake_of, DOMAIN_SEPARATOR -> domain_separator."""
+    return re.sub(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", name).lower()
+
+
+def field_name(name: str) -> str:
+    """Return the name that a field of a struct or event has in the bindings."""
+    field = _RENAMED_FIELDS.get(name, snake(name))
+    return f"{field}_" if keyword.iskeyword(field) else field
 
 
 def array_element(param: Any) -> Any:

@@ -11,7 +11,7 @@ from eth_utils.abi import collapse_if_tuple
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import array_element, load, type_name
-from hydra_node.chain.bindings.structs import STRUCTS
+from hydra_node.chain.bindings import structs
 from hydra_node.chain.enums import ENUMS
 from hydra_node.errors import HydraError
 
@@ -89,7 +89,7 @@ def from_abi(param: Any, value: Any) -> Any:
     if param["type"] == "tuple":
         values = value.values() if isinstance(value, Mapping) else value
         fields = [from_abi(each, field) for each, field in zip(param["components"], values, strict=True)]
-        struct = STRUCTS.get(type_name(param))
+        struct = getattr(structs, type_name(param), None)
         return tuple(fields) if struct is None else struct(*fields)
     if param["type"] == "address" and value.islower():  # revert arguments are not checksummed yet
         return to_checksum_address(value)

@@ -10,8 +10,5 @@ from hydra_node.chain.contracts.base import Contract
 class BlockhashBeacon(Contract):
     NAME = "BlockhashBeacon"
 
-    def request(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("request()", at=at))
-
-    def seed(self, request_id: int, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("seed(uint256)", request_id, at=at))
+    def seed(self, request_id: int) -> bytes:
+        return cast(bytes, self.view("seed", request_id))

@@ -4,123 +4,23 @@ from __future__ import annotations
 
 from typing import cast
 
-from hydra_node.chain.bindings import structs
 from hydra_node.chain.contracts.base import Contract
-from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
 
 
 class Committees(Contract):
     NAME = "Committees"
 
-    def controller_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("CONTROLLER_ROLE()", at=at))
+    def collateral_percent(self) -> int:
+        return cast(int, self.view("collateralPercent"))
 
-    def default_admin_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("DEFAULT_ADMIN_ROLE()", at=at))
+    def members(self, job_id: int) -> list[str]:
+        return cast("list[str]", self.view("members", job_id))
 
-    def draws(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("DRAWS()", at=at))
+    def quorum(self) -> int:
+        return cast(int, self.view("QUORUM"))
 
-    def quorum(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("QUORUM()", at=at))
+    def required_stake(self, job_id: int, validator: str) -> int:
+        return cast(int, self.view("requiredStake", job_id, validator))
 
-    def tickets(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("TICKETS()", at=at))
-
-    def accept(self, job_id: int, draw: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("accept(uint256,uint8)", job_id, draw, key=key, timeout=timeout)
-
-    def advance(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("advance(uint256)", job_id, key=key, timeout=timeout)
-
-    def attest(
-        self,
-        job_id: int,
-        first: int,
-        posts: int,
-        block_hash: bytes,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "attest(uint256,uint256,uint256,bytes32)",
-            job_id,
-            first,
-            posts,
-            block_hash,
-            key=key,
-            timeout=timeout,
-        )
-
-    def beacon(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("beacon()", at=at))
-
-    def collateral_percent(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("collateralPercent()", at=at))
-
-    def committee(self, job_id: int, *, at: int | None = None) -> structs.Committee:
-        return cast("structs.Committee", self._view("committee(uint256)", job_id, at=at))
-
-    def decline(
-        self,
-        job_id: int,
-        draw: int,
-        reason: str,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("decline(uint256,uint8,string)", job_id, draw, reason, key=key, timeout=timeout)
-
-    def escrow(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("escrow()", at=at))
-
-    def get_role_admin(self, role: bytes, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("getRoleAdmin(bytes32)", role, at=at))
-
-    def grant_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("grantRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def has_role(self, role: bytes, account: str, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("hasRole(bytes32,address)", role, account, at=at))
-
-    def is_due(self, job_id: int, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("isDue(uint256)", job_id, at=at))
-
-    def members(self, job_id: int, *, at: int | None = None) -> list[str]:
-        return cast("list[str]", self._view("members(uint256)", job_id, at=at))
-
-    def release(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("release(uint256)", job_id, key=key, timeout=timeout)
-
-    def renounce_role(
-        self,
-        role: bytes,
-        caller_confirmation: str,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("renounceRole(bytes32,address)", role, caller_confirmation, key=key, timeout=timeout)
-
-    def required_stake(self, job_id: int, validator: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("requiredStake(uint256,address)", job_id, validator, at=at))
-
-    def revoke_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("revokeRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def seat(self, job_id: int, validator: str, *, at: int | None = None) -> structs.Seat:
-        return cast("structs.Seat", self._view("seat(uint256,address)", job_id, validator, at=at))
-
-    def slash(self, job_id: int, validator: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("slash(uint256,address)", job_id, validator, key=key, timeout=timeout)
-
-    def stakes(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("stakes()", at=at))
-
-    def supports_interface(self, interface_id: bytes, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("supportsInterface(bytes4)", interface_id, at=at))
-
-    def weight_of(self, job_id: int, validator: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("weightOf(uint256,address)", job_id, validator, at=at))
+    def tickets(self) -> int:
+        return cast(int, self.view("TICKETS"))

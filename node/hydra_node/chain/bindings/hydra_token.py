@@ -3,57 +3,26 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, cast
+from typing import cast
 
 from hydra_node.chain.contracts.base import Contract
-from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
-
-
-class HydraTokenEip712Domain(NamedTuple):
-    fields: bytes
-    name: str
-    version: str
-    chain_id: int
-    verifying_contract: str
-    salt: bytes
-    extensions: list[int]
+from hydra_node.chain.tx.transactions import Receipt
 
 
 class HydraToken(Contract):
     NAME = "HydraToken"
 
-    def domain_separator(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("DOMAIN_SEPARATOR()", at=at))
+    def allowance(self, owner: str, spender: str) -> int:
+        return cast(int, self.view("allowance", owner, spender))
 
-    def allowance(self, owner: str, spender: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("allowance(address,address)", owner, spender, at=at))
+    def approve(self, spender: str, value: int, *, key: str | None = None) -> Receipt:
+        return self.send("approve", spender, value, key=key)
 
-    def approve(self, spender: str, value: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("approve(address,uint256)", spender, value, key=key, timeout=timeout)
+    def balance_of(self, account: str) -> int:
+        return cast(int, self.view("balanceOf", account))
 
-    def balance_of(self, account: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("balanceOf(address)", account, at=at))
-
-    def burn(self, value: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("burn(uint256)", value, key=key, timeout=timeout)
-
-    def burn_from(self, account: str, value: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("burnFrom(address,uint256)", account, value, key=key, timeout=timeout)
-
-    def cap(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("cap()", at=at))
-
-    def decimals(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("decimals()", at=at))
-
-    def eip712_domain(self, *, at: int | None = None) -> HydraTokenEip712Domain:
-        return HydraTokenEip712Domain(*self._view("eip712Domain()", at=at))
-
-    def name(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("name()", at=at))
-
-    def nonces(self, owner: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("nonces(address)", owner, at=at))
+    def nonces(self, owner: str) -> int:
+        return cast(int, self.view("nonces", owner))
 
     def permit(
         self,
@@ -66,37 +35,14 @@ class HydraToken(Contract):
         s: bytes,
         *,
         key: str | None = None,
-        timeout: float = TIMEOUT,
     ) -> Receipt:
-        return self._send(
-            "permit(address,address,uint256,uint256,uint8,bytes32,bytes32)",
-            owner,
-            spender,
-            value,
-            deadline,
-            v,
-            r,
-            s,
-            key=key,
-            timeout=timeout,
-        )
+        return self.send("permit", owner, spender, value, deadline, v, r, s, key=key)
 
-    def symbol(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("symbol()", at=at))
+    def total_supply(self) -> int:
+        return cast(int, self.view("totalSupply"))
 
-    def total_supply(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("totalSupply()", at=at))
+    def transfer(self, to: str, value: int, *, key: str | None = None) -> Receipt:
+        return self.send("transfer", to, value, key=key)
 
-    def transfer(self, to: str, value: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("transfer(address,uint256)", to, value, key=key, timeout=timeout)
-
-    def transfer_from(
-        self,
-        from_: str,
-        to: str,
-        value: int,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("transferFrom(address,address,uint256)", from_, to, value, key=key, timeout=timeout)
+    def transfer_from(self, from_: str, to: str, value: int, *, key: str | None = None) -> Receipt:
+        return self.send("transferFrom", from_, to, value, key=key)

@@ -7,33 +7,11 @@ from typing import cast
 
 from hydra_node.chain.bindings import structs
 from hydra_node.chain.contracts.base import Contract
-from hydra_node.chain.enums import Kind, State
-from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
+from hydra_node.chain.tx.transactions import Receipt
 
 
 class JobEscrow(Contract):
     NAME = "JobEscrow"
-
-    def controller_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("CONTROLLER_ROLE()", at=at))
-
-    def default_admin_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("DEFAULT_ADMIN_ROLE()", at=at))
-
-    def guardian_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("GUARDIAN_ROLE()", at=at))
-
-    def max_fee_percent(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MAX_FEE_PERCENT()", at=at))
-
-    def min_fee_percent(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MIN_FEE_PERCENT()", at=at))
-
-    def add_slashed(self, job_id: int, amount: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("addSlashed(uint256,uint96)", job_id, amount, key=key, timeout=timeout)
-
-    def check_terms(self, terms: structs.JobTerms, *, at: int | None = None) -> None:
-        self._view("checkTerms((bytes32,string,uint96,uint96,uint32,uint32))", terms, at=at)
 
     def claim(
         self,
@@ -44,126 +22,23 @@ class JobEscrow(Contract):
         proof: Sequence[bytes],
         *,
         key: str | None = None,
-        timeout: float = TIMEOUT,
     ) -> Receipt:
-        return self._send(
-            "claim(uint256,address,uint256,bytes32,bytes32[])",
-            job_id,
-            account,
-            cumulative,
-            evidence,
-            proof,
-            key=key,
-            timeout=timeout,
-        )
+        return self.send("claim", job_id, account, cumulative, evidence, proof, key=key)
 
-    def claimed(self, job_id: int, account: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("claimed(uint256,address)", job_id, account, at=at))
+    def claimed(self, job_id: int, account: str) -> int:
+        return cast(int, self.view("claimed", job_id, account))
 
-    def covers(self, job_id: int, total: int, compensation: int, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("covers(uint256,uint96,uint96)", job_id, total, compensation, at=at))
+    def job(self, job_id: int) -> structs.Job:
+        return cast("structs.Job", self.view("job", job_id))
 
-    def end(self, job_id: int, state: State, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("end(uint256,uint8)", job_id, state, key=key, timeout=timeout)
+    def job_count(self) -> int:
+        return cast(int, self.view("jobCount"))
 
-    def get_role_admin(self, role: bytes, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("getRoleAdmin(bytes32)", role, at=at))
+    def ledger(self, job_id: int) -> structs.Ledger:
+        return cast("structs.Ledger", self.view("ledger", job_id))
 
-    def give_notice(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("giveNotice(uint256)", job_id, key=key, timeout=timeout)
+    def limits(self) -> structs.Limits:
+        return cast("structs.Limits", self.view("limits"))
 
-    def grant_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("grantRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def has_role(self, role: bytes, account: str, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("hasRole(bytes32,address)", role, account, at=at))
-
-    def job(self, job_id: int, *, at: int | None = None) -> structs.Job:
-        return cast("structs.Job", self._view("job(uint256)", job_id, at=at))
-
-    def job_count(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("jobCount()", at=at))
-
-    def ledger(self, job_id: int, *, at: int | None = None) -> structs.Ledger:
-        return cast("structs.Ledger", self._view("ledger(uint256)", job_id, at=at))
-
-    def limits(self, *, at: int | None = None) -> structs.Limits:
-        return cast("structs.Limits", self._view("limits()", at=at))
-
-    def open(
-        self,
-        sponsor: str,
-        kind: Kind,
-        terms: structs.JobTerms,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "open(address,uint8,(bytes32,string,uint96,uint96,uint32,uint32))",
-            sponsor,
-            kind,
-            terms,
-            key=key,
-            timeout=timeout,
-        )
-
-    def opening_fee(self, reward: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("openingFee(uint256)", reward, at=at))
-
-    def pause(self, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("pause()", key=key, timeout=timeout)
-
-    def paused(self, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("paused()", at=at))
-
-    def publish(
-        self,
-        job_id: int,
-        root: bytes,
-        total: int,
-        compensation: int,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "publish(uint256,bytes32,uint96,uint96)",
-            job_id,
-            root,
-            total,
-            compensation,
-            key=key,
-            timeout=timeout,
-        )
-
-    def record_work(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("recordWork(uint256)", job_id, key=key, timeout=timeout)
-
-    def renounce_role(
-        self,
-        role: bytes,
-        caller_confirmation: str,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("renounceRole(bytes32,address)", role, caller_confirmation, key=key, timeout=timeout)
-
-    def revoke_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("revokeRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def spend_fee(self, job_id: int, amount: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("spendFee(uint256,uint96)", job_id, amount, key=key, timeout=timeout)
-
-    def start(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("start(uint256)", job_id, key=key, timeout=timeout)
-
-    def supports_interface(self, interface_id: bytes, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("supportsInterface(bytes4)", interface_id, at=at))
-
-    def token(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("token()", at=at))
-
-    def unpause(self, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("unpause()", key=key, timeout=timeout)
+    def opening_fee(self, reward: int) -> int:
+        return cast(int, self.view("openingFee", reward))

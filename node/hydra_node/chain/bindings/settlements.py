@@ -6,50 +6,26 @@ from typing import cast
 
 from hydra_node.chain.bindings import structs
 from hydra_node.chain.contracts.base import Contract
-from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
+from hydra_node.chain.tx.transactions import Receipt
 
 
 class Settlements(Contract):
     NAME = "Settlements"
 
-    def appeal_fee_multiple(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("APPEAL_FEE_MULTIPLE()", at=at))
+    def advance(self, job_id: int, *, key: str | None = None) -> Receipt:
+        return self.send("advance", job_id, key=key)
 
-    def advance(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("advance(uint256)", job_id, key=key, timeout=timeout)
+    def appeal(self, job_id: int, number: int, *, key: str | None = None) -> Receipt:
+        return self.send("appeal", job_id, number, key=key)
 
-    def appeal(self, job_id: int, number: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("appeal(uint256,uint32)", job_id, number, key=key, timeout=timeout)
+    def appeal_fee(self, job_id: int) -> int:
+        return cast(int, self.view("appealFee", job_id))
 
-    def appeal_fee(self, job_id: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("appealFee(uint256)", job_id, at=at))
+    def cancel(self, job_id: int, *, key: str | None = None) -> Receipt:
+        return self.send("cancel", job_id, key=key)
 
-    def cancel(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("cancel(uint256)", job_id, key=key, timeout=timeout)
+    def is_due(self, job_id: int) -> bool:
+        return cast(bool, self.view("isDue", job_id))
 
-    def committees(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("committees()", at=at))
-
-    def escrow(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("escrow()", at=at))
-
-    def is_due(self, job_id: int, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("isDue(uint256)", job_id, at=at))
-
-    def open_round(self, job_id: int, number: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("openRound(uint256,uint32)", job_id, number, key=key, timeout=timeout)
-
-    def round(self, job_id: int, *, at: int | None = None) -> structs.Round:
-        return cast("structs.Round", self._view("round(uint256)", job_id, at=at))
-
-    def submissions(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("submissions()", at=at))
-
-    def token(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("token()", at=at))
-
-    def training(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("training()", at=at))
-
-    def voting(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("voting()", at=at))
+    def round(self, job_id: int) -> structs.Round:
+        return cast("structs.Round", self.view("round", job_id))

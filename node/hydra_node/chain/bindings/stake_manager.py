@@ -7,7 +7,7 @@ from typing import NamedTuple, cast
 from hydra_node.chain.bindings import structs
 from hydra_node.chain.contracts.base import Contract
 from hydra_node.chain.enums import Role
-from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
+from hydra_node.chain.tx.transactions import Receipt
 
 
 class StakeManagerValidatorsAt(NamedTuple):
@@ -19,146 +19,26 @@ class StakeManagerValidatorsAt(NamedTuple):
 class StakeManager(Contract):
     NAME = "StakeManager"
 
-    def controller_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("CONTROLLER_ROLE()", at=at))
+    def account_of(self, role: Role, operator: str) -> structs.Account:
+        return cast("structs.Account", self.view("accountOf", role, operator))
 
-    def default_admin_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("DEFAULT_ADMIN_ROLE()", at=at))
+    def maturity_seconds(self) -> int:
+        return cast(int, self.view("maturitySeconds"))
 
-    def guardian_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("GUARDIAN_ROLE()", at=at))
+    def request_withdraw(self, role: Role, amount: int, *, key: str | None = None) -> Receipt:
+        return self.send("requestWithdraw", role, amount, key=key)
 
-    def max_validators(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MAX_VALIDATORS()", at=at))
+    def stake(self, role: Role, amount: int, *, key: str | None = None) -> Receipt:
+        return self.send("stake", role, amount, key=key)
 
-    def account_of(self, role: Role, operator: str, *, at: int | None = None) -> structs.Account:
-        return cast("structs.Account", self._view("accountOf(uint8,address)", role, operator, at=at))
+    def stake_of(self, role: Role, operator: str) -> int:
+        return cast(int, self.view("stakeOf", role, operator))
 
-    def allocate(
-        self,
-        role: Role,
-        operator: str,
-        job_id: int,
-        amount: int,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "allocate(uint8,address,uint256,uint96)",
-            role,
-            operator,
-            job_id,
-            amount,
-            key=key,
-            timeout=timeout,
-        )
+    def take_seat(self, *, key: str | None = None) -> Receipt:
+        return self.send("takeSeat", key=key)
 
-    def get_role_admin(self, role: bytes, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("getRoleAdmin(bytes32)", role, at=at))
+    def validators_at(self, time: int) -> StakeManagerValidatorsAt:
+        return StakeManagerValidatorsAt(*self.view("validatorsAt", time))
 
-    def grant_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("grantRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def has_role(self, role: bytes, account: str, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("hasRole(bytes32,address)", role, account, at=at))
-
-    def maturity_seconds(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("maturitySeconds()", at=at))
-
-    def min_validator_stake(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("minValidatorStake()", at=at))
-
-    def pause(self, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("pause()", key=key, timeout=timeout)
-
-    def paused(self, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("paused()", at=at))
-
-    def release(
-        self,
-        role: Role,
-        operator: str,
-        job_id: int,
-        amount: int,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "release(uint8,address,uint256,uint96)",
-            role,
-            operator,
-            job_id,
-            amount,
-            key=key,
-            timeout=timeout,
-        )
-
-    def renounce_role(
-        self,
-        role: bytes,
-        caller_confirmation: str,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("renounceRole(bytes32,address)", role, caller_confirmation, key=key, timeout=timeout)
-
-    def request_withdraw(self, role: Role, amount: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("requestWithdraw(uint8,uint96)", role, amount, key=key, timeout=timeout)
-
-    def revoke_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("revokeRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def slash(
-        self,
-        role: Role,
-        operator: str,
-        job_id: int,
-        amount: int,
-        recipient: str,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "slash(uint8,address,uint256,uint96,address)",
-            role,
-            operator,
-            job_id,
-            amount,
-            recipient,
-            key=key,
-            timeout=timeout,
-        )
-
-    def stake(self, role: Role, amount: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("stake(uint8,uint96)", role, amount, key=key, timeout=timeout)
-
-    def stake_of(self, role: Role, operator: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("stakeOf(uint8,address)", role, operator, at=at))
-
-    def supports_interface(self, interface_id: bytes, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("supportsInterface(bytes4)", interface_id, at=at))
-
-    def take_seat(self, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("takeSeat()", key=key, timeout=timeout)
-
-    def thaw_seconds(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("thawSeconds()", at=at))
-
-    def token(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("token()", at=at))
-
-    def unpause(self, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("unpause()", key=key, timeout=timeout)
-
-    def validators_at(self, time: int, *, at: int | None = None) -> StakeManagerValidatorsAt:
-        return StakeManagerValidatorsAt(*self._view("validatorsAt(uint40)", time, at=at))
-
-    def weight_at(self, operator: str, time: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("weightAt(address,uint40)", operator, time, at=at))
-
-    def withdraw(self, role: Role, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("withdraw(uint8)", role, key=key, timeout=timeout)
+    def withdraw(self, role: Role, *, key: str | None = None) -> Receipt:
+        return self.send("withdraw", role, key=key)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from hydra_node.chain.enums import Kind, Review, Stage, State, SubmissionState
 
@@ -125,14 +123,6 @@ class Round:
 
 
 @dataclass(frozen=True, slots=True)
-class Seat:
-    weight: int
-    allocation: int
-    accepted: bool
-    declined: bool
-
-
-@dataclass(frozen=True, slots=True)
 class Submission:
     contributor: str
     state: SubmissionState
@@ -168,13 +158,6 @@ class TrainingTerms:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
-    epoch: int
-    number: int
-    members_hash: bytes
-
-
-@dataclass(frozen=True, slots=True)
 class Vote:
     job_id: int
     window: int
@@ -192,35 +175,3 @@ class Vote:
     faulted: int
     contested: bytes
     winner: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class Voter:
-    weight: int
-    reported: bool
-    committed: bool
-    revealed: bool
-    witness: int
-    content: bytes
-
-
-STRUCTS: Mapping[str, type[Any]] = {
-    "Account": Account,
-    "Ballot": Ballot,
-    "CampaignTerms": CampaignTerms,
-    "Committee": Committee,
-    "Job": Job,
-    "JobTerms": JobTerms,
-    "Ledger": Ledger,
-    "Limits": Limits,
-    "Result": Result,
-    "Round": Round,
-    "Seat": Seat,
-    "Submission": Submission,
-    "Takeover": Takeover,
-    "Trainer": Trainer,
-    "TrainingTerms": TrainingTerms,
-    "View": View,
-    "Vote": Vote,
-    "Voter": Voter,
-}

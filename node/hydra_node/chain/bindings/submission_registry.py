@@ -7,7 +7,7 @@ from typing import NamedTuple, cast
 
 from hydra_node.chain.bindings import structs
 from hydra_node.chain.contracts.base import Contract
-from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
+from hydra_node.chain.tx.transactions import Receipt
 
 
 class SubmissionRegistryDeadlines(NamedTuple):
@@ -15,67 +15,14 @@ class SubmissionRegistryDeadlines(NamedTuple):
     reveal_end: int
 
 
-class SubmissionRegistryEip712Domain(NamedTuple):
-    fields: bytes
-    name: str
-    version: str
-    chain_id: int
-    verifying_contract: str
-    salt: bytes
-    extensions: list[int]
-
-
 class SubmissionRegistry(Contract):
     NAME = "SubmissionRegistry"
 
-    def controller_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("CONTROLLER_ROLE()", at=at))
+    def check_terms(self, job: structs.JobTerms, terms: structs.CampaignTerms) -> None:
+        self.view("checkTerms", job, terms)
 
-    def default_admin_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("DEFAULT_ADMIN_ROLE()", at=at))
-
-    def max_capacity(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MAX_CAPACITY()", at=at))
-
-    def min_capacity(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MIN_CAPACITY()", at=at))
-
-    def apply_result(
-        self,
-        job_id: int,
-        result: structs.Result,
-        value2: int,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "applyResult(uint256,(bytes32,uint96,uint96,bool,bool,uint256[],string),uint40)",
-            job_id,
-            result,
-            value2,
-            key=key,
-            timeout=timeout,
-        )
-
-    def check_terms(self, job: structs.JobTerms, terms: structs.CampaignTerms, *, at: int | None = None) -> None:
-        self._view(
-            "checkTerms((bytes32,string,uint96,uint96,uint32,uint32),(uint32,uint32,uint16,uint96))",
-            job,
-            terms,
-            at=at,
-        )
-
-    def commit(
-        self,
-        job_id: int,
-        commitment: bytes,
-        max_fee: int,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("commit(uint256,bytes32,uint256)", job_id, commitment, max_fee, key=key, timeout=timeout)
+    def commit(self, job_id: int, commitment: bytes, max_fee: int, *, key: str | None = None) -> Receipt:
+        return self.send("commit", job_id, commitment, max_fee, key=key)
 
     def commit_for(
         self,
@@ -87,101 +34,17 @@ class SubmissionRegistry(Contract):
         signature: bytes,
         *,
         key: str | None = None,
-        timeout: float = TIMEOUT,
     ) -> Receipt:
-        return self._send(
-            "commitFor(uint256,address,bytes32,uint256,uint256,bytes)",
-            job_id,
-            contributor,
-            commitment,
-            max_fee,
-            deadline,
-            signature,
-            key=key,
-            timeout=timeout,
-        )
+        return self.send("commitFor", job_id, contributor, commitment, max_fee, deadline, signature, key=key)
 
-    def commitment_of(
-        self,
-        job_id: int,
-        contributor: str,
-        items_root: bytes,
-        item_count: int,
-        cid: str,
-        licence_hash: bytes,
-        consent_hash: bytes,
-        salt: bytes,
-        *,
-        at: int | None = None,
-    ) -> bytes:
-        return cast(
-            bytes,
-            self._view(
-                "commitmentOf(uint256,address,bytes32,uint32,string,bytes32,bytes32,bytes32)",
-                job_id,
-                contributor,
-                items_root,
-                item_count,
-                cid,
-                licence_hash,
-                consent_hash,
-                salt,
-                at=at,
-            ),
-        )
+    def deadlines(self, job_id: int) -> SubmissionRegistryDeadlines:
+        return SubmissionRegistryDeadlines(*self.view("deadlines", job_id))
 
-    def deadlines(self, job_id: int, *, at: int | None = None) -> SubmissionRegistryDeadlines:
-        return SubmissionRegistryDeadlines(*self._view("deadlines(uint256)", job_id, at=at))
+    def nonces(self, owner: str) -> int:
+        return cast(int, self.view("nonces", owner))
 
-    def eip712_domain(self, *, at: int | None = None) -> SubmissionRegistryEip712Domain:
-        return SubmissionRegistryEip712Domain(*self._view("eip712Domain()", at=at))
-
-    def escrow(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("escrow()", at=at))
-
-    def get_role_admin(self, role: bytes, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("getRoleAdmin(bytes32)", role, at=at))
-
-    def grant_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("grantRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def has_role(self, role: bytes, account: str, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("hasRole(bytes32,address)", role, account, at=at))
-
-    def max_bond(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("maxBond()", at=at))
-
-    def min_submission_fee(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("minSubmissionFee()", at=at))
-
-    def nonces(self, owner: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("nonces(address)", owner, at=at))
-
-    def open_campaign(
-        self,
-        job: structs.JobTerms,
-        terms: structs.CampaignTerms,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "openCampaign((bytes32,string,uint96,uint96,uint32,uint32),(uint32,uint32,uint16,uint96))",
-            job,
-            terms,
-            key=key,
-            timeout=timeout,
-        )
-
-    def renounce_role(
-        self,
-        role: bytes,
-        caller_confirmation: str,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("renounceRole(bytes32,address)", role, caller_confirmation, key=key, timeout=timeout)
+    def open_campaign(self, job: structs.JobTerms, terms: structs.CampaignTerms, *, key: str | None = None) -> Receipt:
+        return self.send("openCampaign", job, terms, key=key)
 
     def reveal(
         self,
@@ -194,10 +57,9 @@ class SubmissionRegistry(Contract):
         salt: bytes,
         *,
         key: str | None = None,
-        timeout: float = TIMEOUT,
     ) -> Receipt:
-        return self._send(
-            "reveal(uint256,bytes32,uint32,string,bytes32,bytes32,bytes32)",
+        return self.send(
+            "reveal",
             submission_id,
             items_root,
             item_count,
@@ -206,32 +68,22 @@ class SubmissionRegistry(Contract):
             consent_hash,
             salt,
             key=key,
-            timeout=timeout,
         )
 
-    def revoke(self, submission_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("revoke(uint256)", submission_id, key=key, timeout=timeout)
+    def revoke(self, submission_id: int, *, key: str | None = None) -> Receipt:
+        return self.send("revoke", submission_id, key=key)
 
-    def revoke_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("revokeRole(bytes32,address)", role, account, key=key, timeout=timeout)
+    def settle_bond(self, submission_id: int, *, key: str | None = None) -> Receipt:
+        return self.send("settleBond", submission_id, key=key)
 
-    def settle_bond(self, submission_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("settleBond(uint256)", submission_id, key=key, timeout=timeout)
+    def submission(self, submission_id: int) -> structs.Submission:
+        return cast("structs.Submission", self.view("submission", submission_id))
 
-    def submission(self, submission_id: int, *, at: int | None = None) -> structs.Submission:
-        return cast("structs.Submission", self._view("submission(uint256)", submission_id, at=at))
+    def submission_count(self, job_id: int) -> int:
+        return cast(int, self.view("submissionCount", job_id))
 
-    def submission_count(self, job_id: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("submissionCount(uint256)", job_id, at=at))
+    def submission_fee(self, job_id: int, number: int) -> int:
+        return cast(int, self.view("submissionFee", job_id, number))
 
-    def submission_fee(self, job_id: int, number: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("submissionFee(uint256,uint256)", job_id, number, at=at))
-
-    def supports_interface(self, interface_id: bytes, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("supportsInterface(bytes4)", interface_id, at=at))
-
-    def terms(self, job_id: int, *, at: int | None = None) -> structs.CampaignTerms:
-        return cast("structs.CampaignTerms", self._view("terms(uint256)", job_id, at=at))
-
-    def token(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("token()", at=at))
+    def terms(self, job_id: int) -> structs.CampaignTerms:
+        return cast("structs.CampaignTerms", self.view("terms", job_id))

@@ -6,105 +6,35 @@ from typing import cast
 
 from hydra_node.chain.bindings import structs
 from hydra_node.chain.contracts.base import Contract
-from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
+from hydra_node.chain.tx.transactions import Receipt
 
 
 class TrainingRegistry(Contract):
     NAME = "TrainingRegistry"
 
-    def controller_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("CONTROLLER_ROLE()", at=at))
+    def announce_peer(self, host: bytes, port: int, *, key: str | None = None) -> Receipt:
+        return self.send("announcePeer", host, port, key=key)
 
-    def default_admin_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("DEFAULT_ADMIN_ROLE()", at=at))
+    def bind_peer(self, peer_key: bytes, signature: bytes, *, key: str | None = None) -> Receipt:
+        return self.send("bindPeer", peer_key, signature, key=key)
 
-    def max_members(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MAX_MEMBERS()", at=at))
+    def check_terms(self, job: structs.JobTerms, terms: structs.TrainingTerms) -> None:
+        self.view("checkTerms", job, terms)
 
-    def announce_peer(self, host: bytes, port: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("announcePeer(bytes16,uint16)", host, port, key=key, timeout=timeout)
+    def is_releasable(self, job_id: int, account: str) -> bool:
+        return cast(bool, self.view("isReleasable", job_id, account))
 
-    def apply_result(
-        self,
-        job_id: int,
-        result: structs.Result,
-        cutoff: int,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "applyResult(uint256,(bytes32,uint96,uint96,bool,bool,uint256[],string),uint40)",
-            job_id,
-            result,
-            cutoff,
-            key=key,
-            timeout=timeout,
-        )
+    def join(self, job_id: int, *, key: str | None = None) -> Receipt:
+        return self.send("join", job_id, key=key)
 
-    def bind_peer(
-        self,
-        peer_key: bytes,
-        signature: bytes,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("bindPeer(bytes32,bytes)", peer_key, signature, key=key, timeout=timeout)
+    def leave(self, job_id: int, *, key: str | None = None) -> Receipt:
+        return self.send("leave", job_id, key=key)
 
-    def check_terms(self, job: structs.JobTerms, terms: structs.TrainingTerms, *, at: int | None = None) -> None:
-        self._view(
-            "checkTerms((bytes32,string,uint96,uint96,uint32,uint32),(uint96,uint96,uint32,uint32,uint32,uint16))",
-            job,
-            terms,
-            at=at,
-        )
+    def open_training(self, job: structs.JobTerms, terms: structs.TrainingTerms, *, key: str | None = None) -> Receipt:
+        return self.send("openTraining", job, terms, key=key)
 
-    def escrow(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("escrow()", at=at))
-
-    def get_role_admin(self, role: bytes, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("getRoleAdmin(bytes32)", role, at=at))
-
-    def grant_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("grantRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def has_role(self, role: bytes, account: str, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("hasRole(bytes32,address)", role, account, at=at))
-
-    def is_releasable(self, job_id: int, account: str, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("isReleasable(uint256,address)", job_id, account, at=at))
-
-    def join(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("join(uint256)", job_id, key=key, timeout=timeout)
-
-    def leave(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("leave(uint256)", job_id, key=key, timeout=timeout)
-
-    def max_trainer_stake(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("maxTrainerStake()", at=at))
-
-    def min_trainer_stake(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("minTrainerStake()", at=at))
-
-    def open_training(
-        self,
-        job: structs.JobTerms,
-        terms: structs.TrainingTerms,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "openTraining((bytes32,string,uint96,uint96,uint32,uint32),(uint96,uint96,uint32,uint32,uint32,uint16))",
-            job,
-            terms,
-            key=key,
-            timeout=timeout,
-        )
-
-    def peer_of(self, wallet: str, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("peerOf(address)", wallet, at=at))
+    def peer_of(self, wallet: str) -> bytes:
+        return cast(bytes, self.view("peerOf", wallet))
 
     def post_record(
         self,
@@ -115,58 +45,14 @@ class TrainingRegistry(Contract):
         cid: str,
         *,
         key: str | None = None,
-        timeout: float = TIMEOUT,
     ) -> Receipt:
-        return self._send(
-            "postRecord(uint256,uint32,uint32,bytes32,string)",
-            job_id,
-            first_step,
-            last_step,
-            digest,
-            cid,
-            key=key,
-            timeout=timeout,
-        )
+        return self.send("postRecord", job_id, first_step, last_step, digest, cid, key=key)
 
-    def release(self, job_id: int, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("release(uint256,address)", job_id, account, key=key, timeout=timeout)
+    def release(self, job_id: int, account: str, *, key: str | None = None) -> Receipt:
+        return self.send("release", job_id, account, key=key)
 
-    def renounce_role(
-        self,
-        role: bytes,
-        caller_confirmation: str,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("renounceRole(bytes32,address)", role, caller_confirmation, key=key, timeout=timeout)
+    def terms(self, job_id: int) -> structs.TrainingTerms:
+        return cast("structs.TrainingTerms", self.view("terms", job_id))
 
-    def require_running(self, job_id: int, *, at: int | None = None) -> structs.Job:
-        return cast("structs.Job", self._view("requireRunning(uint256)", job_id, at=at))
-
-    def require_trainer(self, job_id: int, account: str, *, at: int | None = None) -> None:
-        self._view("requireTrainer(uint256,address)", job_id, account, at=at)
-
-    def revoke_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("revokeRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def rollbacks(self, job_id: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("rollbacks(uint256)", job_id, at=at))
-
-    def rolled_back_at(self, job_id: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("rolledBackAt(uint256)", job_id, at=at))
-
-    def settled_until(self, job_id: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("settledUntil(uint256)", job_id, at=at))
-
-    def stakes(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("stakes()", at=at))
-
-    def supports_interface(self, interface_id: bytes, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("supportsInterface(bytes4)", interface_id, at=at))
-
-    def terms(self, job_id: int, *, at: int | None = None) -> structs.TrainingTerms:
-        return cast("structs.TrainingTerms", self._view("terms(uint256)", job_id, at=at))
-
-    def trainer(self, job_id: int, account: str, *, at: int | None = None) -> structs.Trainer:
-        return cast("structs.Trainer", self._view("trainer(uint256,address)", job_id, account, at=at))
+    def trainer(self, job_id: int, account: str) -> structs.Trainer:
+        return cast("structs.Trainer", self.view("trainer", job_id, account))

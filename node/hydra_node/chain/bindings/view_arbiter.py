@@ -3,31 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple, cast
+from typing import cast
 
 from hydra_node.chain.bindings import structs
 from hydra_node.chain.contracts.base import Contract
-from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
-
-
-class ViewArbiterEip712Domain(NamedTuple):
-    fields: bytes
-    name: str
-    version: str
-    chain_id: int
-    verifying_contract: str
-    salt: bytes
-    extensions: list[int]
+from hydra_node.chain.tx.transactions import Receipt
 
 
 class ViewArbiter(Contract):
     NAME = "ViewArbiter"
 
-    def max_members(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MAX_MEMBERS()", at=at))
-
-    def anchor_time(self, job_id: int, members: Sequence[str], *, at: int | None = None) -> int:
-        return cast(int, self._view("anchorTime(uint256,address[])", job_id, members, at=at))
+    def anchor_time(self, job_id: int, members: Sequence[str]) -> int:
+        return cast(int, self.view("anchorTime", job_id, members))
 
     def anchor_view(
         self,
@@ -36,19 +23,11 @@ class ViewArbiter(Contract):
         signatures: Sequence[bytes],
         *,
         key: str | None = None,
-        timeout: float = TIMEOUT,
     ) -> Receipt:
-        return self._send(
-            "anchorView(uint256,address[],bytes[])",
-            job_id,
-            members,
-            signatures,
-            key=key,
-            timeout=timeout,
-        )
+        return self.send("anchorView", job_id, members, signatures, key=key)
 
-    def bond(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("bond()", at=at))
+    def bond(self) -> int:
+        return cast(int, self.view("bond"))
 
     def cancel_takeover(
         self,
@@ -58,32 +37,11 @@ class ViewArbiter(Contract):
         signatures: Sequence[bytes],
         *,
         key: str | None = None,
-        timeout: float = TIMEOUT,
     ) -> Receipt:
-        return self._send(
-            "cancelTakeover(uint256,bool,address[],bytes[])",
-            job_id,
-            pardon,
-            current,
-            signatures,
-            key=key,
-            timeout=timeout,
-        )
+        return self.send("cancelTakeover", job_id, pardon, current, signatures, key=key)
 
-    def cancelled(self, job_id: int, *, at: int | None = None) -> int:
-        return cast(int, self._view("cancelled(uint256)", job_id, at=at))
-
-    def complete_takeover(self, job_id: int, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("completeTakeover(uint256)", job_id, key=key, timeout=timeout)
-
-    def eip712_domain(self, *, at: int | None = None) -> ViewArbiterEip712Domain:
-        return ViewArbiterEip712Domain(*self._view("eip712Domain()", at=at))
-
-    def escrow(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("escrow()", at=at))
-
-    def newest_view(self, job_id: int, *, at: int | None = None) -> structs.View:
-        return cast("structs.View", self._view("newestView(uint256)", job_id, at=at))
+    def complete_takeover(self, job_id: int, *, key: str | None = None) -> Receipt:
+        return self.send("completeTakeover", job_id, key=key)
 
     def propose_takeover(
         self,
@@ -93,17 +51,8 @@ class ViewArbiter(Contract):
         signatures: Sequence[bytes],
         *,
         key: str | None = None,
-        timeout: float = TIMEOUT,
     ) -> Receipt:
-        return self._send(
-            "proposeTakeover(uint256,address[],uint16[],bytes[])",
-            job_id,
-            current,
-            indices,
-            signatures,
-            key=key,
-            timeout=timeout,
-        )
+        return self.send("proposeTakeover", job_id, current, indices, signatures, key=key)
 
     def record_view(
         self,
@@ -114,30 +63,14 @@ class ViewArbiter(Contract):
         signatures: Sequence[bytes],
         *,
         key: str | None = None,
-        timeout: float = TIMEOUT,
     ) -> Receipt:
-        return self._send(
-            "recordView(uint256,uint64,address[],address[],bytes[])",
-            job_id,
-            number,
-            members,
-            current,
-            signatures,
-            key=key,
-            timeout=timeout,
-        )
+        return self.send("recordView", job_id, number, members, current, signatures, key=key)
 
-    def takeover(self, job_id: int, *, at: int | None = None) -> structs.Takeover:
-        return cast("structs.Takeover", self._view("takeover(uint256)", job_id, at=at))
+    def takeover(self, job_id: int) -> structs.Takeover:
+        return cast("structs.Takeover", self.view("takeover", job_id))
 
-    def takeover_seconds(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("takeoverSeconds()", at=at))
+    def takeover_seconds(self) -> int:
+        return cast(int, self.view("takeoverSeconds"))
 
-    def token(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("token()", at=at))
-
-    def training(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("training()", at=at))
-
-    def weight_of(self, job_id: int, members: Sequence[str], *, at: int | None = None) -> int:
-        return cast(int, self._view("weightOf(uint256,address[])", job_id, members, at=at))
+    def weight_of(self, job_id: int, members: Sequence[str]) -> int:
+        return cast(int, self.view("weightOf", job_id, members))

@@ -2,154 +2,17 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, cast
+from typing import cast
 
 from hydra_node.chain.bindings import structs
 from hydra_node.chain.contracts.base import Contract
-from hydra_node.chain.tx.transactions import TIMEOUT, Receipt
-
-
-class VotingBackers(NamedTuple):
-    accounts: list[str]
-    weights: list[int]
 
 
 class Voting(Contract):
     NAME = "Voting"
 
-    def controller_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("CONTROLLER_ROLE()", at=at))
+    def vote(self, vote_id: int) -> structs.Vote:
+        return cast("structs.Vote", self.view("vote", vote_id))
 
-    def default_admin_role(self, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("DEFAULT_ADMIN_ROLE()", at=at))
-
-    def max_penalties(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MAX_PENALTIES()", at=at))
-
-    def max_report_bytes(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("MAX_REPORT_BYTES()", at=at))
-
-    def witness_tolerance(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("WITNESS_TOLERANCE()", at=at))
-
-    def backers(self, vote_id: int, *, at: int | None = None) -> VotingBackers:
-        return VotingBackers(*self._view("backers(uint256)", vote_id, at=at))
-
-    def commit(self, vote_id: int, commitment: bytes, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("commit(uint256,bytes32)", vote_id, commitment, key=key, timeout=timeout)
-
-    def commitment_of(
-        self,
-        vote_id: int,
-        validator: str,
-        ballot: structs.Ballot,
-        salt: bytes,
-        *,
-        at: int | None = None,
-    ) -> bytes:
-        return cast(
-            bytes,
-            self._view(
-                "commitmentOf(uint256,address,((bytes32,uint96,uint96,bool,bool,uint256[],string),int64,bool),bytes32)",
-                vote_id,
-                validator,
-                ballot,
-                salt,
-                at=at,
-            ),
-        )
-
-    def committees(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("committees()", at=at))
-
-    def get_role_admin(self, role: bytes, *, at: int | None = None) -> bytes:
-        return cast(bytes, self._view("getRoleAdmin(bytes32)", role, at=at))
-
-    def grace_seconds(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("graceSeconds()", at=at))
-
-    def grant_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("grantRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def has_role(self, role: bytes, account: str, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("hasRole(bytes32,address)", role, account, at=at))
-
-    def is_over(self, vote_id: int, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("isOver(uint256)", vote_id, at=at))
-
-    def open(
-        self,
-        job_id: int,
-        round_: int,
-        window: int,
-        attempt: int,
-        contested: bytes,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "open(uint256,uint32,uint32,uint8,bytes32)",
-            job_id,
-            round_,
-            window,
-            attempt,
-            contested,
-            key=key,
-            timeout=timeout,
-        )
-
-    def renounce_role(
-        self,
-        role: bytes,
-        caller_confirmation: str,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send("renounceRole(bytes32,address)", role, caller_confirmation, key=key, timeout=timeout)
-
-    def report(self, vote_id: int, holdings: bytes, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("report(uint256,bytes)", vote_id, holdings, key=key, timeout=timeout)
-
-    def result(self, vote_id: int, *, at: int | None = None) -> structs.Result:
-        return cast("structs.Result", self._view("result(uint256)", vote_id, at=at))
-
-    def reveal(
-        self,
-        vote_id: int,
-        ballot: structs.Ballot,
-        salt: bytes,
-        *,
-        key: str | None = None,
-        timeout: float = TIMEOUT,
-    ) -> Receipt:
-        return self._send(
-            "reveal(uint256,((bytes32,uint96,uint96,bool,bool,uint256[],string),int64,bool),bytes32)",
-            vote_id,
-            ballot,
-            salt,
-            key=key,
-            timeout=timeout,
-        )
-
-    def revoke_role(self, role: bytes, account: str, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
-        return self._send("revokeRole(bytes32,address)", role, account, key=key, timeout=timeout)
-
-    def stakes(self, *, at: int | None = None) -> str:
-        return cast(str, self._view("stakes()", at=at))
-
-    def supports_interface(self, interface_id: bytes, *, at: int | None = None) -> bool:
-        return cast(bool, self._view("supportsInterface(bytes4)", interface_id, at=at))
-
-    def vote(self, vote_id: int, *, at: int | None = None) -> structs.Vote:
-        return cast("structs.Vote", self._view("vote(uint256)", vote_id, at=at))
-
-    def vote_count(self, *, at: int | None = None) -> int:
-        return cast(int, self._view("voteCount()", at=at))
-
-    def voter(self, vote_id: int, validator: str, *, at: int | None = None) -> structs.Voter:
-        return cast("structs.Voter", self._view("voter(uint256,address)", vote_id, validator, at=at))
-
-    def weight_of(self, vote_id: int, validator: str, *, at: int | None = None) -> int:
-        return cast(int, self._view("weightOf(uint256,address)", vote_id, validator, at=at))
+    def weight_of(self, vote_id: int, validator: str) -> int:
+        return cast(int, self.view("weightOf", vote_id, validator))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from hydra_node.chain.bindings.events import Committed, JobOpened
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
 from hydra_node.chain.contracts.base import NoWalletError
 from hydra_node.chain.contracts.client import ChainClient
@@ -43,13 +44,13 @@ def open_job(client: ChainClient, job: JobTerms, terms: CampaignTerms | Training
             receipt = client.submissions.open_campaign(job, terms, key=key)
         else:
             receipt = client.training.open_training(job, terms, key=key)
-    return int(receipt.event("JobOpened").args["jobId"])
+    return receipt.event(JobOpened).job_id
 
 
 def resume_opening(client: ChainClient, key: str) -> int | None:
     """Return the ID of the job that `open_job` opened with `key`, once it is mined, or None if nothing was sent."""
     receipt = client.submissions.resume(key) or client.training.resume(key)
-    return int(receipt.event("JobOpened").args["jobId"]) if receipt else None
+    return receipt.event(JobOpened).job_id if receipt else None
 
 
 def max_submission_fee(client: ChainClient, job_id: int) -> int:
@@ -64,7 +65,7 @@ def commit_submission(client: ChainClient, job_id: int, commitment: bytes) -> in
     fee = max_submission_fee(client, job_id)
     with ensure_allowance(client, client.submissions.address, client.submissions.terms(job_id).bond + fee):
         receipt = client.submissions.commit(job_id, commitment, fee, key=f"commit-{job_id}-{commitment.hex()}")
-    return int(receipt.event("Committed").args["submissionId"])
+    return receipt.event(Committed).submission_id
 
 
 def appeal(client: ChainClient, job_id: int, round_number: int) -> Receipt:

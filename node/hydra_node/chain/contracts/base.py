@@ -45,8 +45,8 @@ class Contract:
         return f"{self.NAME}({self.address})"
 
     def call(self, function: str, *args: Any, gas: int | None = None) -> ContractCall:
-        """Encode a call by function name or signature, for `Sender.simulate` or `Sender.send`."""
-        title = f"{self.NAME}.{function.partition('(')[0]}"
+        """Encode a call by function name, for `Sender.simulate` or `Sender.send`."""
+        title = f"{self.NAME}.{function}"
         return ContractCall(title, self.address, encode_call(self.NAME, function, args), gas=gas)
 
     def resume(self, key: str) -> Receipt | None:
@@ -57,18 +57,19 @@ class Contract:
         # IDs restart in every deployment, and an account may use several.
         return f"{self.address}/{key}"
 
-    def _view(self, signature: str, *args: Any, at: int | None = None) -> Any:
+    def view(self, name: str, *args: Any, at: int | None = None) -> Any:
+        """Return the result of a view function, at the latest block or at block `at`. Raises `RevertedError`."""
         from web3.exceptions import BadFunctionCallOutput
 
         eth = self._rpc.w3.eth
-        if signature not in self._views:
-            abi = load(self.NAME).function(signature)
-            self._views[signature] = eth.contract(to_checksum_address(self.address), abi=[abi]).functions[abi["name"]]
-        function = self._views[signature]
-        title, outputs = f"{self.NAME}.{function.abi['name']}", function.abi["outputs"]
+        if name not in self._views:
+            abi = load(self.NAME).function(name)
+            self._views[name] = eth.contract(to_checksum_address(self.address), abi=[abi]).functions[name]
+        function = self._views[name]
+        title, outputs = f"{self.NAME}.{name}", function.abi["outputs"]
         caller = {"from": self._sender.address} if self._sender else {}
         try:
-            result = function(*to_abi(function.abi["inputs"], args, signature)).call(caller, block_identifier=at)
+            result = function(*to_abi(function.abi["inputs"], args, name)).call(caller, block_identifier=at)
         except RpcError as error:
             data = revert_data(error)
             if data is None:
@@ -81,10 +82,9 @@ class Contract:
             raise NotAContractError(f"there is no {self.NAME} at {self.address}", remedy=remedy) from None
         return from_abi(outputs[0], result) if len(outputs) == 1 else tuple(map(from_abi, outputs, result))
 
-    def _send(self, signature: str, *args: Any, key: str | None, timeout: float) -> Receipt:
+    def send(self, name: str, *args: Any, key: str | None = None) -> Receipt:
+        """Send a transaction, at most once per idempotency `key`, and wait until it is mined. See `Sender.send`."""
         if self._sender is None:
-            raise NoWalletError(
-                f"{self.NAME}.{signature.partition('(')[0]} needs a wallet", remedy="select one with --wallet"
-            )
+            raise NoWalletError(f"{self.NAME}.{name} needs a wallet", remedy="select one with --wallet")
         scoped_key = None if key is None else self._scoped(key)
-        return self._sender.send(self.call(signature, *args), key=scoped_key, timeout=timeout)
+        return self._sender.send(self.call(name, *args), key=scoped_key)

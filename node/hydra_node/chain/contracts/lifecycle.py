@@ -5,9 +5,10 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import Declined, JobOpened, JobUpdated, RoundSettled
 from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import E
 from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 
@@ -26,22 +27,21 @@ class JobEndedError(HydraError):
     """A job ended before the awaited event."""
 
 
-def opening(history: EventStore, job_id: int) -> Event:
+def opening(history: EventStore, job_id: int) -> JobOpened:
     """Return a job's `JobOpened` event. Raises UnknownJobError."""
-    return _latest(history, "JobOpened", job_id)
+    return _latest(history, JobOpened, job_id)
 
 
 def job_state(history: EventStore, job_id: int) -> Job:
     """Return what `JobEscrow.job` would, without a request. Raises UnknownJobError."""
-    job: Job = _latest(history, "JobUpdated", job_id).args["job"]
-    return job
+    return _latest(history, JobUpdated, job_id).job
 
 
 def retained_until(history: EventStore, job_id: int) -> int | None:
     """Return the chain time at which validators delete a job's data, or None until it ends. Raises UnknownJobError."""
     if not (ended_at := job_state(history, job_id).ended_at):
         return None
-    return ended_at + (RETENTION_DAYS * 86_400 if history.find("RoundSettled", jobId=job_id) else 0)
+    return ended_at + (RETENTION_DAYS * 86_400 if history.find(RoundSettled, job_id=job_id) else 0)
 
 
 def advance(client: ChainClient, job_id: int) -> bool:
@@ -86,14 +86,14 @@ def end_reason(history: EventStore, job_id: int) -> str:
     if job.cancelled_at:
         return "its sponsor canceled it"
     if not job.started_at:
-        reasons = sorted({repr(event.args["reason"]) for event in history.find("Declined", jobId=job_id)})
+        reasons = sorted({repr(event.reason) for event in history.find(Declined, job_id=job_id)})
         return "too few validators accepted it" + (f" ({'; '.join(reasons[:3])})" if reasons else "")
-    if any(event.args["result"].last for event in history.find("RoundSettled", jobId=job_id)):
+    if any(event.result.last for event in history.find(RoundSettled, job_id=job_id)):
         return "it was settled"
     return "the validators reached no result" if job.has_work else "nobody took part"
 
 
-def _latest(history: EventStore, name: str, job_id: int) -> Event:
-    if not (events := history.find(name, jobId=job_id)):
+def _latest(history: EventStore, kind: type[E], job_id: int) -> E:
+    if not (events := history.find(kind, job_id=job_id)):
         raise UnknownJobError(f"there is no campaign or job {job_id}", remedy="see: hydra-node job list")
     return events[-1]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from hydra_node.chain.bindings.events import RecordPosted, RoundSettled
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.contracts.projection import Projection, project_events
 from hydra_node.chain.enums import Kind, Stage, State
@@ -62,8 +63,8 @@ def _work_phase(history: EventStore, projection: Projection, now: int, number: i
         return Phase("data is being revealed", job.work_end)
     if not job.has_work:
         return Phase("waiting for trainers")
-    posts = history.find("RecordPosted", jobId=number, lastStep=projection.trainings[number].steps - 1)
-    rollbacks = [event for event in history.find("RoundSettled", jobId=number) if event.args["result"].rollback]
+    posts = history.find(RecordPosted, job_id=number, last_step=projection.trainings[number].steps - 1)
+    rollbacks = [event for event in history.find(RoundSettled, job_id=number) if event.result.rollback]
     if posts and (not rollbacks or posts[-1].block > rollbacks[-1].block):
         return None
     return Phase("canceled; waiting for the last posts", job.work_end) if job.cancelled_at else Phase("training")

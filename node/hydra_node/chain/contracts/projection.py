@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
+from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms, Vote
 from hydra_node.chain.enums import Review, Role, Stage, SubmissionState
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import Event
+
+_StakeChange = (
+    events.Staked | events.Allocated | events.Released | events.Slashed | events.WithdrawRequested | events.Withdrawn
+)
 
 
 @dataclass(slots=True)
@@ -61,7 +66,6 @@ class Projection:
     submissions: dict[int, Submission] = field(default_factory=dict)
     rounds: dict[int, Round] = field(default_factory=dict)
     votes: dict[int, Vote] = field(default_factory=dict)
-    committees: dict[int, tuple[str, ...]] = field(default_factory=dict)
     stakes: dict[tuple[Role, str], Stake] = field(default_factory=dict)
     rewards: dict[int, Result] = field(default_factory=dict)
     claimed: dict[tuple[int, str], int] = field(default_factory=dict)
@@ -71,30 +75,25 @@ class Projection:
         return self.stakes.get((role, operator), Stake())
 
 
-def project_events(events: Iterable[Event]) -> Projection:
+def project_events(history: Iterable[Event]) -> Projection:
     """Fold all events of a deployment, given in chain order, into a new projection."""
     result = Projection()
-    for event in events:
-        if handler := _HANDLERS.get(event.contract):
-            handler(result, event)
+    for event in history:
+        for apply in (_job, _campaign, _round, _stake):
+            apply(result, event)
     return result
 
 
 def _job(state: Projection, event: Event) -> None:
-    args, number = event.args, event.args.get("jobId", 0)
-    match event.name:
-        case "JobUpdated":
-            state.jobs[number] = args["job"]
+    match event:
+        case events.JobUpdated(job_id=number):
+            state.jobs[number] = event.job
             if number in state.campaigns:
-                state.campaigns[number] = _schedule(args["job"], state.campaigns[number].terms)
-        case "TrainingOpened":
-            state.trainings[number] = args["terms"]
-        case "DrawRequested":
-            state.committees[number] = ()
-        case "Accepted":
-            state.committees[number] += (args["validator"],)
-        case "Claimed":
-            state.claimed[number, args["account"]] = args["cumulative"]
+                state.campaigns[number] = _schedule(event.job, state.campaigns[number].terms)
+        case events.TrainingOpened():
+            state.trainings[event.job_id] = event.terms
+        case events.Claimed():
+            state.claimed[event.job_id, event.account] = event.cumulative
 
 
 def _schedule(job: Job, terms: CampaignTerms) -> Campaign:
@@ -102,69 +101,60 @@ def _schedule(job: Job, terms: CampaignTerms) -> Campaign:
 
 
 def _campaign(state: Projection, event: Event) -> None:
-    args, number = event.args, event.args.get("submissionId", 0)
-    match event.name:
-        case "CampaignOpened":
-            state.campaigns[args["jobId"]] = _schedule(state.jobs[args["jobId"]], args["terms"])
-        case "Committed":
-            state.submissions[number] = Submission(args["jobId"], args["contributor"], args["payer"])
-        case "Revealed":
-            state.submissions[number].state = SubmissionState.REVEALED
-            state.submissions[number].item_count = args["itemCount"]
-        case "Revoked":
-            state.submissions[number].state = SubmissionState.REVOKED
-        case "BondSettled":
-            state.submissions[number].bond_returned = args["returned"]
-
-
-def _vote(state: Projection, event: Event) -> None:
-    args, number = event.args, event.args.get("voteId", 0)
-    if event.name == "VoteOpened":
-        state.votes[number] = args["vote"]
-        current = state.rounds.setdefault(args["jobId"], Round())
-        current.number, current.stage, current.vote_id = args["round"], Stage.VOTING, number
-    elif event.name == "VoteRescheduled":
-        ends = {"report_end": args["reportEnd"], "commit_end": args["commitEnd"], "reveal_end": args["revealEnd"]}
-        state.votes[number] = replace(state.votes[number], **ends)
+    match event:
+        case events.CampaignOpened():
+            state.campaigns[event.job_id] = _schedule(state.jobs[event.job_id], event.terms)
+        case events.Committed():
+            state.submissions[event.submission_id] = Submission(event.job_id, event.contributor, event.payer)
+        case events.Revealed():
+            state.submissions[event.submission_id].state = SubmissionState.REVEALED
+            state.submissions[event.submission_id].item_count = event.item_count
+        case events.Revoked():
+            state.submissions[event.submission_id].state = SubmissionState.REVOKED
+        case events.BondSettled():
+            state.submissions[event.submission_id].bond_returned = event.returned
 
 
 def _round(state: Projection, event: Event) -> None:
-    args, current = event.args, state.rounds.get(event.args["jobId"], Round())
-    match event.name:
-        case "ResultProposed":
-            current.stage, current.appeal_end = Stage.APPEALABLE, args["appealEnd"]
-        case "AppealDecided" if args["review"] < Review.REPLACED:
-            current.stage = Stage.APPEALABLE
-        case "AppealDecided" | "RoundSettled" | "RoundFailed":
+    match event:
+        case events.VoteOpened():
+            state.votes[event.vote_id] = event.vote
+            current = state.rounds.setdefault(event.job_id, Round())
+            current.number, current.stage, current.vote_id = event.round, Stage.VOTING, event.vote_id
+        case events.VoteRescheduled():
+            vote = state.votes[event.vote_id]
+            state.votes[event.vote_id] = replace(
+                vote, report_end=event.report_end, commit_end=event.commit_end, reveal_end=event.reveal_end
+            )
+        case events.ResultProposed():
+            current = state.rounds.get(event.job_id, Round())
+            current.stage, current.appeal_end = Stage.APPEALABLE, event.appeal_end
+        case events.AppealDecided() if event.review < Review.REPLACED:
+            state.rounds.get(event.job_id, Round()).stage = Stage.APPEALABLE
+        case events.AppealDecided() | events.RoundSettled() | events.RoundFailed():
+            current = state.rounds.get(event.job_id, Round())
             current.stage, current.appeal_end = Stage.IDLE, 0
-    if event.name == "RoundSettled":
-        state.rewards[args["jobId"]] = args["result"]
+    if isinstance(event, events.RoundSettled):
+        state.rewards[event.job_id] = event.result
 
 
 def _stake(state: Projection, event: Event) -> None:
-    if event.name in _STAKE_SIGNS:
-        stake = state.stakes.setdefault((event.args["role"], event.args["operator"]), Stake())
-        active, allocated, thawing = (sign * event.args["amount"] for sign in _STAKE_SIGNS[event.name])
-        stake.active += active
-        stake.allocated += allocated
-        stake.thawing += thawing
-        stake.ready_at = event.args.get("readyAt", stake.ready_at)
-
-
-_STAKE_SIGNS = {
-    "Staked": (1, 0, 0),
-    "Allocated": (0, 1, 0),
-    "Released": (0, -1, 0),
-    "Slashed": (-1, -1, 0),
-    "WithdrawRequested": (-1, 0, 1),
-    "Withdrawn": (0, 0, -1),
-}
-_HANDLERS: Mapping[str, Callable[[Projection, Event], None]] = {
-    "JobEscrow": _job,
-    "Committees": _job,
-    "TrainingRegistry": _job,
-    "SubmissionRegistry": _campaign,
-    "Voting": _vote,
-    "Settlements": _round,
-    "StakeManager": _stake,
-}
+    if not isinstance(event, _StakeChange):
+        return
+    stake = state.stakes.setdefault((event.role, event.operator), Stake())
+    match event:
+        case events.Staked():
+            stake.active += event.amount
+        case events.Allocated():
+            stake.allocated += event.amount
+        case events.Released():
+            stake.allocated -= event.amount
+        case events.Slashed():
+            stake.active -= event.amount
+            stake.allocated -= event.amount
+        case events.WithdrawRequested():
+            stake.active -= event.amount
+            stake.thawing += event.amount
+            stake.ready_at = event.ready_at
+        case events.Withdrawn():
+            stake.thawing -= event.amount

@@ -11,9 +11,11 @@ from eth_abi.exceptions import DecodingError
 from eth_typing import Hash32
 from eth_utils.abi import event_abi_to_log_topic
 
-from hydra_node.chain.abi.artifacts import load
+from hydra_node.chain.abi.artifacts import field_name, load
 from hydra_node.chain.abi.codec import from_abi, offline_web3
+from hydra_node.chain.bindings import events
 from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.events.base import Event
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.errors import HydraError
@@ -29,21 +31,6 @@ class UndecodableLogError(HydraError):
 
 class ChainUnsettledError(HydraError):
     """Repeated reorgs prevented a consistent read of a block range."""
-
-
-@dataclass(frozen=True, slots=True)
-class Event:
-    """A decoded event, identified across reorgs by (`block_hash`, `log_index`). `args` uses the Solidity names."""
-
-    contract: str
-    name: str
-    args: Mapping[str, Any]
-    block: int
-    block_hash: bytes
-    tx_hash: bytes
-    tx_index: int
-    log_index: int
-    timestamp: int
 
 
 class BlockReplacedError(HydraError):
@@ -99,10 +86,10 @@ class LogDecoder:
 
     def decode(self, logs: Iterable[Mapping[str, Any]]) -> list[Event]:
         """Return the deployment's events in `logs`. Raises `UndecodableLogError`, `BlockReplacedError`."""
-        return [self.event(record) for record in self.records(logs)]
+        return list(filter(None, map(self.event, self.records(logs))))
 
-    def event(self, record: LogRecord) -> Event:
-        """Decode one log. Raises `UndecodableLogError`."""
+    def event(self, record: LogRecord) -> Event | None:
+        """Decode one log, or return None for an event that has no binding. Raises `UndecodableLogError`."""
         from web3.exceptions import LogTopicError
 
         log = record.raw
@@ -116,10 +103,12 @@ class LogDecoder:
                 f"{contract.name} emitted a log that is not in its ABI (block {_to_int(log['blockNumber'])})",
                 remedy="use the release that deployed the contracts",
             ) from None
-        return Event(
-            contract=contract.name,
-            name=event.abi["name"],
-            args={param["name"]: from_abi(param, args[param["name"]]) for param in event.abi["inputs"]},
+        kind: type[Event] | None = getattr(events, event.abi["name"], None)
+        if kind is None:
+            return None
+        fields = {field_name(param["name"]): from_abi(param, args[param["name"]]) for param in event.abi["inputs"]}
+        return kind(
+            **fields,
             block=_to_int(log["blockNumber"]),
             block_hash=_to_bytes(log["blockHash"]),
             tx_hash=_to_bytes(log["transactionHash"]),
@@ -152,7 +141,7 @@ class EventLog:
         block = self._rpc.find_block(number)
         return None if block is None else block["hash"].to_0x_hex()
 
-    def event(self, record: LogRecord) -> Event:
+    def event(self, record: LogRecord) -> Event | None:
         return self._decoder.event(record)
 
     def poll(self, from_block: int, to_block: int | None = None) -> list[Event]:
@@ -161,7 +150,8 @@ class EventLog:
         Raises `RpcError`, `UndecodableLogError`, `ChainUnsettledError`.
         """
         last = self.head() if to_block is None else to_block
-        return [self.event(record) for batch in self.batches(from_block, last) for record in batch.records]
+        records = [record for batch in self.batches(from_block, last) for record in batch.records]
+        return list(filter(None, map(self.event, records)))
 
     def batches(self, from_block: int, to_block: int) -> Iterator[Batch]:
         """Yield the logs of an inclusive block range in batches. Raises `RpcError`, `ChainUnsettledError`."""

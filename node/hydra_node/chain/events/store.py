@@ -15,12 +15,13 @@ import sqlite3
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from hydra_node.chain.database import enable_wal, transaction
-from hydra_node.chain.events.logs import Batch, Event, EventLog, LogRecord
+from hydra_node.chain.events.base import E, Event, JobEvent
+from hydra_node.chain.events.logs import Batch, EventLog, LogRecord
 from hydra_node.chain.files import private_directory
 from hydra_node.errors import HydraError
 
@@ -86,9 +87,9 @@ class EventStore:
         self._lock = threading.Lock()
         self._db = self._open()
         self._events: list[Event] = []
-        # Events by name and job (None: any), and the last final block. Replaced as a whole, so that queries never
+        # Events by type and job (None: any), and the last final block. Replaced as a whole, so that queries never
         # wait for a refresh.
-        self._index: tuple[dict[tuple[str, int | None], list[Event]], int] = ({}, -1)
+        self._index: tuple[dict[tuple[type[Event], int | None], list[Event]], int] = ({}, -1)
         self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
         self._tip: tuple[int, str] | None = None
         self._head = -1
@@ -104,25 +105,27 @@ class EventStore:
             last = self._head - self._finality
             return [event for event in self._events if not final or event.block <= last]
 
-    def find(self, name: str, contract: str = "", *, final: bool = False, **args: Any) -> list[Event]:
-        """Return the matching events in chain order.
+    def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
+        """Return the matching events in chain order: `history.find(JobOpened, job_id=3)`.
 
         Args:
-            name: Solidity event name.
-            contract: Name of the emitting contract; empty matches any.
+            kind: Class from `chain.bindings.events`.
             final: Whether to return only finalized events.
-            **args: Required values of event arguments.
+            **values: Required values of the event's fields.
+
+        Raises:
+            TypeError: The event has no such field.
         """
+        if unknown := values.keys() - {field.name for field in fields(kind)}:
+            raise TypeError(f"{kind.__name__} has no field {', '.join(sorted(unknown))}")
         index, last = self._index
         return [
-            event
-            for event in index.get((name, args.get("jobId")), ())
-            if (not final or event.block <= last)
-            and (not contract or event.contract == contract)
-            and all(event.args[key] == value for key, value in args.items())
+            cast(E, event)
+            for event in index.get((kind, values.get("job_id")), ())
+            if (not final or event.block <= last) and all(getattr(event, key) == value for key, value in values.items())
         ]
 
-    async def wait_for(self, seek: Callable[[EventStore], list[Event]], what: str, timeout: float) -> Event:
+    async def wait_for(self, seek: Callable[[EventStore], list[E]], what: str, timeout: float) -> E:
         """Refresh until `seek` finds events, and return the first.
 
         Args:
@@ -229,15 +232,17 @@ class EventStore:
         ).fetchall()
         known = {(event.block_hash, event.log_index): event for event in self._events if event.block >= start}
         kept = [event for event in self._events if event.block < start]
-        self._events = kept + [self._event(raw, timestamp, known) for raw, timestamp in rows]
-        index: dict[tuple[str, int | None], list[Event]] = {}
+        decoded = (self._event(raw, timestamp, known) for raw, timestamp in rows)
+        self._events = kept + [event for event in decoded if event is not None]
+        index: dict[tuple[type[Event], int | None], list[Event]] = {}
         for event in self._events:
-            for job in {None, event.args.get("jobId")}:
-                index.setdefault((event.name, job), []).append(event)
+            index.setdefault((type(event), None), []).append(event)
+            if isinstance(event, JobEvent):
+                index.setdefault((type(event), event.job_id), []).append(event)
         self._index = index, self._head - self._finality
         self._loaded = (progress.generation, progress.anchor if progress.anchor_hash else self._log.first - 1)
 
-    def _event(self, raw: str, timestamp: int, known: dict[tuple[bytes, int], Event]) -> Event:
+    def _event(self, raw: str, timestamp: int, known: dict[tuple[bytes, int], Event]) -> Event | None:
         log = json.loads(raw)
         key = bytes.fromhex(log["blockHash"][2:]), int(log["logIndex"], 16)
         return known.get(key) or self._log.event(LogRecord(log, timestamp))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.errors import HydraError
 
@@ -104,12 +104,13 @@ class Receipt:
     contract: str | None
     events: tuple[Event, ...]
 
-    def event(self, name: str) -> Event:
-        """Return the first event with this name. Raises `EventMissingError`."""
+    def event(self, kind: type[E]) -> E:
+        """Return the first event of this class. Raises `EventMissingError`."""
         for event in self.events:
-            if event.name == name:
+            if isinstance(event, kind):
                 return event
-        seen = ", ".join(event.name for event in self.events) or "none"
+        seen = ", ".join(type(event).__name__ for event in self.events) or "none"
         raise EventMissingError(
-            f"transaction 0x{self.tx_hash.hex()} did not emit {name}", expected=f"that event; it emitted {seen}"
+            f"transaction 0x{self.tx_hash.hex()} did not emit {kind.__name__}",
+            expected=f"that event; it emitted {seen}",
         )

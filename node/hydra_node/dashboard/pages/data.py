@@ -23,7 +23,7 @@ def page(snapshot: Snapshot) -> dict[str, Any]:
 
 def policy_of(snapshot: Snapshot, number: int) -> CampaignPolicy | None:
     """Return a campaign's policy, or None if it is unavailable or invalid."""
-    terms = opening(snapshot.history, number).args["terms"]
+    terms = opening(snapshot.history, number).terms
     document = snapshot.document(terms.spec_cid)
     if not isinstance(document, bytes):
         return None

@@ -15,6 +15,7 @@ from PIL import Image
 
 from hydra_node.campaigns.documents import FETCH_TIMEOUT, Loaded
 from hydra_node.campaigns.policy import CampaignPolicy
+from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.dashboard.pages.data import policy_of, scores_of
@@ -91,9 +92,9 @@ def preview(snapshot: Snapshot, submission: int) -> Preview | None:
     chosen = tuple(sorted(indices, key=lambda index: (verdicts[index] != ACCEPTED, verdicts[index])))
     if (policy := policy_of(snapshot, entry.job_id)) and policy.sealed:
         return Preview(verdicts, buckets, chosen, Loaded(error="the campaign is sealed, so its items are encrypted"))
-    revealed = snapshot.history.find("Revealed", submissionId=submission)[0].args
-    spec = opening(snapshot.history, entry.job_id).args["terms"].spec_cid
-    examples = snapshot.load(read_examples, spec, revealed["cid"], revealed["itemsRoot"], chosen) if policy else None
+    revealed = snapshot.history.find(Revealed, submission_id=submission)[0]
+    spec = opening(snapshot.history, entry.job_id).terms.spec_cid
+    examples = snapshot.load(read_examples, spec, revealed.cid, revealed.items_root, chosen) if policy else None
     return Preview(verdicts, buckets, chosen, examples or Loaded(error="the campaign's policy is unavailable"))
 
 

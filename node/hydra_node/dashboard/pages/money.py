@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from hydra_node.chain.bindings.events import Claimed, JobEnded
 from hydra_node.chain.enums import Role
 from hydra_node.dashboard.snapshot import Balances, Snapshot
 
@@ -18,13 +19,13 @@ def page(snapshot: Snapshot) -> dict[str, Any]:
         "payments": [
             {
                 "at": event.timestamp,
-                "job": event.args["jobId"],
-                "name": snapshot.name(event.args["account"]),
-                "account": event.args["account"],
-                "amount_wei": str(event.args["amount"]),
+                "job": event.job_id,
+                "name": snapshot.name(event.account),
+                "account": event.account,
+                "amount_wei": event.amount,
                 "transaction": event.tx_hash.hex(),
             }
-            for event in reversed(snapshot.history.find("Claimed")[-MAX_PAYMENTS:])
+            for event in reversed(snapshot.history.find(Claimed)[-MAX_PAYMENTS:])
         ],
     }
 
@@ -34,7 +35,7 @@ def escrow(snapshot: Snapshot, number: int) -> dict[str, Any]:
     job, result = snapshot.projection.jobs[number], snapshot.projection.rewards.get(number)
     funds, awarded = (job.reward + result.compensation, result.total) if result else (job.reward, 0)
     paid = sum(amount for (key, _), amount in snapshot.projection.claimed.items() if key == number)
-    refunded = snapshot.history.find("JobEnded", jobId=number)[0].args["refund"] if job.ended_at else 0
+    refunded = snapshot.history.find(JobEnded, job_id=number)[0].refund if job.ended_at else 0
     rest = funds - awarded - refunded
     fee = rest if job.ended_at else job.validator_fee
     return {

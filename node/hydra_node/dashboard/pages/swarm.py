@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from hydra_node.chain.bindings.events import TrainerJoined
 from hydra_node.dashboard.progress import Progress
 from hydra_node.dashboard.snapshot import Snapshot
 from hydra_node.p2p.identity import peer_id_of
@@ -34,8 +35,8 @@ def page(snapshot: Snapshot) -> dict[str, Any]:
 
 def _names(snapshot: Snapshot) -> dict[str, str]:
     """Map peer IDs to display names, preferring local node names to on-chain trainer accounts."""
-    joined = snapshot.history.find("TrainerJoined")
-    trainers = {str(peer_id_of(bytes(event.args["peerKey"]))): snapshot.name(event.args["trainer"]) for event in joined}
+    joined = snapshot.history.find(TrainerJoined)
+    trainers = {str(peer_id_of(event.peer_key)): snapshot.name(event.trainer) for event in joined}
     return trainers | {node.peer: node.name for node in snapshot.nodes}
 
 

@@ -7,9 +7,10 @@ from typing import Any
 
 from hydra_node import settlements
 from hydra_node.campaigns.documents import FETCH_TIMEOUT, Loaded
+from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import opening
-from hydra_node.chain.events.logs import Event
+from hydra_node.chain.events.base import JobEvent
 from hydra_node.curves import SCALE, Curves, StepMetrics
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.progress import Progress
@@ -52,11 +53,11 @@ def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
     loaded = _document(snapshot, number, result) if result else Loaded(_NO_RESULT)
     final = audited = loaded.value or _NO_RESULT
     if (current := snapshot.projection.rounds.get(number)) and current.appeal_end:
-        proposed = history.find("ResultProposed", jobId=number)[-1].args["result"]
+        proposed = history.find(events.ResultProposed, job_id=number)[-1].result
         audited = _document(snapshot, number, proposed).value or final
-    events = [event for event in history.all() if event.args.get("jobId") == number]
+    own = [event for event in history.all() if isinstance(event, JobEvent) and event.job_id == number]
     settled = min(max(0, final.steps), terms.steps)
-    posts, attested = _current_posts(events)
+    posts, attested = _current_posts(own)
     return {
         "title": spec and describe_model(spec),
         "progress": _progress(snapshot, number, posts, settled, attested),
@@ -80,7 +81,7 @@ def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
 
 
 def _spec(snapshot: Snapshot, number: int) -> TrainingSpec | None:
-    terms = opening(snapshot.history, number).args["terms"]
+    terms = opening(snapshot.history, number).terms
     document = snapshot.document(terms.spec_cid)
     try:
         return parse_published(document, terms.spec_hash) if isinstance(document, bytes) else None
@@ -97,27 +98,29 @@ def _read_document(ipfs: IpfsClient, number: int, root: bytes, total: int, cid: 
     return settlements.fetch(ipfs, number, Result(root, total, 0, False, False, [], cid), FETCH_TIMEOUT)
 
 
-def _current_posts(events: list[Event]) -> tuple[list[Event], int]:
+def _current_posts(own: list[JobEvent]) -> tuple[list[events.RecordPosted], int]:
     """Return the posts since the latest rollback, except those of banned trainers, and their attested steps."""
-    rollbacks = (each.block for each in events if each.name == "RoundSettled" and each.args["result"].rollback)
-    since, tally = max(rollbacks, default=-1), Attestations(events)
-    banned = {event.args["trainer"] for event in events if event.name == "TrainerBanned"}
-    posts = {index: post for index, post in enumerate(tally.posts) if post.block > since and post.args["lastStep"]}
-    attested = max((posts[index].args["lastStep"] + 1 for index in posts.keys() & tally.attested), default=0)
-    return [post for post in posts.values() if post.args["trainer"] not in banned], attested
+    rollbacks = (each.block for each in own if isinstance(each, events.RoundSettled) and each.result.rollback)
+    since, tally = max(rollbacks, default=-1), Attestations(own)
+    banned = {event.trainer for event in own if isinstance(event, events.TrainerBanned)}
+    posts = {index: post for index, post in enumerate(tally.posts) if post.block > since and post.last_step}
+    attested = max((posts[index].last_step + 1 for index in posts.keys() & tally.attested), default=0)
+    return [post for post in posts.values() if post.trainer not in banned], attested
 
 
-def _progress(snapshot: Snapshot, number: int, posts: list[Event], settled: int, attested: int) -> dict[str, Any]:
+def _progress(
+    snapshot: Snapshot, number: int, posts: list[events.RecordPosted], settled: int, attested: int
+) -> dict[str, Any]:
     """Count the steps, and extrapolate the end of training from the times of the latest posts."""
     job, steps = snapshot.projection.jobs[number], snapshot.projection.trainings[number].steps
     # Anyone who has joined can post any step, so a post that validators do not confirm counts only for a while.
     confirmed = max(settled, attested)
-    posts = [post for post in posts if post.args["lastStep"] < confirmed or snapshot.now < post.timestamp + job.window]
-    anchors = snapshot.history.find("ViewRecorded", jobId=number, number=0)
-    marks = [(min(post.args["firstStep"] for post in posts), anchors[-1].timestamp)] if posts and anchors else []
+    posts = [post for post in posts if post.last_step < confirmed or snapshot.now < post.timestamp + job.window]
+    anchors = snapshot.history.find(events.ViewRecorded, job_id=number, number=0)
+    marks = [(min(post.first_step for post in posts), anchors[-1].timestamp)] if posts and anchors else []
     for post in posts:
-        if not marks or post.args["lastStep"] >= marks[-1][0]:
-            marks.append((post.args["lastStep"] + 1, post.timestamp))
+        if not marks or post.last_step >= marks[-1][0]:
+            marks.append((post.last_step + 1, post.timestamp))
     marks = marks[-10:]
     posted, end_at, stalled_at = max([confirmed, *(step for step, _ in marks)]), None, None
     if len(marks) > 1 and posted < steps and not job.ended_at and snapshot.now < job.work_end:
@@ -129,18 +132,20 @@ def _progress(snapshot: Snapshot, number: int, posts: list[Event], settled: int,
     return {"steps": steps, "verified": confirmed, "posted": posted, "end_at": end_at, "stalled_at": stalled_at}
 
 
-def _curves(snapshot: Snapshot, curves: Curves, posts: list[Event], settled: int, steps: int) -> dict[str, Any]:
+def _curves(
+    snapshot: Snapshot, curves: Curves, posts: list[events.RecordPosted], settled: int, steps: int
+) -> dict[str, Any]:
     """Extend the final result's curves with unsettled posts, spread evenly over the earliest trainers' work."""
-    unsettled: dict[str, list[Event]] = {}
+    unsettled: dict[str, list[events.RecordPosted]] = {}
     for post in posts:
-        if post.args["lastStep"] >= settled:
-            unsettled.setdefault(post.args["trainer"], []).append(post)
+        if post.last_step >= settled:
+            unsettled.setdefault(post.trainer, []).append(post)
     reports, missing = list[tuple[str, int, StepMetrics]](), 0
     for trainer, own in islice(unsettled.items(), MAX_REPORTERS):
         # A power of two keeps most of the cached choice as posts arrive.
         stride = 1 << ((len(own) - 1) // MAX_POSTS).bit_length()
         for post in [*own[:-1:stride], own[-1]]:
-            loaded = snapshot.load(read_metrics, post.args["cid"], post.args["digest"])
+            loaded = snapshot.load(read_metrics, post.cid, post.digest)
             missing += bool(loaded.error)
             reports += [(trainer, step, each) for step, each in loaded.value or () if step >= settled]
     curves = curves.extend(reports, steps)
@@ -156,8 +161,8 @@ def read_metrics(ipfs: IpfsClient, cid: str, digest: bytes) -> list[tuple[int, S
 
 def _trainers(snapshot: Snapshot, number: int, document: SettlementDocument) -> list[dict[str, Any]]:
     history, rewards = snapshot.history, document.rewards()
-    banned = {event.args["trainer"]: event.args["slashed"] for event in history.find("TrainerBanned", jobId=number)}
-    joined = dict.fromkeys(each.args["trainer"] for each in history.find("TrainerJoined", jobId=number))
+    banned = {event.trainer: event.slashed for event in history.find(events.TrainerBanned, job_id=number)}
+    joined = dict.fromkeys(each.trainer for each in history.find(events.TrainerJoined, job_id=number))
     statements = {each.account: each for each in document.trainers}
     trainers = []
     for account in sorted(joined, key=lambda each: each.lower() not in statements)[:MAX_TRAINERS]:

@@ -93,7 +93,7 @@ def test_invalid_utf8_is_decoded_leniently() -> None:
     """Solidity accepts any bytes as a string, so one malformed CID must not break every reader."""
     data = encode(["bytes", "uint256"], [b"\xff\xfe cid", 7])
     text, number = offline_web3().codec.decode(["string", "uint256"], data)
-    assert token_returning(data).name() == text
+    assert token_returning(data).view("name") == text
     assert "cid" in text
     assert number == 7
 

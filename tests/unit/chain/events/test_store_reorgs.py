@@ -12,7 +12,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hydra_node.chain.events.logs import Batch, Event, EventLog, LogRecord
+from hydra_node.chain.bindings.events import JobOpened
+from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.logs import Batch, EventLog, LogRecord
 from hydra_node.chain.events.store import EventStore
 
 DEPTH = 4
@@ -85,9 +87,6 @@ class Chain:
     def event(self, record: LogRecord) -> Event:
         raw = record.raw
         return Event(
-            contract="Chain",
-            name="Happened",
-            args={"made": record.timestamp},
             block=int(raw["blockNumber"], 16),
             block_hash=bytes.fromhex(raw["blockHash"][2:]),
             tx_hash=b"",
@@ -184,8 +183,8 @@ def test_final_events_require_confirmations() -> None:
     store.refresh()
     assert held(store) == chain.events()
     assert held(store, final=True) == chain.events(chain.head() - 3)
-    assert len(store.find("Happened", final=True, made=7)) == 1
-    assert store.find("Happened", final=True, made=8) == []
+    assert len(store.find(Event, final=True, timestamp=7)) == 1
+    assert store.find(Event, final=True, timestamp=8) == []
 
 
 def test_interrupted_sync_resumes(tmp_path: Path) -> None:
@@ -209,3 +208,11 @@ def test_corrupt_file_is_rebuilt(tmp_path: Path) -> None:
     assert held(store) == chain.events()
     with sqlite3.connect(path) as file:
         assert file.execute("SELECT COUNT(*) FROM logs").fetchone() == (10,)
+
+
+def test_a_misspelled_filter_is_an_error_even_without_events() -> None:
+    store = opened(Chain())
+    assert store.find(JobOpened, job_id=1) == []
+    with pytest.raises(TypeError, match="JobOpened has no field job"):
+        store.find(JobOpened, job=1)
+    store.close()

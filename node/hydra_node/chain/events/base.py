@@ -1,0 +1,26 @@
+"""The base classes of the generated events in `chain.bindings.events`."""
+
+from dataclasses import dataclass
+from typing import TypeVar
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """A decoded log, identified across reorgs by (`block_hash`, `log_index`). `timestamp` is chain time in seconds."""
+
+    block: int
+    block_hash: bytes
+    tx_hash: bytes
+    tx_index: int
+    log_index: int
+    timestamp: int
+
+
+@dataclass(frozen=True, slots=True)
+class JobEvent(Event):
+    """An event that concerns one campaign or training job."""
+
+    job_id: int
+
+
+E = TypeVar("E", bound=Event)
