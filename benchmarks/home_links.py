@@ -60,7 +60,7 @@ from benchmarks.support.utilisation import StepTime, Work, step_time, utilisatio
 from hydra_node import allocator
 from hydra_node.console import session
 from hydra_node.console.dataset_source import offline_ipfs
-from hydra_node.console.node_options import NodeOptions
+from hydra_node.console.node_options import StoreOptions
 from hydra_node.demo import workspace
 from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
 from hydra_node.demo.finetune import progress
@@ -285,7 +285,7 @@ def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Repo
 
 
 def compare(folder: Path, trained: Trained, lr: float | None, report: Report) -> None:
-    with offline_ipfs(NodeOptions(SPONSOR, data_dir=folder / SPONSOR)) as ipfs:
+    with offline_ipfs(StoreOptions(data_dir=folder / SPONSOR)) as ipfs:
         task = open_task(ipfs, trained.spec.model_copy(update={"audit_rate": 0.0}))  # audits alter the backward pass
         baseline = Baseline(task, *open_samples(ipfs, task).split(trained.spec), trained.samples)
         start, loss = baseline.loss(baseline.initial), baseline.loss(read_checkpoint(task, trained.checkpoint))

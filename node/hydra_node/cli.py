@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import typer
-
 from hydra_node.commands import (
     campaign,
     config,
@@ -19,8 +17,6 @@ from hydra_node.commands import (
     keys,
     network,
     node,
-    peers,
-    serve,
     tokens,
     train,
     tx,
@@ -28,22 +24,12 @@ from hydra_node.commands import (
 )
 from hydra_node.console import entry
 
-app = typer.Typer(
-    cls=entry.Program,
-    no_args_is_help=True,
-    add_completion=True,
-    pretty_exceptions_enable=False,
-    # Rich help truncates option names on narrow terminals.
-    rich_markup_mode=None,
-    epilog=entry.EXIT_STATUS,
-)
+app = entry.program()
 app.command("demo")(demo.demo)
 app.command(context_settings={"allow_extra_args": True, "ignore_unknown_options": True})(demo.demo_finetune)
 app.command("dashboard")(dashboard.dashboard)
 app.command("gateway")(gateway.gateway)
-app.command("serve")(serve.serve)
 app.add_typer(node.app, name="node")
-app.command("peers")(peers.peers)
 app.command("doctor")(doctor.doctor)
 app.add_typer(devnet.app, name="devnet")
 app.command("invite")(network.invite)

@@ -9,8 +9,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from hydra_node.chain.amounts import format_hydra, parse_hydra
 from hydra_node.chain.bindings.events import ResultProposed, RoundSettled
-from hydra_node.console import entry
+from hydra_node.chain.enums import Role
+from hydra_node.console import entry, session
+from hydra_node.console.account_options import ChainOptions, SignerOptions
 from hydra_node.console.campaign_models import (
     CivilOption,
     EncoderOption,
@@ -18,45 +21,19 @@ from hydra_node.console.campaign_models import (
     load_located,
     locate_models,
 )
-from hydra_node.console.data_options import (
-    FORMATS,
-    CompletionColumn,
-    DropColumns,
-    ImageColumn,
-    LabelColumn,
-    MessagesColumn,
-    PromptColumn,
-    SplitOption,
-    TextColumn,
-)
-from hydra_node.console.options import (
-    AnnounceOption,
-    BootstrapOption,
-    DataDirOption,
-    DeploymentOption,
-    JsonOption,
-    KeystoreOption,
-    ListenOption,
-    PasswordFileOption,
-    RpcOption,
-    WalletOption,
-    YesOption,
-)
+from hydra_node.console.data_options import FORMATS, ColumnOptions, SchemaOptions
+from hydra_node.console.jobs import confirm_stake
+from hydra_node.console.node_options import SwarmOptions, WorkerNodeOptions
+from hydra_node.console.options import positive_amount
+from hydra_node.console.output import InteractiveOutput, Output
+from hydra_node.console.progress import waiting_for
 
 if TYPE_CHECKING:
-    from hydra_node.console.output import Output
     from hydra_validator.watch import Report
 
 DeviceOption = Annotated[str, typer.Option("--device", help="Device for audits: auto, cpu, cuda, cuda:N or mps.")]
 
-app = typer.Typer(
-    cls=entry.Program,
-    no_args_is_help=True,
-    add_completion=True,
-    pretty_exceptions_enable=False,
-    rich_markup_mode=None,
-    epilog=entry.EXIT_STATUS,
-)
+app = entry.program()
 
 
 @app.callback()
@@ -84,46 +61,25 @@ def run(
     ] = "",
     device: DeviceOption = "cpu",
     adversary: Annotated[str, typer.Option("--adversary", hidden=True, help="Attack to run (devnets only).")] = "",
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],  # noqa: B006  typer never mutates it
-    listen: ListenOption = "",
-    announce: AnnounceOption = "",
     no_announce: Annotated[bool, typer.Option("--no-announce", help="Do not publish an address on chain.")] = False,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    node: WorkerNodeOptions,
+    output: InteractiveOutput,
 ) -> None:
     """Score campaigns, audit training jobs and appeal false results until stopped. Safe to restart at any time.
 
     Example: hydra-validator run --wallet me --stake "300 HYDRA"
     """
-    from hydra_node.chain.amounts import format_hydra, parse_hydra
-    from hydra_node.chain.enums import Role
-    from hydra_node.console import session
-    from hydra_node.console.confirm import confirm
-    from hydra_node.console.node_options import NodeOptions
-    from hydra_node.console.options import positive_amount, require_tokens
-    from hydra_node.console.output import Output
-
-    if announce and no_announce:
+    if node.announce and no_announce:
         raise typer.BadParameter("pass either --announce or --no-announce")
     device = _resolve(device)
-    wei = positive_amount(stake) if stake else 0
+    if stake:
+        positive_amount(stake)  # before asking for a password
     budget = parse_hydra(appeal_budget) if appeal_budget else None
     prices = parse_hydra(hourly_fee), annual_return, budget, parse_hydra(storage_fee)
-    node = NodeOptions(
-        wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, announce=announce
-    )
     client = node.client()
     if adversary:
         session.require_devnet(client, "--adversary")
-    if wei:
-        require_tokens(client, wei - client.stakes.stake_of(Role.VALIDATOR, client.address))
-        confirm(f"Stake up to {format_hydra(wei, 'exact')} from {client.address}?", yes=yes, as_json=as_json)
+    wei = confirm_stake(client, Role.VALIDATOR, stake, output)
     # scikit-learn takes seconds to import, so wallet and chain errors are reported first.
     from hydra_validator.committee.agent import JobAgent
     from hydra_validator.committee.judge import Services
@@ -131,14 +87,14 @@ def run(
     from hydra_validator.validator import Validator
 
     agent_class = session.load_adversary("validator", adversary) if adversary else JobAgent
-    report = _reporter(Output(as_json))
+    report = _reporter(output)
 
     async def main() -> None:
         async with node.host(client) as host:
             facts = {"address": client.address, "peer": str(host.peer_id), "listen": str(host.address)}
             report("validator_started", f"validator {client.address} at {host.address}", facts)
             services = Services.create(host, client, report, device, ray)
-            automatic = not (announce or no_announce)
+            automatic = not (node.announce or no_announce)
             await Validator(services, node.secrets(), wei, Policy(*prices), agent_class, automatic).run()
 
     session.run(main())
@@ -156,39 +112,26 @@ def score(
     language_model: LanguageModelOption = "",
     civil: CivilOption = False,
     show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
-    label: LabelColumn = "",
-    text: TextColumn = "",
-    image: ImageColumn = "",
-    prompt: PromptColumn = "",
-    completion: CompletionColumn = "",
-    messages: MessagesColumn = "",
-    drop: DropColumns = [],  # noqa: B006  typer never mutates it
-    split: SplitOption = "",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    bootstrap: BootstrapOption = [],  # noqa: B006  typer never mutates it
-    as_json: JsonOption = False,
+    columns: SchemaOptions,
+    chain: ChainOptions,
+    swarm: SwarmOptions,
+    output: Output,
 ) -> None:
     """Score local files as a campaign would, without paying a bond. Without submissions, assess the reference itself.
 
     Example: hydra-validator score --reference clean-photos my-photos
     """
-    from hydra_node.console import session
-    from hydra_node.console.output import Output
-    from hydra_node.console.progress import waiting_for
-    from hydra_node.datasets.readers import ReadOptions
     from hydra_validator.campaign.local import DryRun
 
-    output = Output(as_json)
-    options = ReadOptions(label, text, image, prompt, completion, messages, split=split)
+    options = columns.read_options(drop=())  # --drop applies to the reference only
     if reference and not campaign:
-        dry_run = DryRun.from_file(reference, replace(options, drop=tuple(drop)), output.note)
+        dry_run = DryRun.from_file(reference, columns.read_options(), output.note)
         lots = dry_run.read(submissions or (), options, output.note)
         located = locate_models(dry_run.schema, encoder, language_model, output.note, civil=civil)
         dry_run = replace(dry_run, models=load_located(located, dry_run.schema))
-    elif campaign and not (reference or encoder or language_model or civil or drop):
+    elif campaign and not (reference or encoder or language_model or civil or columns.drop):
         with waiting_for("the campaign's reference and models"):
-            dry_run = session.run(DryRun.fetch(session.open_chain(rpc, deployment), bootstrap, campaign, output.note))
+            dry_run = session.run(DryRun.fetch(chain.reader(), swarm, campaign, output.note))
         lots = dry_run.read(submissions or (), options, output.note)
     else:
         raise typer.BadParameter("pass either --reference, or --campaign without options that its policy decides")
@@ -211,38 +154,30 @@ def explain(
     file: Annotated[
         Path | None, typer.Option("--file", help="The submitted file, to recompute the item's p-values.")
     ] = None,
-    label: LabelColumn = "",
-    text: TextColumn = "",
-    image: ImageColumn = "",
-    split: SplitOption = "",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    bootstrap: BootstrapOption = [],  # noqa: B006  typer never mutates it
-    as_json: JsonOption = False,
+    columns: ColumnOptions,
+    chain: ChainOptions,
+    swarm: SwarmOptions,
+    output: Output,
 ) -> None:
     """Explain an item's score, once the campaign's scores are final.
 
     Example: hydra-validator explain 1 4294967299 17 --file my-digits.npz
     """
-    from hydra_node.console import session
-    from hydra_node.console.jobs import ephemeral_host
-    from hydra_node.console.output import Output
-    from hydra_node.datasets.readers import ReadOptions
     from hydra_validator.campaign import published
     from hydra_validator.campaign.explanation import measures, verdict
 
-    client = session.open_chain(rpc, deployment)
+    client = chain.reader()
 
     async def main() -> None:
-        async with ephemeral_host(bootstrap, client) as host:
+        async with swarm.ephemeral_host(client) as host:
             found = await published.fetch(client, host, campaign)
             facts = verdict(found, submission, item)
             if file is not None:
                 reference = await published.fetch_reference(host, found.policy)
-                options = ReadOptions(label=label, text=text, image=image, split=split)
-                models = await published.fetch_models(host, found.policy, Output(as_json).note)
+                options = columns.read_options()
+                models = await published.fetch_models(host, found.policy, output.note)
                 facts |= measures(found, reference, submission, item, file, options=options, models=models)
-        Output(as_json).details("item", facts)
+        output.details("item", facts)
 
     session.run(main())
 
@@ -252,23 +187,20 @@ def report(
     *,
     campaign: Annotated[int, typer.Argument(min=1, help="Campaign ID.")],
     html: Annotated[Path | None, typer.Option("--html", help="Write an HTML report with plots to this file.")] = None,
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    bootstrap: BootstrapOption = [],  # noqa: B006  typer never mutates it
+    chain: ChainOptions,
+    swarm: SwarmOptions,
 ) -> None:
     """Print accepted items and rejection reasons per submission and per class, as JSON.
 
     Example: hydra-validator report 1 --html campaign-1.html
     """
-    from hydra_node.console import session
-    from hydra_node.console.jobs import ephemeral_host
     from hydra_validator.campaign import published
     from hydra_validator.scoring.page import page, summary
 
-    client = session.open_chain(rpc, deployment)
+    client = chain.reader()
 
     async def main() -> None:
-        async with ephemeral_host(bootstrap, client) as host:
+        async with swarm.ephemeral_host(client) as host:
             found = await published.fetch(client, host, campaign)
         facts = summary(found.report)
         if html is not None:
@@ -285,39 +217,28 @@ def verify(
     appeal: Annotated[bool, typer.Option("--appeal", help="Appeal a wrong result, paying from --wallet.")] = False,
     force: Annotated[bool, typer.Option("--force", help="With --appeal: appeal without checking first.")] = False,
     device: DeviceOption = "cpu",
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    bootstrap: BootstrapOption = [],  # noqa: B006  typer never mutates it
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    signer: SignerOptions,
+    swarm: SwarmOptions,
+    output: InteractiveOutput,
 ) -> None:
     """Recompute a job's latest result, and exit with status 1 unless it holds. Requires no stake or wallet.
 
     Example: hydra-validator verify 2
     """
-    from hydra_node.chain.amounts import format_hydra
     from hydra_node.chain.contracts import actions
-    from hydra_node.console import session
-    from hydra_node.console.confirm import confirm
-    from hydra_node.console.jobs import ephemeral_host
-    from hydra_node.console.output import Output
     from hydra_validator import validator
     from hydra_validator.committee.judge import Check, Services
 
-    signer, output = wallet if appeal else "", Output(as_json)
-    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=signer, password_file=password_file)
+    client = signer.client() if appeal else signer.reader()
 
     def send_appeal(number: int) -> None:
         fee = format_hydra(client.settlements.appeal_fee(job), "up")
-        confirm(f"Pay the jury {fee}, which is lost if the result stands?", yes=yes, as_json=as_json)
+        output.confirm(f"Pay the jury {fee}, which is lost if the result stands?")
         actions.appeal(client, job, number)
         output.event("appealed", f"appealed round {number} of job {job}", job=job, round=number)
 
     async def main() -> tuple[ResultProposed | RoundSettled, Check]:
-        async with ephemeral_host(bootstrap, client) as host:
+        async with swarm.ephemeral_host(client) as host:
             return await validator.verify(Services.create(host, client, _reporter(output), _resolve(device)), job)
 
     if appeal and force:

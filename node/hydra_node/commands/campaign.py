@@ -17,7 +17,9 @@ import typer
 
 from hydra_node.chain.amounts import format_hydra, parse_hydra
 from hydra_node.chain.bindings.events import Revealed
+from hydra_node.chain.enums import Kind
 from hydra_node.console import session
+from hydra_node.console.account_options import ChainOptions, SignerOptions
 from hydra_node.console.campaign_models import (
     CivilOption,
     EncoderOption,
@@ -25,49 +27,22 @@ from hydra_node.console.campaign_models import (
     locate_models,
     read_located,
 )
-from hydra_node.console.confirm import confirm
-from hydra_node.console.data_options import (
-    FORMATS,
-    ClassesOption,
-    CompletionColumn,
-    DropColumns,
-    ImageColumn,
-    LabelColumn,
-    MessagesColumn,
-    PromptColumn,
-    ScaleOption,
-    SplitOption,
-    TextColumn,
-)
+from hydra_node.console.data_options import FORMATS, ClassesOption, ScaleOption, SchemaOptions
+from hydra_node.console.groups import Commands
 from hydra_node.console.jobs import (
     ESCROW_COLUMNS,
     FETCH_TIMEOUT,
     UNAVAILABLE,
     cancel_job,
-    ephemeral_host,
     list_jobs,
     refund_job,
     require_job,
     resume_opening,
     serve_until_accepted,
 )
-from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import (
-    BootstrapOption,
-    DataDirOption,
-    DeploymentOption,
-    JsonOption,
-    KeystoreOption,
-    ListenOption,
-    PasswordFileOption,
-    RpcOption,
-    UploadLimitOption,
-    WalletOption,
-    YesOption,
-    positive_amount,
-    require_tokens,
-)
-from hydra_node.console.output import Output
+from hydra_node.console.node_options import NodeOptions, SwarmOptions
+from hydra_node.console.options import positive_amount, require_tokens
+from hydra_node.console.output import InteractiveOutput, Output
 from hydra_node.console.progress import waiting_for
 from hydra_node.console.request import RequestIdOption, request_key
 from hydra_node.errors import HydraError
@@ -77,7 +52,7 @@ if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.host import Host
 
-app = typer.Typer(no_args_is_help=True, help="Create and manage data campaigns.")
+app = Commands(no_args_is_help=True, help="Create and manage data campaigns.")
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="Campaign ID.")]
 
@@ -88,14 +63,8 @@ def create(
     reference: Annotated[Path, typer.Option("--reference", help=f"Clean reference set: {FORMATS}.")],
     reward: Annotated[str, typer.Option("--reward", help='Total reward to escrow, such as "1000 HYDRA".')],
     title: Annotated[str, typer.Option("--title", help="Short description of the requested data.")] = "training data",
-    label: LabelColumn = "",
-    text: TextColumn = "",
-    image: ImageColumn = "",
-    prompt: PromptColumn = "",
-    completion: CompletionColumn = "",
-    messages: MessagesColumn = "",
-    drop: DropColumns = [],
-    split: SplitOption = "",
+    *,
+    columns: SchemaOptions,
     classes: ClassesOption = None,
     text_bytes: Annotated[
         int | None,
@@ -145,17 +114,8 @@ def create(
     ] = False,
     request_id: RequestIdOption = "",
     wait: Annotated[bool, typer.Option("--wait/--no-wait", help="Wait for scoring and build the dataset.")] = True,
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    listen: ListenOption = "",
-    upload_limit: UploadLimitOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    node: NodeOptions,
+    output: InteractiveOutput,
 ) -> None:
     """Create a data campaign and escrow its reward.
 
@@ -171,16 +131,11 @@ def create(
     from hydra_node.chain.bindings.structs import CampaignTerms
     from hydra_node.console import pixel_scale
     from hydra_node.datasets import items
-    from hydra_node.datasets.readers import ReadOptions
     from hydra_node.datasets.readers.table import open_table
     from hydra_node.inference.trust import require_trusted
 
     wei, bond_wei = positive_amount(reward), parse_hydra(bond)
-    output = Output(as_json)
-    read_options = ReadOptions(
-        label, text, image, prompt, completion, messages, tuple(drop), split, scale=scale, classes=classes
-    )
-    with open_table(reference, read_options, output.note) as table:
+    with open_table(reference, columns.read_options(scale=scale, classes=classes), output.note) as table:
         schema = infer_schema(table, text_bytes=text_bytes, image_size=image_size)
         policy = CampaignPolicy.from_fields(
             title=title,
@@ -196,11 +151,8 @@ def create(
         )
         found = to_items(table, policy.item_schema)
     packed = items.pack(policy.item_schema, found)
-    options = NodeOptions(
-        wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
-    )
-    client = options.client()
-    serve = partial(_serve, options, client, output, wait=wait)
+    client = node.client()
+    serve = partial(_serve, node, client, output, wait=wait)
     key = request_key(context, "reference", "encoder", "language_model")
     if resumed := resume_opening(client, key, output):
         session.run(serve(resumed))
@@ -227,7 +179,7 @@ def create(
     fees = (
         f"{format_hydra(fee, 'up')} of it for validators, and pay an opening fee of {format_hydra(opening_fee, 'up')}"
     )
-    confirm(f"Escrow {format_hydra(wei, 'exact')} for '{title}', {fees}?", yes=yes, as_json=as_json)
+    output.confirm(f"Escrow {format_hydra(wei, 'exact')} for '{title}', {fees}?")
 
     async def open_campaign(sponsor: Sponsor) -> int:
         counts = Counter(item.label for item in found)
@@ -243,7 +195,7 @@ def create(
 
 
 async def _serve(
-    options: NodeOptions,
+    node: NodeOptions,
     client: ChainClient,
     output: Output,
     opening: Callable[[Sponsor], Awaitable[int]] | int,
@@ -253,13 +205,13 @@ async def _serve(
     """Start the node, open a campaign unless `opening` is already its ID, and serve it."""
     from hydra_node.campaigns.sponsor import Sponsor
 
-    async with options.shared(client) as host:
+    async with node.shared(client) as host:
         sponsor = Sponsor(host, client, output.reporter())
         number = opening if isinstance(opening, int) else await opening(sponsor)
         if wait:
-            await _finish(sponsor, output, number, options.wallet)
+            await _finish(sponsor, output, number, node.wallet)
         else:
-            await serve_until_accepted(sponsor, output, number, options)
+            await serve_until_accepted(sponsor, output, number, node)
 
 
 def _note_erasure(client: ChainClient, window: int, output: Output) -> None:
@@ -301,124 +253,67 @@ async def _finish(sponsor: Sponsor, output: Output, number: int, wallet: str) ->
 
 
 @app.command()
-def wait(
-    number: NumberArgument,
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    listen: ListenOption = "",
-    upload_limit: UploadLimitOption = None,
-    as_json: JsonOption = False,
-) -> None:
+def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:
     """Resume a campaign and wait for its dataset.
 
     Also works after the campaign has ended: validators keep its data for 30 days.
 
     Example: hydra-node campaign wait 1
     """
-    from hydra_node.chain.enums import Kind
-
-    options = NodeOptions(
-        wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
-    )
-    client = options.client()
+    client = node.client()
     require_job(client, number, Kind.CAMPAIGN)
-    session.run(_serve(options, client, Output(as_json), number, wait=True))
+    session.run(_serve(node, client, output, number, wait=True))
 
 
 @app.command()
-def refund(
-    number: NumberArgument,
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    as_json: JsonOption = False,
-) -> None:
+def refund(number: NumberArgument, signer: SignerOptions, output: Output) -> None:
     """Refund the unspent escrow of a finished campaign.
 
     Example: hydra-node campaign refund 1
     """
-    from hydra_node.chain.enums import Kind
-
-    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
-    refund_job(client, number, Kind.CAMPAIGN, as_json)
+    refund_job(signer.client(), number, Kind.CAMPAIGN, output)
 
 
 @app.command()
-def cancel(
-    number: NumberArgument,
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
-) -> None:
+def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
     """Cancel a campaign. Submissions that were already committed are still scored and paid.
 
     Example: hydra-node campaign cancel 1
     """
-    from hydra_node.chain.enums import Kind
-
-    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
-    cancel_job(client, number, Kind.CAMPAIGN, yes=yes, as_json=as_json)
+    cancel_job(signer.client(), number, Kind.CAMPAIGN, output)
 
 
 @app.command()
-def appeal(
-    number: NumberArgument,
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
-) -> None:
+def appeal(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
     """Pay all validators to score a campaign again. Keep serving your data meanwhile.
 
     Example: hydra-node campaign appeal 1
     """
     from hydra_node.chain.contracts import actions
-    from hydra_node.chain.enums import Kind
 
-    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+    client = signer.client()
     require_job(client, number, Kind.CAMPAIGN)
     require_tokens(client, fee := client.settlements.appeal_fee(number))
-    confirm(f"Appeal for {format_hydra(fee, 'up')}, which you lose if the result stands?", yes=yes, as_json=as_json)
+    output.confirm(f"Appeal for {format_hydra(fee, 'up')}, which you lose if the result stands?")
     actions.appeal(client, number, client.settlements.round(number).number)
-    Output(as_json).event("appealed", f"campaign {number}: appealed", campaign=number, fee_wei=fee)
+    output.event("appealed", f"campaign {number}: appealed", campaign=number, fee_wei=fee)
 
 
 @app.command("list")
-def list_campaigns(
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
-) -> None:
+def list_campaigns(chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
     """List the campaigns on this chain. Titles are fetched from peers.
 
     Example: hydra-node campaign list
     """
-    from hydra_node.chain.enums import Kind
-
-    client = session.open_chain(rpc, deployment)
+    client = chain.reader()
     found = list_jobs(client, Kind.CAMPAIGN)
-    titles = session.run(_fetch_titles(client, bootstrap, found)) if found else {}
+    titles = session.run(_fetch_titles(client, swarm, found)) if found else {}
     rows = [(number, titles.get(number, UNAVAILABLE), *row) for number, row in found.items()]
     empty = "no campaigns yet; to create one, see: hydra-node campaign create --help"
-    Output(as_json).table("campaigns", ("campaign", "title", *ESCROW_COLUMNS), rows, empty)
+    output.table("campaigns", ("campaign", "title", *ESCROW_COLUMNS), rows, empty)
 
 
-async def _fetch_titles(client: ChainClient, bootstrap: list[str], campaigns: Iterable[int]) -> dict[int, str]:
+async def _fetch_titles(client: ChainClient, swarm: SwarmOptions, campaigns: Iterable[int]) -> dict[int, str]:
     """Fetch campaign titles, skipping campaigns whose policy is unavailable."""
     from hydra_node.campaigns.submit import fetch_policy
 
@@ -428,7 +323,7 @@ async def _fetch_titles(client: ChainClient, bootstrap: list[str], campaigns: It
         with contextlib.suppress(HydraError):
             titles[number] = (await fetch_policy(client, host, client.history, number)).title
 
-    async with ephemeral_host(bootstrap, client) as host:
+    async with swarm.ephemeral_host(client) as host:
         reading = [asyncio.create_task(read(host, number)) for number in campaigns]
         with waiting_for("the titles"):
             _done, late = await asyncio.wait(reading, timeout=FETCH_TIMEOUT)
@@ -438,22 +333,15 @@ async def _fetch_titles(client: ChainClient, bootstrap: list[str], campaigns: It
 
 
 @app.command()
-def show(
-    number: NumberArgument,
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
-) -> None:
+def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
     """Show a campaign's policy, escrow, deadlines and submissions.
 
     Example: hydra-node campaign show 1
     """
     from hydra_node.campaigns.coverage import most_wanted
     from hydra_node.campaigns.submit import fetch_policy
-    from hydra_node.chain.enums import Kind
 
-    client = session.open_chain(rpc, deployment)
+    client = chain.reader()
     fields = require_job(client, number, Kind.CAMPAIGN)
     terms, (commit_end, reveal_end) = client.submissions.terms(number), client.submissions.deadlines(number)
     count = client.submissions.submission_count(number)
@@ -468,7 +356,7 @@ def show(
     }
 
     async def main() -> None:
-        async with ephemeral_host(bootstrap, client) as host:
+        async with swarm.ephemeral_host(client) as host:
             try:
                 async with asyncio.timeout(FETCH_TIMEOUT):
                     policy = await fetch_policy(client, host, client.history, number)
@@ -486,6 +374,6 @@ def show(
                 ]
                 fields["class_names"] = list(policy.item_schema.class_names)
                 fields["most_wanted"] = most_wanted(fields["class_names"], policy.class_counts, policy.weights)
-        Output(as_json).details("campaign", fields)
+        output.details("campaign", fields)
 
     session.run(main())

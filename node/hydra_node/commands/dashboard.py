@@ -9,6 +9,7 @@ import os
 import secrets
 import sys
 import webbrowser
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated
 
@@ -16,20 +17,7 @@ import typer
 
 from hydra_node.console import session
 from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import (
-    BootstrapOption,
-    DataDirOption,
-    DeploymentOption,
-    JsonOption,
-    KeystoreOption,
-    ListenOption,
-    PasswordFileOption,
-    RpcOption,
-    UploadLimitOption,
-    home,
-    keystore_dir,
-    reject_conflicts,
-)
+from hydra_node.console.options import home, reject_conflicts
 from hydra_node.console.output import Output
 from hydra_node.errors import HydraError
 
@@ -38,6 +26,13 @@ MIN_PASSWORD_LENGTH = 12
 
 class PasswordRequiredError(HydraError):
     """The dashboard password is missing or too short."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class DashboardOptions(NodeOptions):
+    """The options of the dashboard's node, which belongs to no wallet and so has no `--wallet`."""
+
+    wallet: str = "dashboard"
 
 
 def dashboard(
@@ -54,15 +49,9 @@ def dashboard(
         Path | None, typer.Option("--demo", help="Watch a running demo, given the directory that it prints.")
     ] = None,
     unlock: Annotated[str, typer.Option(help="Wallet with which the page may cancel jobs and claim rewards.")] = "",
-    password_file: PasswordFileOption = None,
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    listen: ListenOption = "",
-    upload_limit: UploadLimitOption = None,
-    as_json: JsonOption = False,
+    *,
+    node: DashboardOptions,
+    output: Output,
 ) -> None:
     """Serve the web dashboard.
 
@@ -80,24 +69,20 @@ def dashboard(
     address, port = parse_listen(web)
     password = read_web_password(address, web_password_file)
     secret = password or secrets.token_urlsafe(24)
-    nodes, keystores = home() / "nodes", [keystore_dir(keystore)]
+    nodes, keystores = home() / "nodes", [node.keystore_folder]
     if demo is not None:
         reject_conflicts(context, "--demo", "rpc", "deployment", "keystore", "bootstrap")
         running = network_file.read(demo)
         if running is None:
             raise session.NoNetworkError(f"no demo is running in {demo}", remedy="start one: hydra-node demo")
-        rpc, deployment, bootstrap = running.rpc, demo / "deployment.json", list(running.bootstrap)
+        node = replace(node, rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=list(running.bootstrap))
         nodes, keystores = demo, sorted(demo.glob("*/keystore"))
-    client, signer = session.open_chain(rpc, deployment), None
-    if unlock:
-        signer = session.open_chain(rpc, deployment, keystore=keystore, wallet=unlock, password_file=password_file)
-    options = NodeOptions(
-        "dashboard", data_dir=data_dir, bootstrap=tuple(bootstrap), listen=listen, upload_limit=upload_limit
-    )
+    client = node.reader()
+    signer = replace(node, wallet=unlock).client() if unlock else None
 
     async def main() -> None:
         async with (
-            options.host(client) as host,
+            node.host(client) as host,
             Watcher(client, host.ipfs, nodes, keystores, signer.address if signer else "") as watcher,
             contextlib.aclosing(Exporter(client, host.ipfs, host.directory / "export")) as exporter,
         ):
@@ -108,8 +93,8 @@ def dashboard(
                 text = f"press Ctrl-C to stop; the dashboard is at {url}"
                 if password:
                     text += "\nanyone with the password has access; traffic is unencrypted unless you add a TLS proxy"
-                Output(as_json).event("dashboard", text, url=url)
-                if browser and not as_json and _has_desktop():
+                output.event("dashboard", text, url=url)
+                if browser and not output.as_json and _has_desktop():
                     await asyncio.to_thread(webbrowser.open, url)
                 await asyncio.Event().wait()
 

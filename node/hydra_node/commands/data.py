@@ -10,39 +10,21 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.enums import SubmissionState
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.commands import store
 from hydra_node.console import background, session
-from hydra_node.console.confirm import confirm
-from hydra_node.console.data_options import (
-    FORMATS,
-    ImageColumn,
-    LabelColumn,
-    LicenseOption,
-    SplitOption,
-    TextColumn,
-)
-from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import (
-    BootstrapOption,
-    DataDirOption,
-    DeploymentOption,
-    JsonOption,
-    KeystoreOption,
-    ListenOption,
-    PasswordFileOption,
-    RpcOption,
-    UploadLimitOption,
-    WalletOption,
-    YesOption,
-    require_tokens,
-    wallet_address,
-)
-from hydra_node.console.output import Output
+from hydra_node.console.account_options import AccountOptions, SignerOptions
+from hydra_node.console.data_options import FORMATS, ColumnOptions, LicenseOption
+from hydra_node.console.groups import Commands
+from hydra_node.console.node_options import DataDirOption, NodeOptions, StoreOptions
+from hydra_node.console.options import require_tokens
+from hydra_node.console.output import InteractiveOutput, Output
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.projection import Projection
 
-app = typer.Typer(no_args_is_help=True, help="Submit data and manage the local block store.")
+app = Commands(no_args_is_help=True, help="Submit data and manage the local block store.")
 
 CampaignOption = Annotated[int, typer.Option("--campaign", min=1, help="Campaign ID.")]
 
@@ -51,26 +33,15 @@ CampaignOption = Annotated[int, typer.Option("--campaign", min=1, help="Campaign
 def submit(
     campaign: CampaignOption,
     file: Annotated[Path, typer.Option("--file", help=f"Data to submit: {FORMATS}.")],
-    label: LabelColumn = "",
-    text: TextColumn = "",
-    image: ImageColumn = "",
-    split: SplitOption = "",
+    *,
+    columns: ColumnOptions,
     licence: LicenseOption = "CC0-1.0",
     wait: Annotated[
         bool, typer.Option("--wait/--no-wait", help="Wait for the score, or leave that to a background node.")
     ] = True,
     claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim the reward once it is final.")] = True,
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    listen: ListenOption = "",
-    upload_limit: UploadLimitOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    node: NodeOptions,
+    output: InteractiveOutput,
 ) -> None:
     """Submit data to a campaign.
 
@@ -81,18 +52,11 @@ def submit(
     """
     from hydra_node.campaigns.submit import Submitter, prepare_table
     from hydra_node.chain.contracts.actions import max_submission_fee
-    from hydra_node.datasets.readers import ReadOptions
     from hydra_node.datasets.readers.table import open_table
 
-    options = NodeOptions(
-        wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
-    )
-    read_options = ReadOptions(label=label, text=text, image=image, split=split)
-    output = Output(as_json)
-
     async def main() -> None:
-        async with options.shared(client, campaign) as host:
-            submitter = Submitter(host, client, options.secrets(), campaign, output.reporter())
+        async with node.shared(client, campaign) as host:
+            submitter = Submitter(host, client, node.secrets(), campaign, output.reporter())
             policy = await submitter.policy()
             prepared = await asyncio.to_thread(prepare_table, policy, table, licence)
             extracted.close()
@@ -107,10 +71,10 @@ def submit(
                 )
                 require_tokens(client, bond + fee)
                 with session.default_signals():
-                    confirm(question, yes=yes, as_json=as_json)
+                    output.confirm(question)
             submission = await submitter.submit(prepared)
             if not wait:
-                await asyncio.to_thread(background.hand_over, options, output, submission=submission)
+                await asyncio.to_thread(background.hand_over, node, output, submission=submission)
                 return
             with output.if_interrupted(_OFFLINE_HINT, submission=submission):
                 outcome = await submitter.outcome(submission)
@@ -121,22 +85,18 @@ def submit(
             output.event("done", "", submission=submission)
 
     with contextlib.ExitStack() as extracted:
-        table = extracted.enter_context(open_table(file, read_options, output.note))
-        client = options.client()
+        table = extracted.enter_context(open_table(file, columns.read_options(), output.note))
+        client = node.client()
         session.run(main())
 
 
 @app.command()
 def forget(
     submission: Annotated[int, typer.Argument(min=1, help="Submission ID, as listed by `data status`.")],
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
+    *,
+    signer: SignerOptions,
     data_dir: DataDirOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    output: InteractiveOutput,
 ) -> None:
     """Revoke a submission, delete its keys and stop serving it.
 
@@ -149,12 +109,12 @@ def forget(
     """
     from hydra_node.campaigns.revocation import forget_submission
 
-    options = NodeOptions(wallet, rpc, deployment, keystore, password_file, data_dir)
-    client = options.client()
-    confirm(f"Revoke submission {submission} and permanently delete its keys?", yes=yes, as_json=as_json)
-    count = forget_submission(client, options.folder, options.secrets(), submission)
+    client = signer.client()
+    node = StoreOptions(wallet=signer.wallet, data_dir=data_dir)
+    output.confirm(f"Revoke submission {submission} and permanently delete its keys?")
+    count = forget_submission(client, node.folder, node.secrets(), submission)
     text = f"submission {submission} revoked; local keys deleted: {count}"
-    Output(as_json).event("forgotten", text, submission=submission, keys=count)
+    output.event("forgotten", text, submission=submission, keys=count)
 
 
 _OFFLINE_HINT = (
@@ -163,22 +123,15 @@ _OFFLINE_HINT = (
 
 
 @app.command()
-def status(
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    as_json: JsonOption = False,
-) -> None:
+def status(account: AccountOptions, output: Output) -> None:
     """List your submissions and their reveal deadlines. No password is required.
 
     Example: hydra-node data status --wallet me
     """
     from hydra_node.chain.contracts.projection import project_events
-    from hydra_node.chain.rpc.clock import chain_time
 
-    address = wallet_address(keystore, wallet)
-    client = session.open_chain(rpc, deployment)
+    address = account.address()
+    client = account.reader()
     client.history.refresh()
     projection, now = project_events(client.history.all()), chain_time(client.rpc)
     rows = []
@@ -189,13 +142,12 @@ def status(
             claimed = projection.claimed.get((each.job_id, address), 0)
             rows.append((number, each.job_id, state, reveal_until, each.item_count, claimed))
     columns = ("submission", "campaign", "state", "reveal_until_at", "items", "claimed_wei")
-    Output(as_json).table("submissions", columns, rows, "no submissions yet")
+    output.table("submissions", columns, rows, "no submissions yet")
 
 
 def submission_status(projection: Projection, submission: int, now: int) -> str:
     """Return a submission's one-word status at chain time `now`."""
     from hydra_node.campaigns.scores import submission_bit
-    from hydra_node.chain.enums import SubmissionState
 
     found = projection.submissions[submission]
     if found.state is SubmissionState.COMMITTED and now >= projection.campaigns[found.job_id].reveal_end:

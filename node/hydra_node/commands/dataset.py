@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from functools import partial
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -11,46 +11,21 @@ import typer
 
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import Revoked
-from hydra_node.commands.store import ensure_local
 from hydra_node.console import session
-from hydra_node.console.confirm import confirm
-from hydra_node.console.data_options import (
-    FORMATS,
-    ClassesOption,
-    CompletionColumn,
-    DropColumns,
-    EncodingOption,
-    ImageColumn,
-    LabelColumn,
-    LicenseOption,
-    MessagesColumn,
-    PromptColumn,
-    ScaleOption,
-    SkipUnlabeledOption,
-    SplitOption,
-    TextColumn,
-)
-from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import (
-    BootstrapOption,
-    DataDirOption,
-    DeploymentOption,
-    JsonOption,
-    KeystoreOption,
-    PasswordFileOption,
-    RpcOption,
-    WalletOption,
-    YesOption,
-)
-from hydra_node.console.output import Output
+from hydra_node.console.account_options import ChainOptions, SignerOptions
+from hydra_node.console.data_options import FORMATS, ClassesOption, ImportOptions, LicenseOption
+from hydra_node.console.groups import Commands
+from hydra_node.console.node_options import GuestOptions
+from hydra_node.console.output import InteractiveOutput, Output
 from hydra_node.console.progress import download_progress
+from hydra_node.storage.disk import atomic_create
 
 if TYPE_CHECKING:
     from hydra_node.campaigns.keyring import KeyRing
     from hydra_node.datasets.sharded import Dataset
     from hydra_node.storage.ipld.cid import Cid
 
-app = typer.Typer(no_args_is_help=True, help="Create, inspect and download datasets.")
+app = Commands(no_args_is_help=True, help="Create, inspect and download datasets.")
 
 DatasetArgument = Annotated[str, typer.Argument(help="Dataset CID, from `dataset create` or `campaign create`.")]
 GatewayOption = Annotated[
@@ -61,26 +36,20 @@ KEY_TIMEOUT = 30.0
 """Timeout for fetching the keys of one submission."""
 
 
+@dataclass(frozen=True, kw_only=True)
+class PullOptions(GuestOptions, SignerOptions):
+    """The options of a download, which uses the chain and the wallet only to request the keys of sealed data."""
+
+
 @app.command()
 def create(
     source: Annotated[str, typer.Argument(help=f"Input: {FORMATS}, or the CID of a file or folder.")],
-    label: LabelColumn = "",
-    text: TextColumn = "",
-    image: ImageColumn = "",
-    prompt: PromptColumn = "",
-    completion: CompletionColumn = "",
-    messages: MessagesColumn = "",
-    drop: DropColumns = [],
-    split: SplitOption = "",
-    encoding: EncodingOption = "",
-    scale: ScaleOption = None,
+    *,
+    columns: ImportOptions,
     classes: ClassesOption = None,
-    skip_unlabeled: SkipUnlabeledOption = False,
     licence: LicenseOption = "none",
-    wallet: WalletOption = "me",
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
+    node: GuestOptions,
+    output: Output,
 ) -> None:
     """Create a dataset from local data, without a campaign.
 
@@ -92,15 +61,11 @@ def create(
     from hydra_node.console import pixel_scale
     from hydra_node.console.dataset_source import offline_ipfs
     from hydra_node.datasets import features, local, sharded
-    from hydra_node.datasets.readers import ReadOptions
 
-    output = Output(as_json)
-    options = ReadOptions(
-        label, text, image, prompt, completion, messages, tuple(drop), split, encoding, scale, classes, skip_unlabeled
-    )
-    node = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
-    if root := local.file_cid(source):
-        ensure_local(node, root)
+    root = local.file_cid(source)
+    if root:
+        _ensure_local(node, root)
+    options = columns.read_options(classes=classes)
     with offline_ipfs(node) as ipfs:
         data = sharded.open_dataset(ipfs, local.create(ipfs, source, options, license_name=licence, report=output.note))
         if data.columns[0].kind == "array":
@@ -109,6 +74,21 @@ def create(
     output.event(
         "created", f"dataset {data.cid}: {pluralize(len(data), 'item')}, {data.nbytes:,} bytes", **_summary(data)
     )
+
+
+def _ensure_local(node: GuestOptions, root: Cid) -> None:
+    """Fetch the blocks of `root` that the local block store lacks."""
+    store = node.block_store()
+    if root in store.pins() and root not in store.incomplete_pins():
+        return
+
+    async def fetch() -> None:
+        async with node.guest() as host, download_progress(store):
+            await asyncio.to_thread(host.ipfs.pin, root, timeout=PULL_TIMEOUT)
+
+    hint = "" if session.bootstrap(node.bootstrap) else "; no bootstrap peers configured: see --bootstrap"
+    typer.echo(f"searching peers for {root}{hint}", err=True)
+    session.run(fetch())
 
 
 def _summary(data: Dataset) -> dict[str, Any]:
@@ -129,14 +109,7 @@ def _summary(data: Dataset) -> dict[str, Any]:
 
 
 @app.command()
-def show(
-    dataset: DatasetArgument,
-    gateway: GatewayOption = "",
-    wallet: WalletOption = "me",
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
-) -> None:
+def show(dataset: DatasetArgument, gateway: GatewayOption = "", *, node: GuestOptions, output: Output) -> None:
     """Show a dataset's size, schema, license and contributors.
 
     Example: hydra-node dataset show bafyrei...
@@ -144,12 +117,9 @@ def show(
     from hydra_node.console.dataset_source import fetch_dataset, open_source
     from hydra_node.datasets.sharded import CampaignDataset
 
-    options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
-
     async def main() -> None:
-        async with open_source(options, gateway) as content:
+        async with open_source(node, gateway) as content:
             data = await fetch_dataset(content, dataset)
-        output = Output(as_json)
         if not isinstance(data, CampaignDataset):
             output.details("dataset", _summary(data))
             return
@@ -176,14 +146,9 @@ def pull(
         ),
     ],
     gateway: GatewayOption = "",
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
+    *,
+    node: PullOptions,
+    output: Output,
 ) -> None:
     """Download, verify and pin a dataset, and save it as Parquet, .npz or a folder with a dataset card.
 
@@ -194,10 +159,8 @@ def pull(
     from hydra_node.console.dataset_source import key_ring, open_source
     from hydra_node.datasets import card, local, sharded
     from hydra_node.datasets.errors import InvalidDataError
-    from hydra_node.storage.disk import atomic_create
     from hydra_node.storage.ipld.cid import Cid
 
-    options = NodeOptions(wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap))
     cid = Cid.parse(dataset)
     export = {"": local.export_parquet, ".parquet": local.export_parquet, ".npz": local.export_npz}.get(
         out.suffix.lower()
@@ -206,80 +169,67 @@ def pull(
         raise InvalidDataError(f"cannot write {out}", expected="a folder, or a name that ends in .parquet or .npz")
     if not out.suffix:
         out.mkdir(exist_ok=True)
-    ring = key_ring(options)
+    ring = key_ring(node)
 
     async def main() -> None:
         with atomic_create(out if out.suffix else out / card.DATA_FILE) as temp_path:
             if not gateway:
-                await _download(options, cid, ring)
-            async with open_source(options, gateway) as content:
+                await _download(node, cid, ring)
+            async with open_source(node, gateway) as content:
                 data = await asyncio.to_thread(sharded.open_dataset, content, cid, get_keys=ring.get_keys)
                 await asyncio.to_thread(export, data, temp_path)
         if not out.suffix:
             with atomic_create(out / "README.md") as temp_path:
                 temp_path.write_text(card.describe(data), encoding="utf-8")
         count = len(data)
-        Output(as_json).event(
-            "pulled", f"{pluralize(count, 'item')} written to {out}", cid=dataset, items=count, path=str(out)
-        )
+        output.event("pulled", f"{pluralize(count, 'item')} written to {out}", cid=dataset, items=count, path=str(out))
 
     session.run(main())
 
 
-async def _download(options: NodeOptions, dataset: Cid, ring: KeyRing) -> None:
+async def _download(node: PullOptions, dataset: Cid, ring: KeyRing) -> None:
     """Pin a dataset in the local block store and fetch the keys of its sealed entries."""
-    from hydra_node.console.dataset_source import fetch_dataset, local_ipfs
+    from hydra_node.console.dataset_source import fetch_dataset
     from hydra_node.datasets.dataset import locked_entries
     from hydra_node.datasets.sharded import CampaignDataset
-    from hydra_node.storage.blockstore.store import BlockStore
 
-    async with local_ipfs(options) as ipfs:
-        data = await fetch_dataset(ipfs, str(dataset))
-        async with download_progress(BlockStore(options.folder / "store")):
-            await asyncio.to_thread(partial(ipfs.pin, dataset, timeout=PULL_TIMEOUT))
+    async with node.guest() as host:
+        data = await fetch_dataset(host.ipfs, str(dataset))
+        async with download_progress(node.block_store()):
+            await asyncio.to_thread(host.ipfs.pin, dataset, timeout=PULL_TIMEOUT)
         if not isinstance(data, CampaignDataset):
             return
-        locked = await asyncio.to_thread(locked_entries, ipfs, data.manifest, ring.get_keys)
+        locked = await asyncio.to_thread(locked_entries, host.ipfs, data.manifest, ring.get_keys)
     if locked:
         from hydra_node.campaigns.keys import KeyExchange
 
-        client = options.client()
-        async with options.guest(client) as host:
+        client = node.client()
+        async with node.guest(client) as host:
             await KeyExchange(host, client).unlock(data.manifest, KEY_TIMEOUT)
 
 
 @app.command()
-def renew(
-    dataset: DatasetArgument,
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
-) -> None:
+def renew(dataset: DatasetArgument, chain: ChainOptions, node: GuestOptions, output: Output) -> None:
     """Create a copy of a campaign's dataset without the submissions that were revoked.
 
     Example: hydra-node dataset renew bafyrei...
     """
-    from hydra_node.console.dataset_source import fetch_manifest, local_ipfs
+    from hydra_node.console.dataset_source import fetch_manifest
     from hydra_node.datasets.dataset import save
 
-    options = NodeOptions(wallet, rpc, deployment, None, None, data_dir, tuple(bootstrap))
-    client = session.open_chain(rpc, deployment)
+    client = chain.reader()
 
     async def main() -> None:
         await asyncio.to_thread(client.history.refresh)
         revoked = {event.submission_id for event in client.history.find(Revoked)}
-        output = Output(as_json)
-        async with local_ipfs(options, client) as ipfs:
-            manifest = await fetch_manifest(ipfs, dataset)
+        async with node.guest(client) as host:
+            manifest = await fetch_manifest(host.ipfs, dataset)
             gone = revoked & {entry.submission for entry in manifest.entries}
             if not gone:
                 output.event("unchanged", "dataset unchanged: no submissions were revoked", cid=dataset)
                 return
             newer = manifest.without(gone)
-            cid = str(await asyncio.to_thread(save, ipfs, newer))
+            cid = str(await asyncio.to_thread(save, host.ipfs, newer))
         size, loss = pluralize(len(newer), "item"), pluralize(len(gone), "submission")
         text = f"dataset {cid}: {size}, {loss} removed"
         output.event("renewed", text, cid=cid, items=len(newer), removed=len(gone))
@@ -288,32 +238,22 @@ def renew(
 
 
 @app.command("open")
-def open_dataset(
-    dataset: DatasetArgument,
-    wallet: WalletOption = "me",
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    yes: YesOption = False,
-    as_json: JsonOption = False,
-) -> None:
+def open_dataset(dataset: DatasetArgument, node: GuestOptions, output: InteractiveOutput) -> None:
     """Publish a decrypted copy of a sealed dataset. Training jobs require this. It cannot be undone.
 
     Example: hydra-node dataset open bafyrei...
     """
-    from hydra_node.console.dataset_source import fetch_manifest, key_ring, local_ipfs
+    from hydra_node.console.dataset_source import fetch_manifest, key_ring
     from hydra_node.datasets.dataset import save, unseal
 
-    options = NodeOptions(wallet, data_dir=data_dir, bootstrap=tuple(bootstrap))
-    ring = key_ring(options)
-    confirm(
-        "Make the dataset public permanently? Its contributors accepted the campaign's terms.", yes=yes, as_json=as_json
-    )
+    ring = key_ring(node)
+    output.confirm("Make the dataset public permanently? Its contributors accepted the campaign's terms.")
 
     async def main() -> None:
-        async with local_ipfs(options) as ipfs:
-            manifest = await fetch_manifest(ipfs, dataset)
-            newer = await asyncio.to_thread(unseal, ipfs, manifest, ring.get_keys)
-            cid = str(await asyncio.to_thread(save, ipfs, newer))
-        Output(as_json).event("opened", f"dataset {cid}: {pluralize(len(newer), 'item')}", cid=cid, items=len(newer))
+        async with node.guest() as host:
+            manifest = await fetch_manifest(host.ipfs, dataset)
+            newer = await asyncio.to_thread(unseal, host.ipfs, manifest, ring.get_keys)
+            cid = str(await asyncio.to_thread(save, host.ipfs, newer))
+        output.event("opened", f"dataset {cid}: {pluralize(len(newer), 'item')}", cid=cid, items=len(newer))
 
     session.run(main())

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from hydra_node.console import session
-from hydra_node.console.options import InvalidOptionError, JsonOption
+from hydra_node.console.options import InvalidOptionError
 from hydra_node.console.output import Output
 
 DEFAULT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
@@ -30,7 +30,8 @@ def demo(
         list[str],
         typer.Option("--without", help="Omit a participant, a role or contract:NAME, so that checks fail. Repeatable."),
     ] = [],
-    as_json: JsonOption = False,
+    *,
+    output: Output,
 ) -> None:
     """Run the end-to-end demo on this machine.
 
@@ -53,13 +54,13 @@ def demo(
     report: dict[str, Any] = {}
 
     async def main() -> None:
-        with Screen(Console(stderr=as_json)) as screen:
+        with Screen(Console(stderr=output.as_json)) as screen:
             supervisor = Supervisor(options.workspace / "logs", screen.event, timeout_scale=TIMEOUT_SCALE)
             report.update(await Demo(options, supervisor, screen.stage).run())
 
     with workspace.locked(out):
         session.run(main())
-    if as_json:
+    if output.as_json:
         sys.stdout.write(json.dumps(report) + "\n")
     else:
         print_report(Console(), report, out)
@@ -72,7 +73,8 @@ def demo_finetune(
     model: Annotated[str, typer.Option("--model", help="Hub name or folder.")] = DEFAULT_MODEL,
     data: Annotated[str, typer.Option("--data", help="As for job create. Default: generated support requests.")] = "",
     out: Annotated[Path, typer.Option("--out", help="The model and logs go to OUT.files.")] = Path("build/finetune"),
-    as_json: JsonOption = False,
+    *,
+    output: Output,
 ) -> None:
     """Fine-tune a pretrained model as a paid job on this machine.
 
@@ -91,7 +93,7 @@ def demo_finetune(
             raise InvalidOptionError(f"an input is in {folder}, which each run clears", remedy="choose another --out")
         workspace.clear(folder)
         report = session.run(finetune.run(folder, model, data, context.args, Screen(Console(stderr=True)).stage))
-    output, accounts = Output(as_json), report["accounts"]
+    accounts = report["accounts"]
     output.table("outputs", ("unseen_input", "expected", "before", "after"), report["outputs"], "")
     pay = [(name, each.samples, each.owed, each.paid, each.slashed) for name, each in accounts.items()]
     output.table("pay", ("trainer", "samples", "owed_wei", "paid_wei", "slashed_wei"), pay, "")

@@ -7,18 +7,10 @@ from typing import Annotated, Literal
 
 import typer
 
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.console import session
-from hydra_node.console.confirm import confirm
-from hydra_node.console.options import (
-    JsonOption,
-    KeystoreOption,
-    PasswordFileOption,
-    RpcOption,
-    WalletOption,
-    YesOption,
-    load_wallet,
-)
-from hydra_node.console.output import Output
+from hydra_node.console.account_options import RpcOption, UnlockOptions
+from hydra_node.console.output import InteractiveOutput
 from hydra_node.console.progress import waiting_for
 from hydra_node.errors import HydraError
 
@@ -41,12 +33,10 @@ def deploy(
         typer.Option("--set", metavar="NAME=VALUE", help="Override a parameter, in wei or seconds. Repeatable."),
     ] = [],
     beacon: Annotated[str, typer.Option(help="Address of an IBeacon that seeds committee draws.")] = "",
-    wallet: WalletOption = "me",
+    *,
+    wallet: UnlockOptions,
     rpc: RpcOption = "",
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    output: InteractiveOutput,
 ) -> None:
     """Deploy the Hydra contracts to a chain.
 
@@ -56,7 +46,6 @@ def deploy(
     """
     from hydra_node.chain.contracts.deploy import Parameters, check_parameters
     from hydra_node.chain.contracts.deploy import deploy as send
-    from hydra_node.chain.finality import LOCAL_CHAINS
     from hydra_node.chain.rpc.client import Rpc
     from hydra_node.chain.tx.sender import Sender
 
@@ -64,7 +53,7 @@ def deploy(
         raise AlreadyDeployedError(
             f"{out} already exists", remedy="choose another path: this file may be the only record of a deployment"
         )
-    signer = load_wallet(keystore, wallet, password_file)
+    signer = wallet.unlock()
     chain = Rpc(session.endpoint(rpc))
     local = chain.chain_id in LOCAL_CHAINS
     profile = profile or ("devnet" if local else "public")
@@ -73,10 +62,10 @@ def deploy(
     sender = Sender(chain, signer, session.accounts_dir(), max_fee=session.max_fee())
     check_parameters(chain, signer.address, parameters)
     if not local and "beacon" not in changed:
-        Output(as_json).note("warning: without --beacon, this chain's block producers can choose committees")
-    confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {signer.address}?", yes=yes, as_json=as_json)
+        output.note("warning: without --beacon, this chain's block producers can choose committees")
+    output.confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {signer.address}?")
     with waiting_for("the chain"):
         deployment = send(chain, sender, out, parameters, timeout=DEPLOY_TIMEOUT)
     text = f"deployed {len(deployment.addresses)} contracts to chain {chain.chain_id}; to use them, run: "
     text += f"hydra-node config set deployment {out}"
-    Output(as_json).event("deployed", text, chain_id=chain.chain_id, contracts=deployment.addresses, path=str(out))
+    output.event("deployed", text, chain_id=chain.chain_id, contracts=deployment.addresses, path=str(out))

@@ -9,17 +9,13 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.console.options import (
-    InvalidOptionError,
-    JsonOption,
-    KeystoreOption,
-    account_address,
-    default_devnet,
-    positive_amount,
-)
+from hydra_node.chain.files import private_directory
+from hydra_node.console.account_options import KeystoreOptions
+from hydra_node.console.groups import Commands
+from hydra_node.console.options import InvalidOptionError, default_devnet, positive_amount
 from hydra_node.console.output import Output
 
-app = typer.Typer(no_args_is_help=True, help="Manage a local development network.")
+app = Commands(no_args_is_help=True, help="Manage a local development network.")
 
 DirectoryOption = Annotated[Path | None, typer.Option("--dir", help="Devnet directory. Default: HYDRA_HOME/devnet.")]
 
@@ -36,7 +32,8 @@ def up(
         str, typer.Option("--share", help="Let other machines join at this machine's IP or IP:PORT. See `invite`.")
     ] = "",
     directory: DirectoryOption = None,
-    as_json: JsonOption = False,
+    *,
+    output: Output,
 ) -> None:
     """Start the devnet in the background. It consists of a chain, the contracts and a bootstrap peer.
 
@@ -67,7 +64,7 @@ def up(
     network_file.write(folder, status.rpc, (address,))
     then = f"shared at {shared}; for a link, run: hydra-node invite" if shared else "try: hydra-node devnet status"
     text = f"chain {status.chain_id} at {status.rpc}, peer at {address}; {then}"
-    Output(as_json).event(
+    output.event(
         "up", text, rpc=status.rpc, chain_id=status.chain_id, peer=address, shared=shared, directory=str(folder)
     )
 
@@ -84,7 +81,7 @@ def _public_address(share: str) -> str:
 
 
 @app.command()
-def down(directory: DirectoryOption = None, as_json: JsonOption = False) -> None:
+def down(directory: DirectoryOption = None, *, output: Output) -> None:
     """Stop the devnet and keep its state.
 
     Example: hydra-node devnet down
@@ -95,11 +92,11 @@ def down(directory: DirectoryOption = None, as_json: JsonOption = False) -> None
     stopped = [services.gateway(folder).down(), services.peer(folder).down(), lifecycle.down(folder)]
     network_file.remove(folder)
     text = "stopped" if any(stopped) else "nothing was running"
-    Output(as_json).event("down", text, stopped=any(stopped))
+    output.event("down", text, stopped=any(stopped))
 
 
 @app.command()
-def status(directory: DirectoryOption = None, as_json: JsonOption = False) -> None:
+def status(directory: DirectoryOption = None, *, output: Output) -> None:
     """Show the devnet's processes and contract addresses.
 
     Example: hydra-node devnet status
@@ -108,7 +105,7 @@ def status(directory: DirectoryOption = None, as_json: JsonOption = False) -> No
 
     now = lifecycle.status(directory or default_devnet())
     if not now.running:
-        Output(as_json).event("status", "no devnet is running; start one: hydra-node devnet up", running=False)
+        output.event("status", "no devnet is running; start one: hydra-node devnet up", running=False)
         return
     peer, shared = services.peer(now.directory).address(), services.gateway(now.directory).address()
     peers = [peer] if peer else []
@@ -116,7 +113,7 @@ def status(directory: DirectoryOption = None, as_json: JsonOption = False) -> No
     lines += [f"peer at {peer}" if peer else "the bootstrap peer is not running; start it: hydra-node devnet up"]
     lines += [f"shared at {shared}"] if shared else []
     lines += [f"  {name} {address}" for name, address in (now.contracts or {}).items()]
-    Output(as_json).event(
+    output.event(
         "status",
         "\n".join(lines),
         running=True,
@@ -136,8 +133,9 @@ def fund(
     wallet: Annotated[str, typer.Argument(help="Recipient: a local wallet name or an address.")],
     amount: Annotated[str, typer.Option("--amount", help="Amount of tokens to send.")] = "1000 HYDRA",
     directory: DirectoryOption = None,
-    keystore: KeystoreOption = None,
-    as_json: JsonOption = False,
+    *,
+    keystore: KeystoreOptions,
+    output: Output,
 ) -> None:
     """Fund an account with devnet tokens and ether for gas.
 
@@ -146,22 +144,22 @@ def fund(
     from hydra_node.devnet import lifecycle
 
     wei = positive_amount(amount)
-    address = account_address(keystore, wallet)
+    address = keystore.address_of(wallet)
     lifecycle.fund(directory or default_devnet(), address, wei)
-    Output(as_json).event("funded", f"{format_hydra(wei, 'exact')} sent to {address}", address=address, amount_wei=wei)
+    output.event("funded", f"{format_hydra(wei, 'exact')} sent to {address}", address=address, amount_wei=wei)
 
 
 @app.command("data")
 def sample_data(
     folder: Annotated[Path, typer.Argument(help="Output directory, created if missing.")],
     seed: Annotated[int, typer.Option("--seed", min=0, help="Random seed for the data split.")] = 1,
-    as_json: JsonOption = False,
+    *,
+    output: Output,
 ) -> None:
     """Write sample data. The demo's handwritten digits are split into one .npz file per participant.
 
     Example: hydra-node devnet data build/digits
     """
-    from hydra_node.chain.files import private_directory
     from hydra_node.demo.scenario import digits_scenario
 
     scenario = digits_scenario(seed)
@@ -170,4 +168,4 @@ def sample_data(
     for name, part in parts.items():
         part.save(folder / f"{name}.npz")
     files = [str(folder / f"{name}.npz") for name in parts]
-    Output(as_json).event("data", "\n".join(files), files=files)
+    output.event("data", "\n".join(files), files=files)

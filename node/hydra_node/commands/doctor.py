@@ -8,6 +8,7 @@ import shutil
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,20 +16,11 @@ from typing import TYPE_CHECKING
 import typer
 
 from hydra_node.chain.amounts import format_coin, format_hydra
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.console import session
-from hydra_node.console.options import (
-    BootstrapOption,
-    DataDirOption,
-    DeploymentOption,
-    JsonOption,
-    KeystoreOption,
-    ListenOption,
-    RpcOption,
-    WalletOption,
-    home,
-    keystore_dir,
-    wallet_address,
-)
+from hydra_node.console.account_options import AccountOptions, ChainOptions
+from hydra_node.console.node_options import DataDirOption, ListenOption, SwarmOptions
+from hydra_node.console.options import home
 from hydra_node.console.output import Output
 from hydra_node.errors import HydraError
 
@@ -57,14 +49,12 @@ class Finding:
 
 
 def doctor(
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
+    *,
+    account: AccountOptions,
+    swarm: SwarmOptions,
     data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
     listen: ListenOption = "",
-    wallet: WalletOption = "me",
-    as_json: JsonOption = False,
+    output: Output,
 ) -> None:
     """Diagnose setup problems.
 
@@ -74,13 +64,15 @@ def doctor(
     """
     findings = [
         run_check("disk", lambda: check_disk(data_dir or home())),
-        run_check("keys", lambda: check_keys(keystore_dir(keystore))),
-        *check_chain(rpc, deployment, keystore, wallet),
-        *([run_check("kubo", lambda: check_kubo(api))] if (api := os.environ.get("HYDRA_IPFS_API")) else []),
-        *asyncio.run(check_network(listen, session.bootstrap(list(bootstrap)) or announced(rpc, deployment))),
+        run_check("keys", lambda: check_keys(account.keystore_folder)),
+        *check_chain(account),
     ]
+    if swarm.ipfs_api:
+        findings.append(run_check("kubo", partial(check_kubo, swarm.ipfs_api)))
+    peers = session.bootstrap(swarm.bootstrap) or announced(account)
+    findings += asyncio.run(check_network(listen, peers))
     rows = [[each.check, not each.problem, each.found, each.problem] for each in findings]
-    Output(as_json).table("doctor", ["check", "ok", "found", "problem"], rows, "")
+    output.table("doctor", ["check", "ok", "found", "problem"], rows, "")
     if any(each.problem for each in findings):
         raise typer.Exit(1)
 
@@ -130,19 +122,17 @@ def check_keys(folder: Path) -> str:
     return f"wallets: {', '.join(names)}"
 
 
-def check_chain(rpc: str, deployment: Path | None, keystore: Path | None, wallet: str) -> list[Finding]:
+def check_chain(account: AccountOptions) -> list[Finding]:
     """Check the RPC connection and deployment, then the clock skew and the wallet's balances."""
-    from hydra_node.chain.rpc.clock import chain_time
-
     try:
-        client = session.open_chain(rpc, deployment)
+        client = account.reader()
     except HydraError as error:
         return [Finding("chain", "", str(error))]
     found = f"connected to chain {client.deployment.chain_id} with {len(client.deployment.addresses)} contracts"
     return [
         Finding("chain", found),
         run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
-        run_check("balance", lambda: check_balance(client, wallet, wallet_address(keystore, wallet))),
+        run_check("balance", lambda: check_balance(client, account.wallet, account.address())),
     ]
 
 
@@ -163,12 +153,12 @@ def check_balance(client: ChainClient, wallet: str, address: str) -> str:
     return found
 
 
-def announced(rpc: str, deployment: Path | None) -> list[str]:
+def announced(chain: ChainOptions) -> list[str]:
     """Return the peers announced on chain. Connection errors are left to the chain check."""
     from hydra_node.jobs import rendezvous
 
     try:
-        return [str(address) for address in rendezvous.announced_peers(session.open_chain(rpc, deployment))]
+        return [str(address) for address in rendezvous.announced_peers(chain.reader())]
     except HydraError:
         return []
 
@@ -211,10 +201,11 @@ async def _check_peers(node: PeerNode, start: list[PeerAddress]) -> list[Finding
         return [Finding("peers", "no bootstrap peers configured or announced on chain: this node would be the first")]
     answers = await asyncio.gather(*(node.request_dial_back(address) for address in start), return_exceptions=True)
     seen = [answer for answer in answers if isinstance(answer, DialBackResult)]
-    failures = [answer for answer in answers if isinstance(answer, PeerError)]
+    failures = [str(answer) for answer in answers if isinstance(answer, PeerError)]
     found = f"{len(seen)} of {len(start)} responded"
     if not seen:
-        return [Finding("peers", found, "; ".join(map(str, failures)))]
+        return [Finding("peers", found, "; ".join(failures))]
+    found = "; ".join([found, *failures])
     assert node.address is not None
     if ip_address(node.address.host).is_loopback:
         return [Finding("peers", found), Finding("reachable", "from this machine only; see --listen")]

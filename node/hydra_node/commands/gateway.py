@@ -8,25 +8,13 @@ from typing import Annotated, Any
 
 import typer
 
+from hydra_node.chain.amounts import parse_hydra
+from hydra_node.chain.enums import Role
 from hydra_node.console import session
 from hydra_node.console.jobs import confirm_stake
-from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import (
-    AnnounceOption,
-    BootstrapOption,
-    DataDirOption,
-    DeploymentOption,
-    JsonOption,
-    KeystoreOption,
-    ListenOption,
-    PasswordFileOption,
-    RpcOption,
-    UploadLimitOption,
-    WalletOption,
-    YesOption,
-    positive_amount,
-)
-from hydra_node.console.output import Output
+from hydra_node.console.node_options import WorkerNodeOptions
+from hydra_node.console.options import positive_amount
+from hydra_node.console.output import InteractiveOutput
 
 
 def _compute(name: str, text: str, **more: Any) -> Any:
@@ -34,7 +22,6 @@ def _compute(name: str, text: str, **more: Any) -> Any:
 
 
 def gateway(
-    wallet: WalletOption = "me",
     web: Annotated[
         str, typer.Option(help="HOST:PORT of the page. Use 0.0.0.0:8480 to let other devices connect.")
     ] = "127.0.0.1:8480",
@@ -61,17 +48,9 @@ def gateway(
     min_payout: Annotated[
         str, _compute("--min-payout", "Smallest pay for which to spend gas on a browser's claim.")
     ] = "0.001 HYDRA",
-    yes: YesOption = False,
-    password_file: PasswordFileOption = None,
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    listen: ListenOption = "",
-    announce: AnnounceOption = "",
-    upload_limit: UploadLimitOption = None,
-    as_json: JsonOption = False,
+    *,
+    node: WorkerNodeOptions,
+    output: InteractiveOutput,
 ) -> None:
     """Serve a page through which phones and browsers contribute.
 
@@ -82,7 +61,6 @@ def gateway(
     import segno
     from aiohttp.web import AbstractRouteDef
 
-    from hydra_node.chain.amounts import parse_hydra
     from hydra_node.console.training_screen import TrainingScreen
     from hydra_node.daemon.registry import Registration
     from hydra_node.gateway.budget import Cost
@@ -102,11 +80,8 @@ def gateway(
         raise typer.BadParameter("expected HOST:PORT, such as 0.0.0.0:8480", param_hint="--web")
     (address, port), tls = parse_listen(web), load_certificate(certificate, key)
     budget = Cost(parse_hydra(relay_budget), round(gas_budget * 10**18), disk_budget * 2**20)
-    options = NodeOptions(
-        wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit, announce
-    )
-    client, output = options.client(), Output(as_json)
-    wei, folder = confirm_stake(client, stake, yes=yes, as_json=as_json), options.folder / "training"
+    client = node.client()
+    wei, folder = confirm_stake(client, Role.TRAINER, stake, output), node.folder / "training"
     least, screen = positive_amount(min_payout), TrainingScreen(output)
     compute = ComputeService(client, folder, ComputeOptions(round(100 * commission), check_rate), screen.report)
     trainer = TrainerOptions(folder, job or None, wei, follow=not job, remote=compute)
@@ -121,14 +96,14 @@ def gateway(
         # With `on_register`, the node serves the keys of sealed data.
         registrations: list[Registration] = []
         async with (
-            options.host(client, on_register=registrations.append) as host,
+            node.host(client, on_register=registrations.append) as host,
             Relayer(host, client, budget, campaign).running() as relayer,
         ):
             routes: list[AbstractRouteDef] = [*DataApi(relayer).routes(), *compute.routes()]
             server = Gateway(routes, public_url=public_url, behind_proxy=behind_proxy)
             async with server.running(address, port, tls) as chosen:
                 url = public_url or link(address, chosen, secure=tls is not None)
-                if not as_json:
+                if not output.as_json:
                     segno.make_qr(url).terminal(compact=True)
                 text = f"press Ctrl-C to stop; the gateway is at {url}"
                 if "://127." in url or "://[::1]" in url:

@@ -16,9 +16,11 @@ import typer
 
 from hydra_node.allocator import release_freed_memory
 from hydra_node.chain.amounts import format_hydra, pluralize
+from hydra_node.chain.enums import Kind
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.console import data_options, session
-from hydra_node.console.confirm import confirm
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.console import session
+from hydra_node.console.data_options import FORMATS, ImportOptions, LicenseOption
 from hydra_node.console.jobs import (
     SettledTimeout,
     require_job,
@@ -27,24 +29,8 @@ from hydra_node.console.jobs import (
     serve_until_settled,
 )
 from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import (
-    BootstrapOption,
-    DataDirOption,
-    DeploymentOption,
-    InvalidOptionError,
-    JsonOption,
-    KeystoreOption,
-    ListenOption,
-    PasswordFileOption,
-    RpcOption,
-    UploadLimitOption,
-    WalletOption,
-    YesOption,
-    positive_amount,
-    reject_conflicts,
-    require_tokens,
-)
-from hydra_node.console.output import Output
+from hydra_node.console.options import InvalidOptionError, positive_amount, reject_conflicts, require_tokens
+from hydra_node.console.output import InteractiveOutput, Output
 from hydra_node.console.progress import waiting_for
 from hydra_node.console.request import RequestIdOption, request_key
 
@@ -57,8 +43,7 @@ if TYPE_CHECKING:
     from hydra_node.storage.kubo.client import IpfsClient
     from hydra_node.training.config.spec import TrainingSpec
 
-_COLUMN_OPTIONS = ("label", "text", "image", "prompt", "completion", "messages", "drop")
-_READ_OPTIONS = (*_COLUMN_OPTIONS, "split", "encoding", "scale", "skip_unlabeled")
+_READ_OPTIONS = tuple(field.name for field in fields(ImportOptions))
 _MODEL_OPTIONS = ("model", "data", "task", "lora", "head_only", "epochs", "lr", "max_length", "image_size", "browsers")
 _PRESET_OPTIONS = ("steps", "batch", "round_steps", "seed", "audit_rate", "min_trainers")
 _FIXED_RATE = "0.015 HYDRA"
@@ -78,9 +63,7 @@ def create(
     model: Annotated[
         str, typer.Option("--model", help="Hub name, folder, job:N, or mlp, cnn or resnet to train from scratch.")
     ] = "",
-    data: Annotated[
-        str, typer.Option("--data", help=f"CID of a dataset, file or folder, or {data_options.FORMATS}.")
-    ] = "",
+    data: Annotated[str, typer.Option("--data", help=f"CID of a dataset, file or folder, or {FORMATS}.")] = "",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
     spec: Annotated[Path | None, typer.Option("--spec", help="JSON job spec; see docs/reference/training.md.")] = None,
     dataset: Annotated[str, typer.Option("--dataset", help="CID of 8x8 digits, for the tutorials' model.")] = "",
@@ -110,18 +93,9 @@ def create(
         _training("--local-steps", "Optimizer steps per all-reduce; 1 is synchronous. Default: from --links.", min=1),
     ] = None,
     browsers: Annotated[bool, _training("--browsers", "Admit browsers, through gateways. Steps take longer.")] = False,
-    label: data_options.LabelColumn = "",
-    text: data_options.TextColumn = "",
-    image: data_options.ImageColumn = "",
-    prompt: data_options.PromptColumn = "",
-    completion: data_options.CompletionColumn = "",
-    messages: data_options.MessagesColumn = "",
-    drop: data_options.DropColumns = [],
-    split: data_options.SplitOption = "",
-    encoding: data_options.EncodingOption = "",
-    scale: data_options.ScaleOption = None,
-    skip_unlabeled: data_options.SkipUnlabeledOption = False,
-    license_name: data_options.LicenseOption = "none",
+    *,
+    columns: ImportOptions,
+    license_name: LicenseOption = "none",
     reward: Annotated[str, _payment("--reward", "Total reward to escrow.")] = "2000 HYDRA",
     rate: Annotated[
         str, _payment("--rate", f"Pay per verified sample. Default: from --reward with --model, else {_FIXED_RATE}.")
@@ -140,17 +114,8 @@ def create(
     wait: Annotated[
         bool, typer.Option("--wait/--no-wait", help="Serve the job until settled, or leave it to a background node.")
     ] = True,
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    listen: ListenOption = "",
-    upload_limit: UploadLimitOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    node: NodeOptions,
+    output: InteractiveOutput,
 ) -> None:
     """Create a training job and escrow its reward.
 
@@ -165,11 +130,8 @@ def create(
     from hydra_node.jobs.job import publish_inputs
 
     _check_options(context)
-    node = NodeOptions(
-        wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit
-    )
     given = _read_spec(node, spec) if spec else _preset(context.params) if dataset else None
-    client, output, total = node.client(), Output(as_json), positive_amount(reward)
+    client, total = node.client(), positive_amount(reward)
 
     async def serve(opening: Callable[[Sponsor], Awaitable[int]] | int) -> None:
         async with node.shared(client) as host:
@@ -208,7 +170,7 @@ def create(
             links or ("lan" if client.deployment.chain_id in LOCAL_CHAINS else "home"), 1 if browsers else local_steps
         )
         async with node.guest(client) as host:
-            drafted = given or await _draft(context, client, host.ipfs, output, provisional)
+            drafted = given or await _draft(context, columns, client, host.ipfs, output, provisional)
             provisional.update((drafted.dataset, drafted.weights))
             await asyncio.to_thread(payment.apply, client, drafted)  # fail before the calibration
             with waiting_for("the dataset and the calibration of the audit"):
@@ -225,11 +187,7 @@ def create(
         _check_acceptable(output, client, plan, offer.window)
         if dry_run:
             return
-        confirm(
-            f"Escrow {format_hydra(offer.reward, 'exact')} for {pluralize(terms.steps, 'step')}?",
-            yes=yes,
-            as_json=as_json,
-        )
+        output.confirm(f"Escrow {format_hydra(offer.reward, 'exact')} for {pluralize(terms.steps, 'step')}?")
         provisional.clear()
 
     async def open_job(sponsor: Sponsor) -> int:
@@ -333,12 +291,15 @@ def _read_spec(node: NodeOptions, path: Path) -> TrainingSpec:
 
 
 async def _draft(
-    context: typer.Context, client: ChainClient, ipfs: IpfsClient, output: Output, provisional: set[str]
+    context: typer.Context,
+    columns: ImportOptions,
+    client: ChainClient,
+    ipfs: IpfsClient,
+    output: Output,
+    provisional: set[str],
 ) -> TrainingSpec:
     """Draft the spec of `--model` and `--data`. Data that is imported for it is added to `provisional`."""
-    from hydra_node.chain.enums import Kind
     from hydra_node.datasets import local
-    from hydra_node.datasets.readers import ReadOptions
     from hydra_node.jobs.export import find_model
     from hydra_node.jobs.planning import planner
     from hydra_node.jobs.planning.options import TrainingOptions
@@ -356,7 +317,7 @@ async def _draft(
         reject_conflicts(context, "a dataset CID", *_READ_OPTIONS, "license_name")
         cid = Cid.parse(data)
     else:
-        read = ReadOptions(**{name: given[name] for name in _READ_OPTIONS}, keep_unused=False)
+        read = columns.read_options(keep_unused=False)
         cid = await asyncio.to_thread(local.create, ipfs, data, read, license_name=given["license_name"], report=note)
         provisional.add(str(cid))
     options = TrainingOptions(**{field.name: given[field.name] for field in fields(TrainingOptions)})
@@ -366,9 +327,7 @@ async def _draft(
 @contextlib.contextmanager
 def _provisional_pins(node: NodeOptions) -> Iterator[set[str]]:
     """Yield a set of CIDs, whose content is deleted on exit unless it was already pinned on entry."""
-    from hydra_node.storage.blockstore.store import BlockStore
-
-    store = BlockStore(node.folder / "store")
+    store = node.block_store()
     before, provisional = store.pins(), set[str]()
     try:
         yield provisional
@@ -379,8 +338,6 @@ def _provisional_pins(node: NodeOptions) -> Iterator[set[str]]:
 
 def _auditors(client: ChainClient) -> int:
     """Return the largest possible number of validators in a drawn committee."""
-    from hydra_node.chain.rpc.clock import chain_time
-
     weights = client.stakes.validators_at(chain_time(client.rpc)).weights
     return min(sum(weight > 0 for weight in weights), client.committees.tickets())
 

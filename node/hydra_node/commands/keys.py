@@ -8,15 +8,11 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.amounts import pluralize
-from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import (
-    DataDirOption,
-    JsonOption,
-    WalletOption,
-)
+from hydra_node.console.groups import Commands
+from hydra_node.console.node_options import StoreOptions
 from hydra_node.console.output import Output
 
-app = typer.Typer(no_args_is_help=True, help="Manage access to sealed (encrypted) datasets.")
+app = Commands(no_args_is_help=True, help="Manage access to sealed (encrypted) datasets.")
 
 DatasetArgument = Annotated[str, typer.Argument(help="CID of a sealed dataset whose keys you hold.")]
 
@@ -31,44 +27,30 @@ AddressArgument = Annotated[str, typer.Argument(help="Account address.", callbac
 
 
 @app.command()
-def grant(
-    dataset: DatasetArgument,
-    address: AddressArgument,
-    wallet: WalletOption = "me",
-    data_dir: DataDirOption = None,
-    as_json: JsonOption = False,
-) -> None:
+def grant(dataset: DatasetArgument, address: AddressArgument, node: StoreOptions, output: Output) -> None:
     """Grant an account access to a sealed dataset. It can fetch the keys while your node runs.
 
     Example: hydra-node keys grant bafyrei... 0x52908400098527886E0F7030069857D2E4169EE7
     """
     from hydra_node.console.dataset_source import decryptable_payloads, key_ring
 
-    options = NodeOptions(wallet, data_dir=data_dir)
-    ring, payloads = key_ring(options), decryptable_payloads(options, dataset)
+    ring, payloads = key_ring(node), decryptable_payloads(node, dataset)
     for payload in payloads:
         ring.grant(payload, address)
     text = f"granted {address} access to {pluralize(len(payloads), 'submission')} of {dataset}"
-    Output(as_json).event("granted", text, cid=dataset, address=address, submissions=len(payloads))
+    output.event("granted", text, cid=dataset, address=address, submissions=len(payloads))
 
 
 @app.command()
-def revoke(
-    dataset: DatasetArgument,
-    address: AddressArgument,
-    wallet: WalletOption = "me",
-    data_dir: DataDirOption = None,
-    as_json: JsonOption = False,
-) -> None:
+def revoke(dataset: DatasetArgument, address: AddressArgument, node: StoreOptions, output: Output) -> None:
     """Revoke an account's access to a sealed dataset. Keys that it has already fetched remain usable.
 
     Example: hydra-node keys revoke bafyrei... 0x52908400098527886E0F7030069857D2E4169EE7
     """
     from hydra_node.console.dataset_source import decryptable_payloads, key_ring
 
-    options = NodeOptions(wallet, data_dir=data_dir)
-    ring, payloads = key_ring(options), decryptable_payloads(options, dataset)
+    ring, payloads = key_ring(node), decryptable_payloads(node, dataset)
     for payload in payloads:
         ring.revoke(payload, address)
     text = f"revoked access to {dataset} for {address}"
-    Output(as_json).event("revoked", text, cid=dataset, address=address, submissions=len(payloads))
+    output.event("revoked", text, cid=dataset, address=address, submissions=len(payloads))

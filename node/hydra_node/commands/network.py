@@ -10,23 +10,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hydra_node.chain.amounts import format_coin, format_hydra
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.wallet.password import read_password
 from hydra_node.console import session, settings
-from hydra_node.console.confirm import confirm
-from hydra_node.console.options import (
-    BootstrapOption,
-    DeploymentOption,
-    InvalidOptionError,
-    JsonOption,
-    KeystoreOption,
-    PasswordFileOption,
-    RpcOption,
-    WalletOption,
-    YesOption,
-    default_devnet,
-    home,
-    keystore_dir,
-)
-from hydra_node.console.output import Output
+from hydra_node.console.account_options import ChainOptions, UnlockOptions
+from hydra_node.console.node_options import BootstrapOption
+from hydra_node.console.options import InvalidOptionError, default_devnet, home
+from hydra_node.console.output import InteractiveOutput, Output
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
@@ -45,10 +35,10 @@ def invite(
     public_rpc: Annotated[
         str, typer.Option("--public-rpc", help="JSON-RPC URL to put in the link, with any API key that it contains.")
     ] = "",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
+    *,
+    chain: ChainOptions,
     bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
+    output: Output,
 ) -> None:
     """Print a link with which others can join this network.
 
@@ -60,28 +50,26 @@ def invite(
     from hydra_node.console.join_link import JoinLink, shareable_url
     from hydra_node.devnet import services
 
-    client = session.open_chain(rpc, deployment)
-    url = public_rpc or (shareable_url(rpc) if rpc else services.gateway(default_devnet()).address())
+    client = chain.reader()
+    url = public_rpc or (shareable_url(chain.rpc) if chain.rpc else services.gateway(default_devnet()).address())
     if url is None:
         raise InvalidOptionError(
             "this devnet is not shared", remedy="run, with this machine's address: hydra-node devnet up --share IP"
         )
-    link = JoinLink(url, client.deployment, tuple(session.bootstrap(list(bootstrap)))).encode()
+    link = JoinLink(url, client.deployment, tuple(session.bootstrap(bootstrap))).encode()
     JoinLink.parse(link)
     if not url:
         typer.echo("your RPC URL is left out: others must join with --rpc URL, unless you pass --public-rpc", err=True)
-    Output(as_json).event("invite", link, link=link)
+    output.event("invite", link, link=link)
 
 
 def join(
     link: Annotated[str, typer.Argument(help="The link that `hydra-node invite` printed.")],
     rpc: Annotated[str, typer.Option("--rpc", help="Your own JSON-RPC URL, to use instead of the link's.")] = "",
     replace: Annotated[bool, typer.Option("--replace", help="Replace the settings of another network.")] = False,
-    wallet: WalletOption = "me",
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    *,
+    account: UnlockOptions,
+    output: InteractiveOutput,
 ) -> None:
     """Join a network from a link.
 
@@ -91,13 +79,10 @@ def join(
     """
     from hydra_node.chain.contracts.client import CONNECT_TIMEOUT, ChainClient
     from hydra_node.chain.contracts.verification import verify
-    from hydra_node.chain.finality import LOCAL_CHAINS
     from hydra_node.chain.rpc.client import Rpc
-    from hydra_node.chain.wallet.keystore import WalletStore
-    from hydra_node.chain.wallet.password import read_password
     from hydra_node.console.join_link import JoinLink
 
-    output, offered = Output(as_json), JoinLink.parse(link)
+    offered, wallet = JoinLink.parse(link), account.wallet
     deployment, chain_id = offered.deployment, offered.deployment.chain_id
     if not (url := rpc or offered.rpc):
         raise InvalidOptionError("the link has no RPC endpoint", remedy=f"pass --rpc URL, for chain {chain_id}")
@@ -105,7 +90,7 @@ def join(
     file = home().absolute() / "networks" / f"{hashlib.sha256(deployment.model_dump_json().encode()).hexdigest()}.json"
     wanted = {"rpc": url, "deployment": str(file), "bootstrap": " ".join(offered.peers) or None}
     _check_settings(wanted, replace=replace)
-    store = WalletStore(keystore_dir(keystore))
+    store = account.wallets()
     address = next((entry.address for entry in store.list() if entry.name == wallet), None)
     if address is None:
         store.check_free(wallet)
@@ -115,9 +100,9 @@ def join(
     if "BlockhashBeacon" not in deployment.addresses:
         output.note("warning: this network draws its committees with a beacon of its own, which is not verified")
     using = f"{'your existing' if address else 'a new'} wallet {wallet!r}"
-    confirm(f"Join chain {chain_id} through {chain.name} with {using}?", yes=yes, as_json=as_json)
+    output.confirm(f"Join chain {chain_id} through {chain.name} with {using}?")
     verify(chain, deployment)
-    address = address or store.new(wallet, read_password(password_file, confirm=True)).address
+    address = address or store.new(wallet, read_password(account.password_file, confirm=True)).address
     deployment.save(file)
     settings.update(wanted)
     chain = Rpc(url, chain_id=chain_id)

@@ -10,31 +10,18 @@ import typer
 
 from hydra_node.chain.amounts import format_coin, format_hydra
 from hydra_node.chain.bindings.events import Allocated, Committed, TrainerJoined, Withdrawn, WithdrawRequested
+from hydra_node.chain.enums import Role
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.console import session
-from hydra_node.console.confirm import confirm
-from hydra_node.console.jobs import ephemeral_host
-from hydra_node.console.options import (
-    BootstrapOption,
-    DeploymentOption,
-    InvalidOptionError,
-    JsonOption,
-    KeystoreOption,
-    PasswordFileOption,
-    RpcOption,
-    WalletOption,
-    YesOption,
-    account_address,
-    positive_amount,
-    require_tokens,
-    wallet_address,
-)
-from hydra_node.console.output import Output, format_value
+from hydra_node.console.account_options import AccountOptions, SignerOptions
+from hydra_node.console.node_options import SwarmOptions
+from hydra_node.console.options import InvalidOptionError, positive_amount, require_tokens
+from hydra_node.console.output import InteractiveOutput, Output, format_value
 from hydra_node.console.progress import waiting_for
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.chain.enums import Role
 
 RoleOption = Annotated[str, typer.Option("--role", help="Staking role: trainer or validator.")]
 AmountArgument = Annotated[str, typer.Argument(help='Token amount, such as "100 HYDRA".')]
@@ -45,15 +32,7 @@ class RewardsUnreadableError(HydraError):
 
 
 def stake(
-    amount: AmountArgument,
-    role: RoleOption = "trainer",
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    amount: AmountArgument, role: RoleOption = "trainer", *, signer: SignerOptions, output: InteractiveOutput
 ) -> None:
     """Stake tokens as a trainer or validator. Stake can be slashed for dishonest work.
 
@@ -63,42 +42,34 @@ def stake(
 
     wei = positive_amount(amount)
     chosen = parse_role(role)
-    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+    client = signer.client()
     require_tokens(client, wei)
-    confirm(f"Stake {format_hydra(wei, 'exact')} as {role} from {client.address}?", yes=yes, as_json=as_json)
+    output.confirm(f"Stake {format_hydra(wei, 'exact')} as {role} from {client.address}?")
     with waiting_for("the chain"):
         actions.stake(client, chosen, wei)
         staked = client.stakes.stake_of(chosen, client.address)
-    Output(as_json).event(
-        "staked", f"{format_hydra(staked)} now staked as {role}", role=role, amount_wei=wei, stake_wei=staked
-    )
+    output.event("staked", f"{format_hydra(staked)} now staked as {role}", role=role, amount_wei=wei, stake_wei=staked)
 
 
 def unstake(
     amount: Annotated[str, typer.Argument(help="Amount to unbond. Omit it to withdraw unbonded stake.")] = "",
     role: RoleOption = "trainer",
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    as_json: JsonOption = False,
+    *,
+    signer: SignerOptions,
+    output: Output,
 ) -> None:
     """Start unbonding stake, or withdraw unbonded stake.
 
     Example: hydra-node unstake "100 HYDRA" ; later: hydra-node unstake
     """
-    from hydra_node.chain.rpc.clock import format_timestamp
-
     chosen = parse_role(role)
     wei = positive_amount(amount) if amount else 0
-    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
-    output = Output(as_json)
+    client = signer.client()
     if wei:
         with waiting_for("the chain"):
             _require_unallocated(client, chosen, wei)
             ready = client.stakes.request_withdraw(chosen, wei).event(WithdrawRequested).ready_at
-        then = f"hydra-node unstake --role {role} --wallet {wallet}"
+        then = f"hydra-node unstake --role {role} --wallet {signer.wallet}"
         text = f"{format_hydra(wei, 'exact')} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
         output.event("unstaking", text, role=role, amount_wei=wei, ready_at=ready)
         return
@@ -130,46 +101,32 @@ def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
 def transfer(
     amount: AmountArgument,
     to: Annotated[str, typer.Option("--to", help="Recipient: a local wallet name or an address.")],
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    signer: SignerOptions,
+    output: InteractiveOutput,
 ) -> None:
     """Send tokens to another account.
 
     Example: hydra-node transfer "5 HYDRA" --to friend
     """
     wei = positive_amount(amount)
-    receiver = account_address(keystore, to)
-    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+    receiver = signer.address_of(to)
+    client = signer.client()
     require_tokens(client, wei)
-    confirm(f"Send {format_hydra(wei, 'exact')} from {client.address} to {receiver}?", yes=yes, as_json=as_json)
+    output.confirm(f"Send {format_hydra(wei, 'exact')} from {client.address} to {receiver}?")
     with waiting_for("the chain"):
         client.token.transfer(receiver, wei)
-    Output(as_json).event("sent", f"{format_hydra(wei, 'exact')} sent to {receiver}", address=receiver, amount_wei=wei)
+    output.event("sent", f"{format_hydra(wei, 'exact')} sent to {receiver}", address=receiver, amount_wei=wei)
 
 
-def balance(
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
-) -> None:
+def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> None:
     """Show balances, stakes and claimable rewards. No password is required.
 
     Example: hydra-node balance --wallet me
     """
     from hydra_node.campaigns.claims import Rewards, claimable, latest_evidence
-    from hydra_node.chain.enums import Role
-    from hydra_node.chain.rpc.clock import chain_time
 
-    address = wallet_address(keystore, wallet)
-    client = session.open_chain(rpc, deployment)
+    address = account.address()
+    client = account.reader()
     fields: dict[str, Any] = {"address": address, "tokens_wei": client.token.balance_of(address)}
     fields["gas_wei"] = int(client.rpc.request("eth_getBalance", address, "latest"), 16)
     stakes = {role.name.lower(): client.stakes.account_of(role, address) for role in Role}
@@ -180,7 +137,7 @@ def balance(
         if each.active:
             lines.append(f"{format_hydra(each.active)} staked as {role}, {format_hydra(each.allocated)} of it in jobs")
         if each.thawing:
-            lines.append(format_withdrawal(role, wallet, each.thawing, each.ready_at, chain_time(client.rpc)))
+            lines.append(format_withdrawal(role, account.wallet, each.thawing, each.ready_at, chain_time(client.rpc)))
     client.history.refresh()
     documents = latest_evidence(client.history)
     fields["pending"] = _pending_results(client, address)
@@ -189,37 +146,29 @@ def balance(
     async def main() -> None:
         found = Rewards({}, ())
         if documents:
-            async with ephemeral_host(bootstrap, client) as host:
+            async with swarm.ephemeral_host(client) as host:
                 found = await claimable(client, host.ipfs, address, documents)
         fields["claimable_wei"] = sum(found.amounts.values())
         fields["unreadable_jobs"] = list(found.unreadable)
         if fields["claimable_wei"]:
-            lines.append(f"{format_hydra(fields['claimable_wei'])} to claim: hydra-node claim --wallet {wallet}")
+            lines.append(
+                f"{format_hydra(fields['claimable_wei'])} to claim: hydra-node claim --wallet {account.wallet}"
+            )
         if found.unreadable:
             lines.append(f"{_fetch_failure(client, found.unreadable)}; try again in a minute")
-        Output(as_json).event("balance", "\n".join(lines), **fields)
+        output.event("balance", "\n".join(lines), **fields)
 
     session.run(main())
 
 
 def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: int) -> str:
     """Describe a pending stake withdrawal at chain time `now`."""
-    from hydra_node.chain.rpc.clock import format_timestamp
-
     if now < ready_at:
         return f"{format_hydra(amount)} unbonding as {role} until {format_timestamp(ready_at)}"
     return f"{format_hydra(amount)} to withdraw: hydra-node unstake --role {role} --wallet {wallet}"
 
 
-def claim(
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    bootstrap: BootstrapOption = [],
-    as_json: JsonOption = False,
-) -> None:
+def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
     """Claim your rewards from all campaigns and jobs, and recover the bonds and trainer stake of ended ones.
 
     Example: hydra-node claim --wallet me
@@ -228,24 +177,24 @@ def claim(
     from hydra_node.chain.contracts.phases import display_name
     from hydra_node.jobs.registration import release_ended
 
-    client = session.open_chain(rpc, deployment, keystore=keystore, wallet=wallet, password_file=password_file)
+    client = signer.client()
 
     async def main() -> None:
         # Use an ephemeral peer, because this wallet's own node may be running.
-        async with ephemeral_host(bootstrap, client) as host:
+        async with swarm.ephemeral_host(client) as host:
             with waiting_for("the chain"):
                 paid = await claim_everything(client, host.ipfs)
         for job, amount in paid.amounts.items():
             text = f"{display_name(client.escrow.job(job).kind, job)}: {format_hydra(amount)}"
-            Output(as_json).event("claimed", text, job=job, amount_wei=amount)
+            output.event("claimed", text, job=job, amount_wei=amount)
         if bonds := await asyncio.to_thread(release_ended, client):
-            Output(as_json).event("bonds_returned", f"takeover bonds: {format_hydra(bonds)}", amount_wei=bonds)
+            output.event("bonds_returned", f"takeover bonds: {format_hydra(bonds)}", amount_wei=bonds)
         for each in await asyncio.to_thread(_pending_results, client, client.address):
-            Output(as_json).event("pending", each["message"], **each)
+            output.event("pending", each["message"], **each)
         if paid.unreadable:
             raise RewardsUnreadableError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
         if not (paid.amounts or bonds):
-            Output(as_json).event("nothing_to_claim", "nothing to claim")
+            output.event("nothing_to_claim", "nothing to claim")
 
     session.run(main())
 
@@ -272,7 +221,6 @@ def _fetch_failure(client: ChainClient, jobs: Sequence[int]) -> str:
 
 
 def parse_role(name: str) -> Role:
-    from hydra_node.chain.enums import Role
 
     try:
         return Role[name.upper()]

@@ -7,26 +7,13 @@ from typing import Annotated
 
 import typer
 
+from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.console import session
 from hydra_node.console.jobs import confirm_stake, require_job
-from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import (
-    AnnounceOption,
-    BootstrapOption,
-    DataDirOption,
-    DeploymentOption,
-    InvalidOptionError,
-    JsonOption,
-    KeystoreOption,
-    ListenOption,
-    PasswordFileOption,
-    RpcOption,
-    UploadLimitOption,
-    WalletOption,
-    YesOption,
-    positive_amount,
-)
-from hydra_node.console.output import Output
+from hydra_node.console.node_options import WorkerNodeOptions
+from hydra_node.console.options import InvalidOptionError, positive_amount
+from hydra_node.console.output import InteractiveOutput
 from hydra_node.errors import HydraError
 
 
@@ -69,18 +56,9 @@ def stake_and_train(
     adversary: Annotated[
         str, typer.Option("--adversary", hidden=True, help="Simulate an attack, such as sign-flip@75 (devnets only).")
     ] = "",
-    wallet: WalletOption = "me",
-    rpc: RpcOption = "",
-    deployment: DeploymentOption = None,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    data_dir: DataDirOption = None,
-    bootstrap: BootstrapOption = [],
-    listen: ListenOption = "",
-    announce: AnnounceOption = "",
-    upload_limit: UploadLimitOption = None,
-    yes: YesOption = False,
-    as_json: JsonOption = False,
+    *,
+    node: WorkerNodeOptions,
+    output: InteractiveOutput,
 ) -> None:
     """Stake, join a training job and earn rewards.
 
@@ -91,8 +69,6 @@ def stake_and_train(
     Example: hydra-node stake-and-train --job auto --stake "100 HYDRA"
     """
     _require_one_process()
-    from hydra_node.chain.enums import Kind
-    from hydra_node.chain.finality import LOCAL_CHAINS
     from hydra_node.console.training_screen import TrainingScreen
     from hydra_node.daemon.registry import Registration, processes
     from hydra_node.jobs.registration import require_open
@@ -104,17 +80,14 @@ def stake_and_train(
         raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
     if stake:
         positive_amount(stake)  # before asking for a password
-    node = NodeOptions(
-        wallet, rpc, deployment, keystore, password_file, data_dir, tuple(bootstrap), listen, upload_limit, announce
-    )
     client = node.client()
     if adversary:
         session.require_devnet(client, "--adversary")
     if job != "auto":
         require_job(client, int(job), Kind.TRAINING)
         require_open(client, int(job))
-    wei = confirm_stake(client, stake, yes=yes, as_json=as_json)
-    output, folder = Output(as_json), node.folder / "training"
+    wei = confirm_stake(client, Role.TRAINER, stake, output)
+    folder = node.folder / "training"
     if not follow and (running := [each.pid for each in processes(node.folder).values() if each.trains]):
         add_request(folder, 0 if job == "auto" else int(job), wei)
         text = f"queued for this wallet's trainer (process {running[0]}), which uses its own limits"

@@ -8,47 +8,41 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.console.options import JsonOption, KeystoreOption, PasswordFileOption, keystore_dir
+from hydra_node.chain.wallet.password import read_password
+from hydra_node.console.account_options import KeystoreOptions, PasswordFileOption
+from hydra_node.console.groups import Commands
 from hydra_node.console.output import Output
 
-app = typer.Typer(no_args_is_help=True, help="Create, list and import wallets.")
+app = Commands(no_args_is_help=True, help="Create, list and import wallets.")
 
 NameArgument = Annotated[str, typer.Argument(help="Wallet name (letters and digits).")]
 
 
 @app.command()
 def new(
-    name: NameArgument,
-    keystore: KeystoreOption = None,
-    password_file: PasswordFileOption = None,
-    as_json: JsonOption = False,
+    name: NameArgument, *, keystore: KeystoreOptions, password_file: PasswordFileOption = None, output: Output
 ) -> None:
     """Create a wallet.
 
     Example: hydra-node wallet new me
     """
-    from hydra_node.chain.wallet.keystore import WalletStore
-    from hydra_node.chain.wallet.password import read_password
-
-    store = WalletStore(keystore_dir(keystore))
+    store = keystore.wallets()
     store.check_free(name)
     wallet = store.new(name, read_password(password_file, confirm=True))
-    Output(as_json).event("wallet", f"{name}: {wallet.address}", name=name, address=wallet.address)
+    output.event("wallet", f"{name}: {wallet.address}", name=name, address=wallet.address)
 
 
 @app.command("list")
-def list_wallets(keystore: KeystoreOption = None, as_json: JsonOption = False) -> None:
+def list_wallets(keystore: KeystoreOptions, output: Output) -> None:
     """List the wallets in the keystore.
 
     Example: hydra-node wallet list --json
     """
-    from hydra_node.chain.wallet.keystore import WalletStore
-
-    store = WalletStore(keystore_dir(keystore))
+    store = keystore.wallets()
     entries = store.list()
     rows = [(entry.name, entry.address, entry.path) for entry in entries]
     empty = "no wallets yet; create one with: hydra-node wallet new NAME"
-    Output(as_json).table("wallets", ("name", "address", "file"), rows, empty)
+    output.table("wallets", ("name", "address", "file"), rows, empty)
     for path in store.list_corrupt():
         sys.stderr.write(f"{path} is not a valid keystore\n")
 
@@ -63,9 +57,10 @@ def import_wallet(
         Path | None, typer.Option("--mnemonic-file", help="File with a BIP-39 recovery phrase.")
     ] = None,
     account: Annotated[int, typer.Option("--account", help="Account index to derive from the recovery phrase.")] = 0,
-    keystore: KeystoreOption = None,
+    *,
+    keystore: KeystoreOptions,
     password_file: PasswordFileOption = None,
-    as_json: JsonOption = False,
+    output: Output,
 ) -> None:
     """Import a private key, recovery phrase or JSON keystore.
 
@@ -73,12 +68,11 @@ def import_wallet(
 
     Example: hydra-node wallet import old --key-file key.txt
     """
-    from hydra_node.chain.wallet.keystore import InvalidWalletError, WalletStore, read_secret
-    from hydra_node.chain.wallet.password import read_password
+    from hydra_node.chain.wallet.keystore import InvalidWalletError, read_secret
 
     if key_file and mnemonic_file:
         raise InvalidWalletError("conflicting options", expected="--key-file or --mnemonic-file, not both")
-    store = WalletStore(keystore_dir(keystore))
+    store = keystore.wallets()
     store.check_free(name)
     if file := key_file or mnemonic_file:
         secret = read_secret(file)
@@ -95,4 +89,4 @@ def import_wallet(
         wallet = store.import_mnemonic(name, secret, password, index=account)
     else:
         wallet = store.import_key(name, secret.strip(), password)
-    Output(as_json).event("wallet", f"{name}: {wallet.address}", name=name, address=wallet.address)
+    output.event("wallet", f"{name}: {wallet.address}", name=name, address=wallet.address)

@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from hydra_node.chain.files import private_directory
 from hydra_node.errors import HydraError
 from hydra_node.processes import python_command
 
@@ -28,27 +29,33 @@ class NodeError(HydraError):
     """The background node failed to start or to stop, or has never run."""
 
 
-def start(options: NodeOptions, *, until_idle: bool) -> Record:
-    """Start `hydra-node serve --unlock` unless it is running, and return its record. Raises NodeError."""
-    from hydra_node.chain.files import private_directory
+def running(folder: Path) -> Record | None:
+    """Return the record of the `node start` process of a data directory, once its node serves peers."""
     from hydra_node.daemon.registry import Rank, processes
 
-    def service() -> Record | None:
-        live = processes(options.folder).values()
-        return next((each for each in live if each.rank is Rank.SERVICE and any(one.address for one in live)), None)
+    live = processes(folder).values()
+    if not any(each.address for each in live):
+        return None
+    return next((each for each in live if each.rank is Rank.SERVICE), None)
 
-    if not until_idle:
-        stop(options.folder, START_SECONDS, only_on_demand=True)
-    if found := service():
-        return found
+
+def start(options: NodeOptions, arguments: list[str], *, unlock: bool = True) -> Record:
+    """Run `node start --foreground` as a detached process, and return its record once it serves. Raises NodeError.
+
+    Args:
+        options: The node's options.
+        arguments: Further options of the command.
+        unlock: Whether to pass it the wallet's password, through a pipe.
+    """
     log = private_directory(options.folder) / LOG_FILE
     if log.exists() and log.stat().st_size > MAX_LOG_BYTES:
         log.replace(log.with_suffix(".log.1"))
-    command = python_command("-m", "hydra_node", "serve", "--unlock", "--password-file", "-", *_arguments(options))
+    command = python_command("-m", "hydra_node", "node", "start", "--foreground", *_arguments(options), *arguments)
+    command += ["--password-file", "-"] if unlock else ["--locked"]
     environment = {"HYDRA_LOG": "info", **os.environ}
     with open(log, "ab", opener=lambda path, flags: os.open(path, flags, 0o600)) as output:
         process = subprocess.Popen(  # noqa: S603  this package's own command, no shell
-            [*command, "--until-idle"] if until_idle else command,
+            command,
             env=environment,
             stdin=subprocess.PIPE,
             stdout=output,
@@ -58,9 +65,10 @@ def start(options: NodeOptions, *, until_idle: bool) -> Record:
         )
     assert process.stdin is not None
     with process.stdin as pipe:
-        pipe.write(options.password.encode() + b"\r\n")  # the reader strips exactly this
+        if unlock:
+            pipe.write(options.password.encode() + b"\r\n")  # the reader strips exactly this
     deadline = time.monotonic() + START_SECONDS
-    while not (found := service()):
+    while not (found := running(options.folder)):
         if process.poll() is not None or time.monotonic() > deadline:
             process.kill()
             raise NodeError("the background node failed to start", remedy=f"see {log}")
@@ -82,7 +90,7 @@ def stop(folder: Path, timeout: float, *, only_on_demand: bool = False) -> int:
 
 def hand_over(options: NodeOptions, output: Output, **fields: object) -> None:
     """Leave the wallet's duties to a background node, which exits when none is left."""
-    record = start(options, until_idle=True)
+    record = running(options.folder) or start(options, ["--until-idle"])
     does = "serves this wallet's jobs" + (" and claims its rewards" if record.unlocked else ", but cannot claim")
     text = f"a background node {does}; see: hydra-node node status --wallet {options.wallet}"
     output.event("in_background", text, pid=record.pid, **fields)
@@ -95,6 +103,7 @@ def _arguments(options: NodeOptions) -> list[str]:
         "--deployment": options.deployment,
         "--keystore": options.keystore,
         "--data-dir": options.folder,
+        "--ipfs-api": options.ipfs_api,
         "--listen": options.listen,
         "--upload-limit": options.upload_limit and options.upload_limit / 1e6,
     }

@@ -1,34 +1,59 @@
-"""Options shared by the commands that read data."""
+"""The option groups of commands that read data."""
 
+from dataclasses import asdict, dataclass, field
 from typing import Annotated, Any
 
 import typer
 
+from hydra_node.datasets.readers import ReadOptions
+
 FORMATS = "CSV, JSONL, Parquet, text, .npz, a folder or archive of these or of images, or a hub dataset"
 
-
-def _column(option: str, what: str) -> Any:
-    return typer.Option(option, metavar="COLUMN", help=f"Column of {what}. Default: inferred.")
-
-
-LabelColumn = Annotated[str, _column("--label", "class labels")]
-TextColumn = Annotated[str, _column("--text", "input texts, or A,B for a pair")]
-ImageColumn = Annotated[str, _column("--image", "images or image paths")]
-PromptColumn = Annotated[str, _column("--prompt", "prompts, or A,B to join several")]
-CompletionColumn = Annotated[str, _column("--completion", "completions")]
-MessagesColumn = Annotated[str, _column("--messages", "conversations")]
-DropColumns = Annotated[list[str], typer.Option("--drop", metavar="COLUMN", help="Column to omit. Repeatable.")]
-SplitOption = Annotated[
-    str, typer.Option("--split", help="Split to read, or all. Default: train, if there are splits.")
-]
-EncodingOption = Annotated[str, typer.Option("--encoding", help="Encoding of text files. Default: detected.")]
-SkipUnlabeledOption = Annotated[bool, typer.Option("--skip-unlabeled", help="Leave out rows without a label.")]
 LicenseOption = Annotated[str, typer.Option("--license", "--licence", help="License of the data, such as CC0-1.0.")]
 ScaleOption = Annotated[
-    float | None,
-    typer.Option("--scale", help="Divide arrays and numbers by this. Default: keep arrays, standardize numbers."),
+    float | None, typer.Option(help="Divide arrays and numbers by this. Default: keep arrays, standardize numbers.")
 ]
 ClassesOption = Annotated[
-    int | None,
-    typer.Option("--classes", min=1, max=50_000, help="Number of classes, if labels are indices. Default: inferred."),
+    int | None, typer.Option(min=1, max=50_000, help="Number of classes, if labels are indices. Default: inferred.")
 ]
+
+
+def _column(what: str) -> Any:
+    return typer.Option(metavar="COLUMN", help=f"Column of {what}. Default: inferred.")
+
+
+@dataclass(frozen=True, kw_only=True)
+class ColumnOptions:
+    """The options that map a contributor's columns to a campaign's schema."""
+
+    label: Annotated[str, _column("class labels")] = ""
+    text: Annotated[str, _column("input texts, or A,B for a pair")] = ""
+    image: Annotated[str, _column("images or image paths")] = ""
+    split: Annotated[str, typer.Option(help="Split to read, or all. Default: train, if there are splits.")] = ""
+
+    def read_options(self, **more: Any) -> ReadOptions:
+        """Return these options for a reader, with `more` of its fields."""
+        given = asdict(self) | more
+        given["drop"] = tuple(given.get("drop", ()))
+        return ReadOptions(**given)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SchemaOptions(ColumnOptions):
+    """The options that choose the columns from which a schema is inferred."""
+
+    prompt: Annotated[str, _column("prompts, or A,B to join several")] = ""
+    completion: Annotated[str, _column("completions")] = ""
+    messages: Annotated[str, _column("conversations")] = ""
+    drop: Annotated[list[str], typer.Option(metavar="COLUMN", help="Column to omit. Repeatable.")] = field(
+        default_factory=list
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class ImportOptions(SchemaOptions):
+    """The options that turn local files into a dataset."""
+
+    encoding: Annotated[str, typer.Option(help="Encoding of text files. Default: detected.")] = ""
+    scale: ScaleOption = None
+    skip_unlabeled: Annotated[bool, typer.Option("--skip-unlabeled", help="Leave out rows without a label.")] = False

@@ -9,14 +9,12 @@ from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRing
-from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.console.node_options import NodeOptions
+from hydra_node.console.node_options import GuestOptions, StoreOptions
 from hydra_node.console.progress import waiting_for
 from hydra_node.datasets.dataset import ContentSource, Manifest, load_manifest
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.sharded import Dataset, open_dataset
-from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
@@ -25,27 +23,20 @@ from hydra_node.storage.kubo.server import KuboRpcServer
 
 
 @contextlib.asynccontextmanager
-async def open_source(options: NodeOptions, gateway: str) -> AsyncIterator[ContentSource]:
+async def open_source(options: GuestOptions, gateway: str) -> AsyncIterator[ContentSource]:
     """Open the IPFS gateway if one is given, otherwise the local block store backed by peers."""
     if gateway:
         with Gateway(gateway) as content:
             yield content
         return
-    async with local_ipfs(options) as content:
-        yield content
-
-
-@contextlib.asynccontextmanager
-async def local_ipfs(options: NodeOptions, client: ChainClient | None = None) -> AsyncIterator[IpfsClient]:
-    """Open the node's block store, backed by peers. With `client`, also discover peers on chain."""
-    async with options.guest(client) as host:
+    async with options.guest() as host:
         yield host.ipfs
 
 
 @contextlib.contextmanager
-def offline_ipfs(options: NodeOptions) -> Iterator[IpfsClient]:
+def offline_ipfs(options: StoreOptions) -> Iterator[IpfsClient]:
     """Serve the local block store, without peers, from a thread. The caller can block, and Ctrl-C interrupts it."""
-    server = KuboRpcServer(BlockStore(options.folder / "store"), None, secret=secrets.token_hex(16))
+    server = KuboRpcServer(options.block_store(), None, secret=secrets.token_hex(16))
     with asyncio.Runner() as runner, contextlib.ExitStack() as stack:
         runner.run(server.start())
         stack.callback(lambda: runner.run(server.close()))
@@ -67,13 +58,13 @@ async def fetch_manifest(content: ContentSource, dataset: str) -> Manifest:
         return await asyncio.to_thread(load_manifest, content, Cid.parse(dataset))
 
 
-def key_ring(options: NodeOptions) -> KeyRing:
+def key_ring(options: StoreOptions) -> KeyRing:
     return KeyRing(SecretStore(options.folder / KEYS_FOLDER))
 
 
-def decryptable_payloads(options: NodeOptions, dataset: str) -> list[Cid]:
+def decryptable_payloads(options: StoreOptions, dataset: str) -> list[Cid]:
     """Return the payloads of a locally stored dataset that this node has keys for. Raises KeyMissingError if none."""
-    manifest = Manifest.from_node(dag.decode(BlockStore(options.folder / "store").get(Cid.parse(dataset))))
+    manifest = Manifest.from_node(dag.decode(options.block_store().get(Cid.parse(dataset))))
     ring = key_ring(options)
     payloads = [entry.payload for entry in manifest.entries if ring.get_keys(entry.payload) is not None]
     if not payloads:

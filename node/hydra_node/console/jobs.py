@@ -3,28 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import tempfile
-from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from hydra_node.chain.amounts import format_hydra
 from hydra_node.chain.bindings.events import Declined
+from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.console import background, session
-from hydra_node.console.confirm import confirm
 from hydra_node.console.node_options import NodeOptions
 from hydra_node.console.options import positive_amount, require_tokens
-from hydra_node.console.output import Labeled, Output
+from hydra_node.console.output import InteractiveOutput, Labeled, Output
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
     from hydra_node.campaigns.sponsor import Sponsor
     from hydra_node.chain.contracts.client import ChainClient
-    from hydra_node.chain.enums import Kind
-    from hydra_node.host import Host
 
 FETCH_TIMEOUT = 8.0
 """Timeout for fetching a document that a command can do without."""
@@ -44,7 +39,6 @@ def list_jobs(client: ChainClient, kind: Kind) -> dict[int, tuple[Any, ...]]:
     """Return a row of ESCROW_COLUMNS for each job of `kind`, keyed by job ID."""
     from hydra_node.chain.contracts.phases import phase_of
     from hydra_node.chain.contracts.projection import project_events
-    from hydra_node.chain.rpc.clock import chain_time
 
     client.history.refresh()
     projection, now = project_events(client.history.all()), chain_time(client.rpc)
@@ -134,49 +128,32 @@ def resume_opening(client: ChainClient, key: str, output: Output) -> int | None:
     return number
 
 
-def refund_job(client: ChainClient, number: int, kind: Kind, as_json: bool) -> None:
+def refund_job(client: ChainClient, number: int, kind: Kind, output: Output) -> None:
     """Refund a job's unspent escrow. Raises NoSuchJobError, NotRefundableError."""
     from hydra_node.campaigns.refund import format_refund, refund
 
     require_job(client, number, kind)
-
-    async def main() -> None:
-        amount = await refund(client, number)
-        Output(as_json).event("refunded", format_refund(kind, number, amount), job=number, amount_wei=amount)
-
-    session.run(main())
+    amount = session.run(refund(client, number))
+    output.event("refunded", format_refund(kind, number, amount), job=number, amount_wei=amount)
 
 
-def cancel_job(client: ChainClient, number: int, kind: Kind, *, yes: bool, as_json: bool) -> None:
+def cancel_job(client: ChainClient, number: int, kind: Kind, output: InteractiveOutput) -> None:
     """Cancel a job as its sponsor, after confirmation. Raises NoSuchJobError, RevertedError."""
-    from hydra_node.chain.rpc.clock import format_timestamp
-
     require_job(client, number, kind)
-    confirm(f"Cancel {NOUN[kind.name]} {number}? Work that has begun is still paid.", yes=yes, as_json=as_json)
+    output.confirm(f"Cancel {NOUN[kind.name]} {number}? Work that has begun is still paid.")
     client.settlements.cancel(number)
     if (job := client.escrow.job(number)).ended_at:
-        refund_job(client, number, kind, as_json)
+        refund_job(client, number, kind, output)
     else:
         text = f"canceled; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded"
-        Output(as_json).event("canceled", text, job=number, work_end_at=job.work_end)
+        output.event("canceled", text, job=number, work_end_at=job.work_end)
 
 
-@contextlib.asynccontextmanager
-async def ephemeral_host(bootstrap: list[str], client: ChainClient | None = None) -> AsyncIterator[Host]:
-    """Run an ephemeral peer with temporary storage to fetch documents. With `client`, also discover peers on chain."""
-    with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
-        options = NodeOptions("", data_dir=Path(folder), bootstrap=tuple(bootstrap))
-        async with options.guest(client) as host:
-            yield host
-
-
-def confirm_stake(client: ChainClient, stake: str, *, yes: bool, as_json: bool) -> int:
-    """Return a trainer's `--stake` in wei, or 0, once the wallet has the tokens and the user has agreed."""
-    from hydra_node.chain.enums import Role
-
+def confirm_stake(client: ChainClient, role: Role, stake: str, output: InteractiveOutput) -> int:
+    """Return `--stake` in wei, or 0, once the wallet has the tokens and the user has agreed."""
     if not stake:
         return 0
     wei = positive_amount(stake)
-    require_tokens(client, wei - client.stakes.stake_of(Role.TRAINER, client.address))
-    confirm(f"Stake up to {format_hydra(wei, 'exact')} from {client.address}?", yes=yes, as_json=as_json)
+    require_tokens(client, wei - client.stakes.stake_of(role, client.address))
+    output.confirm(f"Stake up to {format_hydra(wei, 'exact')} from {client.address}?")
     return wei

@@ -13,15 +13,20 @@ import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
 
 import typer
 
 from hydra_node.chain.amounts import format_hydra
-from hydra_node.errors import printable
+from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.errors import HydraError, printable
 
 _PIPE_WIDTH = 1_000
 """Table width when stdout is not a terminal, so that addresses are never wrapped."""
+
+
+class NotConfirmedError(HydraError):
+    """Confirmation is required, but `--yes` was not passed and no answer could be read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +44,7 @@ class Labeled:
 class Output:
     """Writer of command output to stdout. With `as_json`, each event is one JSON line."""
 
-    as_json: bool
+    as_json: Annotated[bool, typer.Option("--json", help="Print output as JSON, one object per line.")] = False
 
     def event(self, kind: str, text: str = "", **fields: Any) -> None:
         """Print an event: `text` in text mode, `kind` and `fields` in JSON mode."""
@@ -94,6 +99,29 @@ class Output:
         return lambda kind, text, fields: self.event(kind, text, **fields)
 
 
+@dataclass(frozen=True, slots=True)
+class InteractiveOutput(Output):
+    """The output of a command that asks before it spends tokens or does something that cannot be undone."""
+
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip confirmation prompts.")] = False
+
+    def confirm(self, question: str) -> None:
+        """Prompt for confirmation unless `yes` is set.
+
+        Raises typer.Abort if the user declines, and NotConfirmedError if there is no answer. JSON mode never prompts.
+        """
+        if self.yes:
+            return
+        if self.as_json:
+            raise NotConfirmedError(f"confirmation required: {question}", remedy="pass --yes to confirm")
+        try:
+            agreed = typer.confirm(question)
+        except typer.Abort:
+            raise NotConfirmedError("no answer to the confirmation prompt", remedy="pass --yes to confirm") from None
+        if not agreed:
+            raise typer.Abort
+
+
 def label(name: str) -> str:
     return re.sub("_(wei|at|seconds|bytes)$", "", name).replace("_", " ")
 
@@ -101,8 +129,6 @@ def label(name: str) -> str:
 def format_value(name: str, value: Any) -> str:
     """Format a field for text output, using the unit suffix of its name."""
     from rich.filesize import decimal
-
-    from hydra_node.chain.rpc.clock import format_timestamp
 
     value = value.label if isinstance(value, Labeled) else value
     if value is None or isinstance(value, bool):

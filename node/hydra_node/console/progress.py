@@ -32,14 +32,7 @@ def waiting_for(what: str) -> Iterator[None]:
 def progress(what: str, total: int | None = None, console: Console | None = None) -> Iterator[Callable[[int], None]]:
     """Show a progress bar of `total` bytes (None if unknown) and yield a callback that advances it."""
     from rich.console import Console
-    from rich.progress import (
-        BarColumn,
-        DownloadColumn,
-        Progress,
-        TextColumn,
-        TimeRemainingColumn,
-        TransferSpeedColumn,
-    )
+    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 
     console = console or Console(stderr=True)
     columns = (TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TransferSpeedColumn())

@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from hydra_node.chain.amounts import parse_gas_price
-from hydra_node.console.options import default_devnet, home, load_wallet
+from hydra_node.console.options import default_devnet, home
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
     from hydra_node.chain.tx.sender import Sender
+    from hydra_node.chain.wallet.keystore import Wallet
     from hydra_node.devnet.network_file import Network
 
 log = logging.getLogger(__name__)
@@ -47,21 +48,13 @@ def read_devnet() -> Network | None:
     return network_file.read(default_devnet())
 
 
-def open_chain(
-    rpc: str,
-    deployment: Path | None,
-    *,
-    keystore: Path | None = None,
-    wallet: str = "",
-    password_file: Path | None = None,
-    password: Callable[[], str] | None = None,
-) -> ChainClient:
-    """Connect to the chain and verify the deployment. Without `wallet`, the client is read-only. Raises HydraError."""
+def open_chain(rpc: str, deployment: Path | None, unlock: Callable[[], Wallet] | None = None) -> ChainClient:
+    """Connect to the chain and verify the deployment. Without `unlock`, the client is read-only. Raises HydraError."""
     from hydra_node.chain.contracts.client import connect
 
     url = endpoint(rpc)
     file = deployment or default_devnet() / "deployment.json"
-    signer = load_wallet(keystore, wallet, password_file, password) if wallet else None
+    signer = unlock() if unlock else None
     client = connect(url, file, signer, accounts_dir(), max_fee=max_fee())
     if client.sender is not None:
         _warn_unreported(client.sender)

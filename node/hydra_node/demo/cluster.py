@@ -126,7 +126,14 @@ class Cluster:
             for node in (*trainers, *validators) if cleanup else ():
                 stack.callback(shutil.rmtree, self.folder / node.name, ignore_errors=True)
             await stack.enter_async_context(self.supervisor.running())
-            await self._spawn(Node("serve", env={"HYDRA_LISTEN": listen, "HYDRA_RPC": ""}), NODE, "serve")
+            await self._spawn(
+                Node("serve", env={"HYDRA_LISTEN": listen, "HYDRA_RPC": ""}),
+                NODE,
+                "node",
+                "start",
+                "--foreground",
+                "--locked",
+            )
             chain = await start_chain(self.supervisor, "embedded", self.folder / "chain")
             await asyncio.to_thread(self._deploy, Rpc(chain.rpc_url), Wallet.from_key(chain.deployer_key()))
             peer, self.rpc_url = await self.event("serve", "serving"), chain.rpc_url

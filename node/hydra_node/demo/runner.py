@@ -222,7 +222,8 @@ class Demo:
     async def _start_bootstrap_peer(self, client: ChainClient) -> tuple[str, ...]:
         if "serve" in self.options.without:
             return ()
-        command = _python(NODE, "serve", "--data-dir", str(self._folder("serve")), "--json")
+        start = ("node", "start", "--foreground", "--locked")
+        command = _python(NODE, *start, "--data-dir", str(self._folder("serve")), "--json")
         peer = await self.supervisor.start("serve", command, services.isolated_env(self._folder("serve")))
         serving = await peer.wait_for(_is("serving"), "its address", 60)
         await self.resources.enter_async_context(

@@ -96,7 +96,8 @@ class Service:
 
 def peer(directory: Path) -> Service:
     """Return the bootstrap peer of the devnet in `directory`. Its address is a multiaddr."""
-    return Service(directory, "peer", ("hydra_node", "serve", "--data-dir", str(directory / "peer"), "--json"))
+    start = ("hydra_node", "node", "start", "--foreground", "--locked")
+    return Service(directory, "peer", (*start, "--data-dir", str(directory / "peer"), "--json"))
 
 
 def gateway(directory: Path) -> Service:

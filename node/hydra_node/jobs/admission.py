@@ -1,6 +1,5 @@
 """Admission control: a trainer needs a mutual on-chain binding of peer key and wallet, and must not be banned."""
 
-from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
@@ -52,32 +51,6 @@ class Roster:
         """Return the trainers that may work, given the wallets that the latest settlement `ejected`."""
         excluded = {wallet.lower() for wallet in (*self.inactive, *ejected)}
         return {peer: wallet for peer, wallet in self.trainers.items() if wallet.lower() not in excluded}
-
-
-@dataclass(frozen=True, slots=True)
-class Reputation:
-    """The number of jobs that a peer joined, and the number that it was banned from."""
-
-    jobs: int = 0
-    banned: int = 0
-
-
-def reputations(history: Iterable[Event], chain_id: int, registry: str) -> dict[PeerId, Reputation]:
-    """Return the reputation of every peer that ever joined a job, given events in chain order."""
-    bound: set[tuple[str, bytes]] = set()
-    joined: dict[tuple[int, str], PeerId] = {}
-    banned: set[tuple[int, str]] = set()
-    for event in history:
-        if isinstance(event, events.PeerBound):
-            if verify_binding(event.peer_key, event.signature, chain_id, registry, event.wallet):
-                bound.add((event.wallet, event.peer_key))
-        elif isinstance(event, events.TrainerJoined) and (event.trainer, event.peer_key) in bound:
-            joined[event.job_id, event.trainer] = peer_id_of(event.peer_key)
-        elif isinstance(event, events.TrainerBanned):
-            banned.add((event.job_id, event.trainer))
-    jobs = Counter(joined.values())
-    caught = Counter(peer for place, peer in joined.items() if place in banned)
-    return {peer: Reputation(count, caught[peer]) for peer, count in jobs.items()}
 
 
 def roster(history: Iterable[Event], job_id: int, chain_id: int, registry: str) -> Roster:

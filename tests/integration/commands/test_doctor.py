@@ -1,4 +1,4 @@
-"""`hydra-node doctor`, `hydra-node peers`, and on-chain peer discovery and admission."""
+"""`hydra-node doctor` and on-chain peer discovery and admission."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from hydra_node.chain.amounts import parse_hydra
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import WalletStore
-from hydra_node.console.node_options import NodeOptions as Participant
+from hydra_node.console.node_options import WorkerNodeOptions
 from hydra_node.devnet import network_file
 from hydra_node.jobs import rendezvous
 from hydra_node.jobs.registration import bind_peer, stake_up_to
@@ -23,7 +23,6 @@ from hydra_node.p2p.errors import PeerUnreachableError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import NodeOptions, PeerNode
 from hydra_node.p2p.transport.manager import TransportOptions
-from hydra_node.p2p.transport.peerstore import write_json
 from tests.support.commands import PASSWORD, Command, run_in
 
 pytestmark = pytest.mark.slow
@@ -75,31 +74,16 @@ def test_doctor_suggests_funding_an_empty_wallet(hydra: Command) -> None:
     assert "hydra-node devnet fund 0x" in problems["balance"]
 
 
-async def test_peers_reports_reachability(tmp_path: Path) -> None:
+async def test_doctor_says_why_a_peer_did_not_respond(tmp_path: Path) -> None:
     async with PeerNode.start(Identity.generate()) as node:
         assert node.address is not None
         gone = PeerAddress(node.address.host, node.address.port, Identity.generate().peer_id)
-        arguments = ["peers", "--json", "--bootstrap", str(node.address), "--bootstrap", str(gone)]
+        arguments = ["doctor", "--json", "--bootstrap", str(node.address), "--bootstrap", str(gone)]
         done = await asyncio.to_thread(run_in, tmp_path, *arguments)
-    there, absent = items(done.stdout)
-    assert there["reached"] is True
-    assert absent["reached"] is False
-    assert "another peer answered" in absent["problem"]
-
-
-async def test_peers_omits_stale_ports(tmp_path: Path) -> None:
-    file = tmp_path / "nodes" / "me" / "peer" / "peers.json"
-    file.parent.mkdir(parents=True)
-    async with PeerNode.start(Identity.generate()) as node, PeerNode.start(Identity.generate()) as other:
-        assert node.address is not None and other.address is not None
-        old = PeerAddress(other.address.host, other.address.port, node.peer_id)
-        gone = PeerAddress(other.address.host, other.address.port, Identity.generate().peer_id)
-        write_json(file, [str(gone), str(node.address), str(old)])
-        done = await asyncio.to_thread(run_in, tmp_path, "peers", "--json")
-    assert [(item["address"], item["reached"]) for item in items(done.stdout)] == [
-        (str(node.address), True),
-        (str(gone), False),
-    ]
+    peers = next(item for item in items(done.stdout) if item["check"] == "peers")
+    assert peers["ok"] is True
+    assert peers["found"].startswith("1 of 2 responded; ")
+    assert "another peer answered" in peers["found"]
 
 
 async def test_peer_discovery_through_the_chain(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -113,8 +97,8 @@ async def test_peer_discovery_through_the_chain(home: Path, tmp_path: Path, monk
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         place = f"127.0.0.1:{free.getsockname()[1]}"
-    trainer = Participant("me", data_dir=tmp_path / "trainer", listen=place, announce="127.0.0.1")
-    newcomer = Participant("you", data_dir=tmp_path / "newcomer")
+    trainer = WorkerNodeOptions(wallet="me", data_dir=tmp_path / "trainer", listen=place, announce="127.0.0.1")
+    newcomer = WorkerNodeOptions(wallet="you", data_dir=tmp_path / "newcomer")
     async with newcomer.host(connect(known.rpc, deployment)) as early, trainer.host(client) as host:
         assert host.address in await asyncio.to_thread(rendezvous.announced_peers, client)
         assert not await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)

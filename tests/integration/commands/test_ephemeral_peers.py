@@ -6,8 +6,7 @@ import asyncio
 from pathlib import Path
 
 from hydra_node.commands.doctor import check_network
-from hydra_node.commands.peers import probe_all
-from hydra_node.console.jobs import ephemeral_host
+from hydra_node.console.node_options import SwarmOptions
 from hydra_node.host import Host
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
@@ -17,10 +16,9 @@ from hydra_node.p2p.transport.peerstore import read_addresses
 async def test_ephemeral_peer_is_not_stored(tmp_path: Path) -> None:
     async with PeerNode.start(Identity.generate(), state_dir=tmp_path) as node:
         assert node.address is not None
-        async with ephemeral_host([str(node.address)]) as visitor:
+        async with SwarmOptions(bootstrap=[str(node.address)]).ephemeral_host() as visitor:
             assert not (await visitor.node.request_dial_back(node.address)).failure
             assert node.peers == (visitor.peer_id,)
-        assert [row[1] for row in await probe_all([node.address])] == [True]
         assert [finding.problem for finding in await check_network("", [str(node.address)])] == ["", "", ""]
         contacts = node.dht.contacts
     assert (contacts, read_addresses(tmp_path / "peers.json")) == ([], [])
@@ -33,5 +31,5 @@ async def test_ephemeral_peer_fetches_content(tmp_path: Path) -> None:
         Host.start(tmp_path, bootstrap=[str(first.address)]) as host,
     ):
         cid = await asyncio.to_thread(host.ipfs.add, content)
-        async with ephemeral_host([str(first.address)]) as visitor:
+        async with SwarmOptions(bootstrap=[str(first.address)]).ephemeral_host() as visitor:
             assert await asyncio.to_thread(visitor.ipfs.cat, cid, len(content)) == content

@@ -78,7 +78,7 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
     assert usage(store) < peak / 10 and peak <= QUOTA_GB * 1e9
 
     # The sponsor's node pins both models and then has no duty left.
-    returned = hydra("serve", "--until-idle", timeout=200)
+    returned = hydra("node", "start", "--foreground", "--locked", "--until-idle", timeout=200)
     assert returned.returncode == 0, returned.stderr
     for job in (first, second):
         exported = hydra("job", "export", str(job), "--out", str(tmp_path / str(job)), "--json", timeout=200)
@@ -99,7 +99,7 @@ def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, creat
             time.sleep(rng.uniform(0, 5))  # the moment of the fault
     with started(home, *FOLLOW):
         asyncio.run(client.history.wait_for(lambda it: it.find(JobEnded, job_id=job), "the job's end", 400))
-    command = [sys.executable, "-m", "hydra_node", "serve", "--wallet", "tom", "--unlock", "--until-idle"]
+    command = [sys.executable, "-m", "hydra_node", "node", "start", "--foreground", "--wallet", "tom", "--until-idle"]
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
     subprocess.run(command, env=environment, timeout=120, check=True, stdout=subprocess.DEVNULL)
 

@@ -34,7 +34,18 @@ def test_fetch_from_remote_peer_and_remember_its_address(network: Switch, tmp_pa
     there, here = tmp_path / "there", tmp_path / "here"
     cids = [stored_digits(there / "nodes" / "me", scale=scale) for scale in (16, 32)]
     first_copy, second_copy = tmp_path / "first.npz", tmp_path / "second.npz"
-    serve = [sys.executable, "-m", "hydra_node", "serve", "--listen", f"{network.address(0)}:0", "--json"]
+    serve = [
+        sys.executable,
+        "-m",
+        "hydra_node",
+        "node",
+        "start",
+        "--foreground",
+        "--locked",
+        "--listen",
+        f"{network.address(0)}:0",
+        "--json",
+    ]
     serve += ["--data-dir", str(there / "nodes" / "me")]
     with subprocess.Popen([*network.within(0), *serve], stdout=subprocess.PIPE, text=True) as serving:
         try:

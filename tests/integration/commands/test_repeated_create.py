@@ -16,6 +16,7 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Kind
 from hydra_node.console.jobs import cancel_job, require_job
+from hydra_node.console.output import InteractiveOutput
 from hydra_node.storage.blockstore.store import BlockStore
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
 from tests.support.chain.crashing_sender import CRASH_POINTS, CrashingOutbox
@@ -78,7 +79,7 @@ def test_canceling_an_unused_job_refunds_it_at_once(world: World, kind: Kind, ac
     if accepted:
         form_committee(world.client("member"), number)
     before = client.token.balance_of(client.address)
-    cancel_job(client, number, kind, yes=True, as_json=True)
+    cancel_job(client, number, kind, InteractiveOutput(as_json=True, yes=True))
     job = client.escrow.job(number)
     waiting_fee = JOB.validator_fee * (job.ended_at - job.started_at) // JOB.duration // 2 if accepted else 0
     assert client.token.balance_of(client.address) - before == JOB.reward - waiting_fee

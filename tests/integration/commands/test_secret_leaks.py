@@ -122,7 +122,18 @@ def test_no_secret_is_logged_at_debug_level(home: Path, secrets: Path) -> None:
 def test_no_secret_is_in_a_command_line(home: Path, secrets: Path) -> None:
     """Other users of the machine see every process's command line."""
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
-    serve = [sys.executable, "-m", "hydra_node", "serve", "--listen", "127.0.0.1:0", "--json"]
+    serve = [
+        sys.executable,
+        "-m",
+        "hydra_node",
+        "node",
+        "start",
+        "--foreground",
+        "--locked",
+        "--listen",
+        "127.0.0.1:0",
+        "--json",
+    ]
     with subprocess.Popen(serve, env=environment, stdout=subprocess.PIPE, text=True) as serving:
         try:
             assert serving.stdout is not None

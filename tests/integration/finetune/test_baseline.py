@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from hydra_node.console.dataset_source import offline_ipfs
-from hydra_node.console.node_options import NodeOptions
+from hydra_node.console.node_options import StoreOptions
 from hydra_node.datasets import local
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.jobs.job import open_samples, open_task
@@ -40,7 +40,7 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
     transformers.AutoModelForCausalLM.from_config(config).save_pretrained(base)
     file.write_text("\n".join(map(json.dumps, ROWS[kind])))
     options = TrainingOptions(lora=2, steps=1, batch=2, max_length=64, validation_split=0.1)
-    with offline_ipfs(NodeOptions("", data_dir=tmp_path)) as ipfs:
+    with offline_ipfs(StoreOptions(data_dir=tmp_path)) as ipfs:
         source = local.create(ipfs, str(file), ReadOptions(), license_name="none", report=print)
         spec = planner.draft(ipfs, str(base), source, options, print)
         ipfs.get(Cid.parse(spec.weights), initial, 1 << 20)

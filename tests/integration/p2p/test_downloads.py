@@ -45,7 +45,7 @@ def data_of(size: int, seed: int = 0) -> bytes:
 
 @dataclass
 class Served:
-    """A `hydra-node serve` process and its folder."""
+    """A `hydra-node node start` process and its folder."""
 
     process: asyncio.subprocess.Process
     folder: Path
@@ -67,7 +67,18 @@ class Served:
 async def served(folder: Path, *start: str, cap: float) -> AsyncIterator[Served]:
     """Run a node that bootstraps from `start` and uploads at most `cap` MB/s."""
     bootstrap = [part for address in start for part in ("--bootstrap", address)]
-    arguments = ["serve", "--json", "--data-dir", str(folder), "--upload-limit", str(cap), *bootstrap]
+    arguments = [
+        "node",
+        "start",
+        "--foreground",
+        "--locked",
+        "--json",
+        "--data-dir",
+        str(folder),
+        "--upload-limit",
+        str(cap),
+        *bootstrap,
+    ]
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "hydra_node", *arguments, stdout=asyncio.subprocess.PIPE
     )

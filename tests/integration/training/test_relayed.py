@@ -57,7 +57,7 @@ async def test_mutually_unreachable_trainers_train_through_a_relay(tmp_path: Pat
             serve = [
                 "-m",
                 "hydra_node",
-                "serve",
+                *("node", "start", "--foreground", "--locked"),
                 "--listen",
                 "0.0.0.0:0",
                 "--data-dir",

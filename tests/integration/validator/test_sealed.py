@@ -46,7 +46,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
     node = world.folder / "sponsor" / "node"
     client = world.client("sponsor")
     # The node of the command line, which is what serves the keys that a sponsor grants.
-    async with NodeOptions("sponsor", data_dir=node).node(client) as host, world.time_warp(contributors=1):
+    async with NodeOptions(wallet="sponsor", data_dir=node).node(client) as host, world.time_warp(contributors=1):
         bootstrap = [str(host.address)]
         for name in ("validator-a", "validator-b"):
             await world.validator(name, bootstrap[0]).wait_for("staked")

@@ -11,7 +11,9 @@ from hydra_node.campaigns.claims import Rewards
 from hydra_node.chain.bindings.events import TakeoverProposed, TrainerJoined
 from hydra_node.commands import node, tokens
 from hydra_node.console import session
+from hydra_node.console.account_options import SignerOptions
 from hydra_node.console.background import NodeError
+from hydra_node.console.node_options import StoreOptions, SwarmOptions
 from hydra_node.console.output import Output
 from hydra_node.jobs import registration
 from tests.support.events import make_event
@@ -25,10 +27,10 @@ def test_claim_recovers_the_takeover_bond_and_the_stake_of_an_ended_job(
     client.arbiter.takeover(3).proposer, client.settlements.round(3).appeal_end = "0xMe", 0
     client.arbiter.bond.return_value = 50 * 10**18
     monkeypatch.setattr(session, "open_chain", lambda *_, **__: client)
-    monkeypatch.setattr(tokens, "ephemeral_host", lambda *_: contextlib.nullcontext(MagicMock()))
+    monkeypatch.setattr(SwarmOptions, "ephemeral_host", lambda *_: contextlib.nullcontext(MagicMock()))
     monkeypatch.setattr("hydra_node.campaigns.claims.claim_everything", AsyncMock(return_value=Rewards({}, ())))
     monkeypatch.setattr(registration, "job_state", lambda *_: SimpleNamespace(ended_at=1))
-    tokens.claim()
+    tokens.claim(signer=SignerOptions(), swarm=SwarmOptions(), output=Output())
     client.arbiter.complete_takeover.assert_called_once_with(3)
     client.training.release.assert_called_once_with(3, "0xMe")
     assert capsys.readouterr().out == "takeover bonds: 50 HYDRA\n"
@@ -36,7 +38,7 @@ def test_claim_recovers_the_takeover_bond_and_the_stake_of_an_ended_job(
 
 def test_a_missing_log_is_explained(tmp_path: Path) -> None:
     with pytest.raises(NodeError, match="no background node has run"):
-        node.logs(data_dir=tmp_path)
+        node.logs(node=StoreOptions(data_dir=tmp_path), output=Output())
 
 
 def test_sizes_are_shown_with_a_unit(capsys: pytest.CaptureFixture[str]) -> None:

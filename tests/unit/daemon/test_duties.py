@@ -13,7 +13,7 @@ from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.errors import RpcUnavailableError
-from hydra_node.commands import serve
+from hydra_node.commands.node import DEVNET_GRACE_SECONDS, is_finished
 from hydra_node.daemon import duties as module
 from hydra_node.daemon.duties import Duties
 from hydra_node.p2p.tasks import TaskOwner
@@ -42,7 +42,7 @@ async def test_a_sponsors_node_stores_the_dataset_once_even_across_restarts(
     async def run_until_idle() -> None:
         duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe"), TaskOwner()
         tasks.start(duties.run())
-        await eventually(lambda: serve.is_finished(duties, client, ""))
+        await eventually(lambda: is_finished(duties, client, ""))
         await tasks.close()
 
     for _ in range(2):
@@ -55,13 +55,13 @@ async def test_only_a_lasting_outage_of_a_local_devnet_ends_the_node(client: Mag
     duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe"), TaskOwner()
     tasks.start(duties.run())
     await eventually(lambda: duties.delayed_at)
-    assert not serve.is_finished(duties, client, "")
-    duties.delayed_at = time.monotonic() - serve.DEVNET_GRACE_SECONDS - 1
+    assert not is_finished(duties, client, "")
+    duties.delayed_at = time.monotonic() - DEVNET_GRACE_SECONDS - 1
     failures = client.history.refresh.call_count
     await eventually(lambda: client.history.refresh.call_count > failures + 1)
-    assert serve.is_finished(duties, client, "") and serve.is_finished(duties, client, "http://127.0.0.1:8545")
-    assert not serve.is_finished(duties, client, "http://192.168.1.5:8545")
-    assert not serve.is_finished(duties, MagicMock(deployment=SimpleNamespace(chain_id=1)), "http://127.0.0.1:8545")
+    assert is_finished(duties, client, "") and is_finished(duties, client, "http://127.0.0.1:8545")
+    assert not is_finished(duties, client, "http://192.168.1.5:8545")
+    assert not is_finished(duties, MagicMock(deployment=SimpleNamespace(chain_id=1)), "http://127.0.0.1:8545")
     client.history.find, client.history.refresh.side_effect = lambda *_, **__: [], None
     await eventually(lambda: not duties.delayed_at)
     await tasks.close()

@@ -14,7 +14,7 @@ from hydra_node.chain.bindings.events import (
     ViewRecorded,
 )
 from hydra_node.chain.events.base import Event
-from hydra_node.jobs.admission import Reputation, Roster, reputations, roster, sign_binding, verify_binding
+from hydra_node.jobs.admission import Roster, roster, sign_binding, verify_binding
 from hydra_node.p2p.identity import Identity
 from tests.support.events import make_event
 
@@ -58,14 +58,6 @@ def test_a_stolen_key_is_not_admitted(peer: Identity) -> None:
 def test_banned_trainer_is_removed(peer: Identity) -> None:
     ban = make_event(TrainerBanned, job_id=7, trainer=ALICE, slashed=1)
     assert read(bound(peer, ALICE), joined(peer, ALICE), ban) == Roster({}, {peer.peer_id: ALICE})
-
-
-def test_reputation_counts_jobs_and_bans_but_ignores_impostors(peer: Identity) -> None:
-    ban = make_event(TrainerBanned, job_id=8, trainer=ALICE, slashed=1)
-    stolen = sign_binding(peer, CHAIN, REGISTRY, ALICE)
-    thief = [bound(peer, MALLORY, stolen), joined(peer, MALLORY, job=9)]
-    events = [bound(peer, ALICE), joined(peer, ALICE), joined(peer, ALICE, job=8), ban, *thief]
-    assert reputations(events, CHAIN, REGISTRY) == {peer.peer_id: Reputation(jobs=2, banned=1)}
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from hydra_node.campaigns.policy import ADVISED_REFERENCE, ItemSchema
 from hydra_node.campaigns.reading import infer_schema, read_items, to_items
 from hydra_node.campaigns.submit import fetch_policy
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.console.jobs import ephemeral_host
+from hydra_node.console.node_options import SwarmOptions
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import open_table
@@ -45,9 +45,9 @@ class DryRun:
             return cls(schema, to_items(table, schema))
 
     @classmethod
-    async def fetch(cls, client: ChainClient, bootstrap: list[str], campaign: int, report: Report) -> Self:
+    async def fetch(cls, client: ChainClient, swarm: SwarmOptions, campaign: int, report: Report) -> Self:
         """Fetch a campaign's inputs from peers. Raises NoSuchCampaignError, StorageError or UnsupportedModelError."""
-        async with ephemeral_host(bootstrap, client) as host:
+        async with swarm.ephemeral_host(client) as host:
             policy = await fetch_policy(client, host, client.history, campaign)
             reference = await published.fetch_reference(host, policy)
             models = await published.fetch_models(host, policy, report)

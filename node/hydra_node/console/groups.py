@@ -1,0 +1,70 @@
+"""Option groups, which let commands share options that are declared once (decision 0106).
+
+An option group is a dataclass. Each field that is annotated with a `typer.Option` is a command-line option, and any
+other field keeps its default. A command offers all options of a group by taking a parameter of the group's type:
+
+    @app.command()
+    def refund(number: int, *, signer: SignerOptions, output: Output) -> None: ...
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import inspect
+from collections.abc import Callable
+from typing import Annotated, Any, TypeVar, get_origin, get_type_hints
+
+import typer
+
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+
+class Commands(typer.Typer):
+    """A set of commands whose parameters may be option groups."""
+
+    def command(self, name: str | None = None, **settings: Any) -> Callable[[Command], Command]:
+        """Return a decorator that registers a function as a command, and leaves the function unchanged."""
+        register = super().command(name, **settings)
+
+        def decorate(function: Command) -> Command:
+            register(_expand_groups(function))
+            return function
+
+        return decorate
+
+
+def _options_of(group: type[Any]) -> dict[str, inspect.Parameter]:
+    """Return the options of a group by field name, as the parameters that typer expects."""
+    defaults = group()
+    return {
+        name: inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=getattr(defaults, name), annotation=hint)
+        for name, hint in get_type_hints(group, include_extras=True).items()
+        if get_origin(hint) is Annotated
+    }
+
+
+def _expand_groups(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function that takes the options of each group in place of the group, and calls `function`."""
+    hints = get_type_hints(function, include_extras=True)
+    group_options: dict[str, dict[str, inspect.Parameter]] = {}
+    parameters: list[inspect.Parameter] = []
+    for name, parameter in inspect.signature(function).parameters.items():
+        if dataclasses.is_dataclass(hints[name]):
+            group_options[name] = _options_of(hints[name])
+            parameters.extend(group_options[name].values())
+        else:
+            parameters.append(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY, annotation=hints[name]))
+
+    @functools.wraps(function)
+    def expanded(**values: Any) -> Any:
+        groups = {}
+        for name, options in group_options.items():
+            given = {option: values.pop(option) for option in options}
+            groups[name] = hints[name](**given)
+        return function(**values, **groups)
+
+    # Typer reads both. The signature also rejects an option that a command declares twice.
+    expanded.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+    expanded.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    return expanded
