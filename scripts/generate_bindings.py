@@ -47,6 +47,18 @@ FUNCTIONS = {
     ),
     "Voting": "vote weight_of",
 }
+KEYED = {
+    "commit",
+    "commit_for",
+    "open_campaign",
+    "open_training",
+    "permit",
+    "post_record",
+    "reveal",
+    "transfer",
+    "transfer_from",
+}
+"""The functions whose callers pass an idempotency key."""
 EVENTS = {
     "Committees": "Accepted Attested CommitteeDrawn Declined DrawRequested",
     "HydraToken": "Transfer",
@@ -167,8 +179,10 @@ def _method(contract: str, function: Entry) -> list[str]:
     params = ["self", *(f"{name}: {python_type(p)}" for name, p in zip(names, function["inputs"], strict=True))]
     args = [f'"{function["name"]}"', *names]
     if function["stateMutability"] not in _READ_ONLY:
-        params += ["*", "key: str | None = None"]
-        value = _call("self.send", [*args, "key=key"])
+        if method in KEYED:
+            params += ["*", "key: str | None = None"]
+            args += ["key=key"]
+        value = _call("self.send", args)
         return ["", *_definition(method, params, "Receipt"), *_indented("return ", value)]
     returned = _returned(contract, function)
     value = _call("self.view", args)

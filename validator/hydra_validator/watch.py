@@ -59,9 +59,6 @@ class Watch:
         """Return the matching events in chain order; with `final`, only finalized ones."""
         return self._history.find(kind, final=final, **values)
 
-    def first(self, kind: type[E], /, **values: Any) -> E | None:
-        return next(iter(self.find(kind, **values)), None)
-
     def is_member(self, job_id: int) -> bool:
         """Return whether this validator has accepted a job in its latest draw."""
         draw = len(self.find(DrawRequested, job_id=job_id))

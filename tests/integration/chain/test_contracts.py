@@ -9,15 +9,16 @@ import pytest
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.artifacts import names
+from hydra_node.chain.abi.codec import encode_deployment
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import CampaignOpened, JobOpened, JobUpdated, Staked, Transfer, WithdrawRequested
 from hydra_node.chain.contracts.base import NotAContractError, NoWalletError
-from hydra_node.chain.contracts.client import ChainClient, connect, deploy
+from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.enums import Kind, Role, State
 from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
 from hydra_node.chain.rpc.errors import WrongChainError
-from hydra_node.chain.tx.transactions import InsufficientFundsError
+from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError
 from hydra_node.chain.wallet.keystore import Wallet
 from tests.support.chain.committee import CAMPAIGN, JOB
 from tests.support.chain.network import Network
@@ -44,7 +45,8 @@ def test_creation_receipt_has_a_checksummed_address(network: Network) -> None:
     """Ganache returns lowercase addresses, which other APIs reject."""
     client = network.client()
     assert client.sender is not None
-    created = deploy(client.sender, "HydraToken", client.address, HYDRA).contract
+    code = encode_deployment("HydraToken", (client.address, HYDRA))
+    created = client.send(ContractCall("creation of HydraToken", None, code)).contract
     assert created is not None
     assert created == to_checksum_address(created)
     assert int(network.rpc.request("eth_getCode", created, "latest"), 16)

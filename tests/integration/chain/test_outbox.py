@@ -43,7 +43,7 @@ def test_idempotency_key_is_scoped_to_the_contract(network: Network) -> None:
     assert client.token.transfer(receiver, 1, key="once").tx_hash == first.tx_hash
     client.token.approve(client.stakes.address, 4)
     with pytest.raises(RevertedError, match="minimum"):
-        client.stakes.stake(Role.VALIDATOR, 1, key="once")
+        client.stakes.send("stake", Role.VALIDATOR, 1, key="once")
     assert client.token.balance_of(receiver) == 1
 
 

@@ -19,10 +19,9 @@ def assert_projection_matches_contracts(client: ChainClient) -> None:
     for number, known in held.submissions.items():
         actual = client.submissions.submission(number)
         assert (known.contributor, known.state) == (actual.contributor, actual.state)
-        assert (known.bond_returned is None) == (actual.payer == known.payer)
     for (role, operator), stake in held.stakes.items():
         account = client.stakes.account_of(role, operator)
-        assert stake == Stake(account.active, account.allocated, account.thawing, account.ready_at)
+        assert stake == Stake(account.active, account.thawing)
     for (job, owner), amount in held.claimed.items():
         assert client.escrow.claimed(job, owner) == amount
     _assert_rounds(client, held)
@@ -35,7 +34,7 @@ def _assert_rounds(client: ChainClient, held: Projection) -> None:
             client.escrow.ledger(number),
             held.rewards.get(number),
         )
-        assert held.rounds.get(number, Round()) == Round(actual.number, actual.stage, actual.vote_id, actual.appeal_end)
+        assert held.rounds.get(number, Round()) == Round(actual.stage, actual.vote_id, actual.appeal_end)
         assert (ledger.root, ledger.total) == ((result.root, result.total) if result else (bytes(32), 0))
     for number, vote in held.votes.items():
         assert vote.reveal_end == client.voting.vote(number).reveal_end

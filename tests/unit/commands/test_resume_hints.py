@@ -91,7 +91,7 @@ def test_unbonded_stake_is_shown_as_withdrawable() -> None:
 def test_submission_status(state: SubmissionState, now: int, penalties: list[int] | None, word: str) -> None:
     terms = CampaignTerms(100, 1000, 64, 2 * 10**18)
     held = Projection(campaigns={3: Campaign(terms, commit_end=100, reveal_end=200)})
-    held.submissions[9] = Submission(3, "0x", "0x", state)
+    held.submissions[9] = Submission(3, "0x", state)
     if penalties is not None:
         held.rewards[3] = Result(bytes(32), 0, 0, last=True, rollback=False, penalties=penalties, evidence_cid="")
     assert submission_status(held, 9, now) == word

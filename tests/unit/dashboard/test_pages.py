@@ -53,7 +53,7 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> Snapshot:
     held = Projection(
         jobs={1: job()},
         campaigns={1: Campaign(TERMS, 100, 200)},
-        submissions={7: Submission(1, ADA, ADA, SubmissionState.REVEALED, 40)},
+        submissions={7: Submission(1, ADA, SubmissionState.REVEALED, 40)},
         stakes={(Role.TRAINER, ADA): Stake(active=100 * HYDRA)},
         rewards={1: RESULT},
         claimed={(1, ADA): 10 * HYDRA},
@@ -100,7 +100,7 @@ def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
 )
 def test_job_phase(changed: dict[str, Any], stage: Stage, posted: int, label: str) -> None:
     history: Any = FakeHistory(*snapshot().history.all(), make_event(RecordPosted, job_id=1, last_step=posted))
-    held = Projection({1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: Round(1, stage, 1, 300)})
+    held = Projection({1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: Round(stage, 1, 300)})
     assert str(phases.phase_of(history, held, 100, 1)) == label
     seen = snapshot(history=history, projection=held, now=100)
     assert label.startswith(PAGES["training"](seen)["jobs"][0]["phase"])

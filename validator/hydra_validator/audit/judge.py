@@ -16,17 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from hydra_node import settlements
 from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.bindings.events import (
-    Attested,
-    JobEnded,
-    RecordPosted,
-    ResultProposed,
-    RoundFailed,
-    RoundOpened,
-    RoundSettled,
-    TrainerLeft,
-    VoteOpened,
-)
+from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.base import E, Event, JobEvent
@@ -80,14 +70,14 @@ class TrainingJudge(Judge):
 
     async def run(self) -> None:
         def latest() -> Event | None:
-            finals = (self._find(name, final=True) for name in (JobEnded, RoundSettled))
-            return next((events[-1] for events in finals if events), None)
+            finals = (self._find(name, final=True) for name in (events.JobEnded, events.RoundSettled))
+            return next((found[-1] for found in finals if found), None)
 
         pruned = None
         try:
-            while not isinstance(pruned, JobEnded):
+            while not isinstance(pruned, events.JobEnded):
                 pruned = await self._watch.until(partial(_other_than, latest, pruned), "a final result")
-                await self._prune(ended=isinstance(pruned, JobEnded))
+                await self._prune(ended=isinstance(pruned, events.JobEnded))
             self._auditor = self._preview = None
         finally:
             if self._loaded:
@@ -120,21 +110,21 @@ class TrainingJudge(Judge):
             self._attestable = await self._in_thread(self._drawing, choose, downloads.fetch)
 
         def inputs() -> object:
-            seeded = sum(post.timestamp < self._watch.now for post in self._find(RecordPosted))
-            events = (len(self._find(name)) for name in (Attested, TrainerLeft, RoundSettled))
-            return seeded, len(downloads.finished), *events
+            seeded = sum(post.timestamp < self._watch.now for post in self._find(events.RecordPosted))
+            counts = (len(self._find(name)) for name in (events.Attested, events.TrainerLeft, events.RoundSettled))
+            return seeded, len(downloads.finished), *counts
 
         async with asyncio.TaskGroup() as group:
             group.create_task(self._repeat(fetch, inputs, lambda: False))
             group.create_task(self._repeat(preview, inputs, lambda: self._votes > 0))
 
     async def wants_round(self) -> bool:
-        now, preview, opened = self._watch.now, self._preview, self._find(RoundOpened)
+        now, preview, opened = self._watch.now, self._preview, self._find(events.RoundOpened)
         if preview is None or self._preview_is_stale():
             return False
         facts, since = preview.found.facts, opened[-1].timestamp if opened else 0
-        retry = bool(self._find(RoundFailed, round=len(opened))) and now > since + facts.job.window
-        for left in self._find(TrainerLeft):
+        retry = bool(self._find(events.RoundFailed, round=len(opened))) and now > since + facts.job.window
+        for left in self._find(events.TrainerLeft):
             staked = left.trainer.lower() in map(facts.wallets.get, facts.left - facts.released - facts.banned)
             if staked and (0 if retry else since) < left.timestamp + facts.job.window <= now:
                 return True
@@ -154,21 +144,21 @@ class TrainingJudge(Judge):
         posts, self._attestable, client = self._attestable, [], self._watch.client
         if not posts or self._preview_is_stale():
             return []
-        events = [event for event in client.history.all() if isinstance(event, JobEvent)]
-        known = Attestations([event for event in events if event.job_id == self.job_id])
+        of_jobs = [event for event in client.history.all() if isinstance(event, JobEvent)]
+        known = Attestations([event for event in of_jobs if event.job_id == self.job_id])
         posts = [post for post in posts if post.number < len(known.posts)]
         same = [post.number for post in posts if known.posts[post.number].cid == post.cid]  # despite reorgs
         return list(known.missing(client.address, same))
 
     def _preview_is_stale(self) -> bool:
-        latest = next(reversed(self._find(RoundSettled)), None)
+        latest = next(reversed(self._find(events.RoundSettled)), None)
         return self._preview is None or self._preview.found.facts.previous != latest
 
-    async def holdings(self, opened: RoundOpened, deadline: int) -> bytes:
+    async def holdings(self, opened: events.RoundOpened, deadline: int) -> bytes:
         # Without the previous result's files this raises, so every report implies that they are held.
         round_, (_, downloads), history = await self._round(opened), await self._load(), self._watch.client.history
         wanted: dict[File, int] = {}
-        last_resort = any(inputs_of(history, each.vote_id).last_resort for each in self._find(VoteOpened)[-1:])
+        last_resort = any(inputs_of(history, each.vote_id).last_resort for each in self._find(events.VoteOpened)[-1:])
 
         async def fetch(files: Mapping[File, int]) -> Collection[File]:
             wanted.update(files)
@@ -238,7 +228,7 @@ class TrainingJudge(Judge):
             self._report_audit(theirs)
             # Rounding may excuse the backers, but must not shield a forged carryover from an appeal.
             check = Check.HOLDS if await self._publish(theirs) == proposal.result else Check.FALSE
-            by_jury = proposal.challenger and not self._find(ResultProposed, vote_id=proposal.inputs.vote_id)
+            by_jury = proposal.challenger and not self._find(events.ResultProposed, vote_id=proposal.inputs.vote_id)
             if check is Check.FALSE and by_jury and proposal.result.total == sum(theirs.rewards.values()):
                 return Check.UNKNOWN  # it may reimburse the challenger, which depends on the committee's inputs
             if check is Check.HOLDS and (theirs.last or theirs.found.rollback):  # otherwise a later round pays
@@ -298,7 +288,7 @@ class TrainingJudge(Judge):
             self._loaded = self._loaded or (spec, Downloads(self._ipfs, self._tag, *settings))
         return self._loaded
 
-    async def _round(self, moment: RoundOpened | int) -> Round:
+    async def _round(self, moment: events.RoundOpened | int) -> Round:
         """Return a round with the files of the previous result. Raises ContentNotFoundError."""
         spec, downloads = await self._load()
         facts = await asyncio.to_thread(facts_at, self._watch.client, self.job_id, moment)
@@ -366,7 +356,7 @@ class TrainingJudge(Judge):
         if not await asyncio.to_thread(lambda: any(tags.read(store, p)[0].startswith(prefix) for p in store.pins())):
             return
         processed, needed = dict[str, int](), set[str]()
-        for settled in self._find(RoundSettled, final=True)[-1:]:
+        for settled in self._find(events.RoundSettled, final=True)[-1:]:
             document = await asyncio.to_thread(settlements.read, self._ipfs, settled)
             processed = {each.peer: each.posts for each in document.trainers} | {"": settled.round + 1}
             needed = {document.model}
@@ -394,7 +384,7 @@ class TrainingJudge(Judge):
 
         def state() -> int:
             job = job_state(self._watch.client.history, self.job_id)
-            return len(self._find(RoundSettled)) + 1 if job.has_work and not (job.ended_at or paused()) else 0
+            return len(self._find(events.RoundSettled)) + 1 if job.has_work and not (job.ended_at or paused()) else 0
 
         while True:
             began = await self._watch.until(lambda: state() or None, "work")

@@ -5,19 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial
 
-from hydra_node.chain.bindings.events import (
-    Accepted,
-    JobUpdated,
-    RecordPosted,
-    RoundOpened,
-    RoundSettled,
-    TakeoverCompleted,
-    TrainerBanned,
-    TrainerJoined,
-    TrainerLeft,
-    TrainingOpened,
-    ViewRecorded,
-)
+from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job, TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.base import E, Event, JobEvent
@@ -87,7 +75,7 @@ class Facts:
     released: frozenset[str] = frozenset()
     banned: frozenset[str] = frozenset()
     slashed: int = 0
-    previous: RoundSettled | None = None
+    previous: events.RoundSettled | None = None
 
     @property
     def closing(self) -> bool:
@@ -114,32 +102,36 @@ class Facts:
         return bool(self.view) and self.time > max(progress_at, self.anchored_at) + max(self.job.notice_seconds, pace)
 
 
-def facts_at(client: ChainClient, job_id: int, moment: RoundOpened | int) -> Facts:
+def facts_at(client: ChainClient, job_id: int, moment: events.RoundOpened | int) -> Facts:
     """Return the facts of a `RoundOpened` event, or those of a round that would open at a chain time."""
-    events = [event for event in client.history.all() if not isinstance(event, JobEvent) or event.job_id == job_id]
+    history = [event for event in client.history.all() if not isinstance(event, JobEvent) or event.job_id == job_id]
     # A post counts once the next block, which seeds its audit, exists.
-    if isinstance(moment, RoundOpened):
-        time, events = moment.timestamp, [event for event in events if position(event) < position(moment)]
-        seeded = [event for event in events if event.block < moment.block]
+    if isinstance(moment, events.RoundOpened):
+        time, history = moment.timestamp, [event for event in history if position(event) < position(moment)]
+        seeded = [event for event in history if event.block < moment.block]
     else:
-        time, seeded = moment, [event for event in events if event.timestamp < moment]
+        time, seeded = moment, [event for event in history if event.timestamp < moment]
 
     def find(kind: type[E]) -> list[E]:
-        return [event for event in events if isinstance(event, kind)]
+        return [event for event in history if isinstance(event, kind)]
 
     chain, registry = client.deployment.chain_id, client.deployment.address("TrainingRegistry")
-    known, arbiter = roster(events, job_id, chain, registry), arbiter_state(events, job_id)
+    known, arbiter = roster(history, job_id, chain, registry), arbiter_state(history, job_id)
     peers = {wallet: str(peer) for peer, wallet in (known.trainers | known.banned).items()}
-    job, previous = find(JobUpdated)[-1].job, next(reversed(find(RoundSettled)), None)
-    settled_until = find(RoundOpened)[previous.round - 1].timestamp if previous else 0
-    latest = {each.trainer: each for each in events if isinstance(each, TrainerJoined | TrainerLeft)}
-    left = {peer: latest[wallet].timestamp for wallet, peer in peers.items() if isinstance(latest[wallet], TrainerLeft)}
-    completed, terms = find(TakeoverCompleted), find(TrainingOpened)[0].terms
+    job, previous = find(events.JobUpdated)[-1].job, next(reversed(find(events.RoundSettled)), None)
+    settled_until = find(events.RoundOpened)[previous.round - 1].timestamp if previous else 0
+    latest = {each.trainer: each for each in history if isinstance(each, events.TrainerJoined | events.TrainerLeft)}
+    left = {
+        peer: latest[wallet].timestamp
+        for wallet, peer in peers.items()
+        if isinstance(latest[wallet], events.TrainerLeft)
+    }
+    completed, terms = find(events.TakeoverCompleted), find(events.TrainingOpened)[0].terms
     return Facts(
         job_id=job_id,
         job=job,
         terms=terms,
-        number=len(find(RoundOpened)) + 1,
+        number=len(find(events.RoundOpened)) + 1,
         time=time,
         wallets={peer: wallet.lower() for wallet, peer in peers.items()},
         posts=_posts(seeded, peers),
@@ -147,23 +139,23 @@ def facts_at(client: ChainClient, job_id: int, moment: RoundOpened | int) -> Fac
         swarm=swarm_id(chain, registry, job_id, arbiter.rollbacks),
         ruling=arbiter.ruling(known),
         view=frozenset(peers.get(wallet, "") for wallet in arbiter.members),
-        anchored_at=max((event.timestamp for event in find(ViewRecorded) if not event.number), default=0),
+        anchored_at=max((event.timestamp for event in find(events.ViewRecorded) if not event.number), default=0),
         rollbacks=arbiter.rollbacks,
         challenge_seconds=max(terms.post_seconds, int(MIN_CHALLENGE_FRACTION * (job.notice_seconds - job.window))),
         takeovers=tuple(event.block for event in completed[len(completed) - len(arbiter.founders) :]),
-        attested=Attestations(events).attested,
-        validators=len({event.validator for event in find(Accepted)}),
+        attested=Attestations(history).attested,
+        validators=len({event.validator for event in find(events.Accepted)}),
         left=frozenset(left),
         released=frozenset(peer for peer, at in left.items() if at + job.window <= settled_until),
         banned=frozenset(known.banned),
-        slashed=sum(event.slashed for event in find(TrainerBanned)),
+        slashed=sum(event.slashed for event in find(events.TrainerBanned)),
         previous=previous,
     )
 
 
-def _posts(events: Sequence[Event], peers: Mapping[str, str]) -> list[Post]:
+def _posts(history: Sequence[Event], peers: Mapping[str, str]) -> list[Post]:
     posts, counts = [], Counter[str]()
-    for number, event in enumerate(event for event in events if isinstance(event, RecordPosted)):
+    for number, event in enumerate(event for event in history if isinstance(event, events.RecordPosted)):
         if peer := peers.get(event.trainer):
             steps, moment = range(event.first_step, event.last_step + 1), (event.block, event.timestamp, number)
             posts.append(Post(peer, counts[peer], steps, event.digest, event.cid, *moment))

@@ -6,15 +6,7 @@ import msgspec
 from eth_hash.auto import keccak
 
 from hydra_node.chain.abi.codec import encode_values
-from hydra_node.chain.bindings.events import (
-    Appealed,
-    Reported,
-    ResultProposed,
-    RoundOpened,
-    RoundSettled,
-    VoteOpened,
-    VoteRescheduled,
-)
+from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Result, Vote
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.store import EventStore
@@ -45,26 +37,26 @@ class SealedBallot:
         return keccak(encode_values(("uint256", "address"), "Voting", "commitmentOf", values))
 
 
-def schedule(history: EventStore, opened: VoteOpened) -> Vote:
+def schedule(history: EventStore, opened: events.VoteOpened) -> Vote:
     """Return the vote of a `VoteOpened` event with its current deadlines."""
     vote = opened.vote
-    for event in history.find(VoteRescheduled, vote_id=opened.vote_id)[-1:]:
+    for event in history.find(events.VoteRescheduled, vote_id=opened.vote_id)[-1:]:
         vote = replace(vote, report_end=event.report_end, commit_end=event.commit_end, reveal_end=event.reveal_end)
     return vote
 
 
 def inputs_of(history: EventStore, vote_id: int) -> Inputs:
     """Return the reports of a vote so far."""
-    (vote,) = history.find(VoteOpened, vote_id=vote_id)
-    (opened,) = history.find(RoundOpened, job_id=vote.job_id, round=vote.round)
-    reports = ((event.weight, event.holdings) for event in history.find(Reported, vote_id=vote_id))
+    (vote,) = history.find(events.VoteOpened, vote_id=vote_id)
+    (opened,) = history.find(events.RoundOpened, job_id=vote.job_id, round=vote.round)
+    reports = ((event.weight, event.holdings) for event in history.find(events.Reported, vote_id=vote_id))
     terms = vote.vote
     last_resort = opened.closing and terms.full_windows and not any(terms.contested)
     return Inputs(opened, vote_id, terms.quorum, tuple(each for each in reports if each[1]), last_resort)
 
 
-def proposal_of(history: EventStore, event: ResultProposed | RoundSettled) -> Proposal:
+def proposal_of(history: EventStore, event: events.ResultProposed | events.RoundSettled) -> Proposal:
     """Return the result of a `ResultProposed` or `RoundSettled` event with its inputs and latest challenger."""
-    appeals = history.find(Appealed, job_id=event.job_id, round=event.round)
+    appeals = history.find(events.Appealed, job_id=event.job_id, round=event.round)
     challenger = appeals[-1].challenger.lower() if appeals else ""
     return Proposal(inputs_of(history, event.vote_id), event.result, challenger)

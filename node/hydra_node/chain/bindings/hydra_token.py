@@ -15,8 +15,8 @@ class HydraToken(Contract):
     def allowance(self, owner: str, spender: str) -> int:
         return cast(int, self.view("allowance", owner, spender))
 
-    def approve(self, spender: str, value: int, *, key: str | None = None) -> Receipt:
-        return self.send("approve", spender, value, key=key)
+    def approve(self, spender: str, value: int) -> Receipt:
+        return self.send("approve", spender, value)
 
     def balance_of(self, account: str) -> int:
         return cast(int, self.view("balanceOf", account))

@@ -13,17 +13,8 @@ from hydra_node.chain.tx.transactions import Receipt
 class JobEscrow(Contract):
     NAME = "JobEscrow"
 
-    def claim(
-        self,
-        job_id: int,
-        account: str,
-        cumulative: int,
-        evidence: bytes,
-        proof: Sequence[bytes],
-        *,
-        key: str | None = None,
-    ) -> Receipt:
-        return self.send("claim", job_id, account, cumulative, evidence, proof, key=key)
+    def claim(self, job_id: int, account: str, cumulative: int, evidence: bytes, proof: Sequence[bytes]) -> Receipt:
+        return self.send("claim", job_id, account, cumulative, evidence, proof)
 
     def claimed(self, job_id: int, account: str) -> int:
         return cast(int, self.view("claimed", job_id, account))

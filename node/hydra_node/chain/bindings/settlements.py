@@ -12,17 +12,17 @@ from hydra_node.chain.tx.transactions import Receipt
 class Settlements(Contract):
     NAME = "Settlements"
 
-    def advance(self, job_id: int, *, key: str | None = None) -> Receipt:
-        return self.send("advance", job_id, key=key)
+    def advance(self, job_id: int) -> Receipt:
+        return self.send("advance", job_id)
 
-    def appeal(self, job_id: int, number: int, *, key: str | None = None) -> Receipt:
-        return self.send("appeal", job_id, number, key=key)
+    def appeal(self, job_id: int, number: int) -> Receipt:
+        return self.send("appeal", job_id, number)
 
     def appeal_fee(self, job_id: int) -> int:
         return cast(int, self.view("appealFee", job_id))
 
-    def cancel(self, job_id: int, *, key: str | None = None) -> Receipt:
-        return self.send("cancel", job_id, key=key)
+    def cancel(self, job_id: int) -> Receipt:
+        return self.send("cancel", job_id)
 
     def is_due(self, job_id: int) -> bool:
         return cast(bool, self.view("isDue", job_id))

@@ -25,20 +25,20 @@ class StakeManager(Contract):
     def maturity_seconds(self) -> int:
         return cast(int, self.view("maturitySeconds"))
 
-    def request_withdraw(self, role: Role, amount: int, *, key: str | None = None) -> Receipt:
-        return self.send("requestWithdraw", role, amount, key=key)
+    def request_withdraw(self, role: Role, amount: int) -> Receipt:
+        return self.send("requestWithdraw", role, amount)
 
-    def stake(self, role: Role, amount: int, *, key: str | None = None) -> Receipt:
-        return self.send("stake", role, amount, key=key)
+    def stake(self, role: Role, amount: int) -> Receipt:
+        return self.send("stake", role, amount)
 
     def stake_of(self, role: Role, operator: str) -> int:
         return cast(int, self.view("stakeOf", role, operator))
 
-    def take_seat(self, *, key: str | None = None) -> Receipt:
-        return self.send("takeSeat", key=key)
+    def take_seat(self) -> Receipt:
+        return self.send("takeSeat")
 
     def validators_at(self, time: int) -> StakeManagerValidatorsAt:
         return StakeManagerValidatorsAt(*self.view("validatorsAt", time))
 
-    def withdraw(self, role: Role, *, key: str | None = None) -> Receipt:
-        return self.send("withdraw", role, key=key)
+    def withdraw(self, role: Role) -> Receipt:
+        return self.send("withdraw", role)

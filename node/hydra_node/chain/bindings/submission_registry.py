@@ -70,11 +70,11 @@ class SubmissionRegistry(Contract):
             key=key,
         )
 
-    def revoke(self, submission_id: int, *, key: str | None = None) -> Receipt:
-        return self.send("revoke", submission_id, key=key)
+    def revoke(self, submission_id: int) -> Receipt:
+        return self.send("revoke", submission_id)
 
-    def settle_bond(self, submission_id: int, *, key: str | None = None) -> Receipt:
-        return self.send("settleBond", submission_id, key=key)
+    def settle_bond(self, submission_id: int) -> Receipt:
+        return self.send("settleBond", submission_id)
 
     def submission(self, submission_id: int) -> structs.Submission:
         return cast("structs.Submission", self.view("submission", submission_id))

@@ -12,11 +12,11 @@ from hydra_node.chain.tx.transactions import Receipt
 class TrainingRegistry(Contract):
     NAME = "TrainingRegistry"
 
-    def announce_peer(self, host: bytes, port: int, *, key: str | None = None) -> Receipt:
-        return self.send("announcePeer", host, port, key=key)
+    def announce_peer(self, host: bytes, port: int) -> Receipt:
+        return self.send("announcePeer", host, port)
 
-    def bind_peer(self, peer_key: bytes, signature: bytes, *, key: str | None = None) -> Receipt:
-        return self.send("bindPeer", peer_key, signature, key=key)
+    def bind_peer(self, peer_key: bytes, signature: bytes) -> Receipt:
+        return self.send("bindPeer", peer_key, signature)
 
     def check_terms(self, job: structs.JobTerms, terms: structs.TrainingTerms) -> None:
         self.view("checkTerms", job, terms)
@@ -24,11 +24,11 @@ class TrainingRegistry(Contract):
     def is_releasable(self, job_id: int, account: str) -> bool:
         return cast(bool, self.view("isReleasable", job_id, account))
 
-    def join(self, job_id: int, *, key: str | None = None) -> Receipt:
-        return self.send("join", job_id, key=key)
+    def join(self, job_id: int) -> Receipt:
+        return self.send("join", job_id)
 
-    def leave(self, job_id: int, *, key: str | None = None) -> Receipt:
-        return self.send("leave", job_id, key=key)
+    def leave(self, job_id: int) -> Receipt:
+        return self.send("leave", job_id)
 
     def open_training(self, job: structs.JobTerms, terms: structs.TrainingTerms, *, key: str | None = None) -> Receipt:
         return self.send("openTraining", job, terms, key=key)
@@ -48,8 +48,8 @@ class TrainingRegistry(Contract):
     ) -> Receipt:
         return self.send("postRecord", job_id, first_step, last_step, digest, cid, key=key)
 
-    def release(self, job_id: int, account: str, *, key: str | None = None) -> Receipt:
-        return self.send("release", job_id, account, key=key)
+    def release(self, job_id: int, account: str) -> Receipt:
+        return self.send("release", job_id, account)
 
     def terms(self, job_id: int) -> structs.TrainingTerms:
         return cast("structs.TrainingTerms", self.view("terms", job_id))

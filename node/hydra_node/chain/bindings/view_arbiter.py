@@ -16,15 +16,8 @@ class ViewArbiter(Contract):
     def anchor_time(self, job_id: int, members: Sequence[str]) -> int:
         return cast(int, self.view("anchorTime", job_id, members))
 
-    def anchor_view(
-        self,
-        job_id: int,
-        members: Sequence[str],
-        signatures: Sequence[bytes],
-        *,
-        key: str | None = None,
-    ) -> Receipt:
-        return self.send("anchorView", job_id, members, signatures, key=key)
+    def anchor_view(self, job_id: int, members: Sequence[str], signatures: Sequence[bytes]) -> Receipt:
+        return self.send("anchorView", job_id, members, signatures)
 
     def bond(self) -> int:
         return cast(int, self.view("bond"))
@@ -35,13 +28,11 @@ class ViewArbiter(Contract):
         pardon: bool,
         current: Sequence[str],
         signatures: Sequence[bytes],
-        *,
-        key: str | None = None,
     ) -> Receipt:
-        return self.send("cancelTakeover", job_id, pardon, current, signatures, key=key)
+        return self.send("cancelTakeover", job_id, pardon, current, signatures)
 
-    def complete_takeover(self, job_id: int, *, key: str | None = None) -> Receipt:
-        return self.send("completeTakeover", job_id, key=key)
+    def complete_takeover(self, job_id: int) -> Receipt:
+        return self.send("completeTakeover", job_id)
 
     def propose_takeover(
         self,
@@ -49,10 +40,8 @@ class ViewArbiter(Contract):
         current: Sequence[str],
         indices: Sequence[int],
         signatures: Sequence[bytes],
-        *,
-        key: str | None = None,
     ) -> Receipt:
-        return self.send("proposeTakeover", job_id, current, indices, signatures, key=key)
+        return self.send("proposeTakeover", job_id, current, indices, signatures)
 
     def record_view(
         self,
@@ -61,10 +50,8 @@ class ViewArbiter(Contract):
         members: Sequence[str],
         current: Sequence[str],
         signatures: Sequence[bytes],
-        *,
-        key: str | None = None,
     ) -> Receipt:
-        return self.send("recordView", job_id, number, members, current, signatures, key=key)
+        return self.send("recordView", job_id, number, members, current, signatures)
 
     def takeover(self, job_id: int) -> structs.Takeover:
         return cast("structs.Takeover", self.view("takeover", job_id))

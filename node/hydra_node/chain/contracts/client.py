@@ -7,7 +7,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, TypeVar
 
-from hydra_node.chain.abi.codec import encode_deployment
 from hydra_node.chain.bindings.committees import Committees
 from hydra_node.chain.bindings.hydra_token import HydraToken
 from hydra_node.chain.bindings.job_escrow import JobEscrow
@@ -24,7 +23,7 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt
+from hydra_node.chain.tx.transactions import ContractCall, Receipt
 from hydra_node.chain.wallet.keystore import Wallet
 
 C = TypeVar("C", bound=Contract)
@@ -173,8 +172,3 @@ def connect(
     folder = state_dir or deployment_path.parent
     sender = Sender(rpc, wallet, folder, max_fee=max_fee) if wallet else None
     return ChainClient(rpc, deployment, sender, folder)
-
-
-def deploy(sender: Sender, name: str, *args: Any, timeout: float = TIMEOUT) -> Receipt:
-    """Deploy one contract with the given constructor arguments. The receipt's `contract` is its address."""
-    return sender.send(ContractCall(f"creation of {name}", None, encode_deployment(name, args)), timeout=timeout)

@@ -7,7 +7,6 @@ deployer's nonce, and an account's transactions execute in nonce order.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -58,7 +57,7 @@ class Parameters:
 
     def __init__(self, profile: Literal["devnet", "public"] = "devnet", /, **overrides: int | str) -> None:
         declared = json.loads(PLAN.read_text())["parameters"]
-        names = {re.sub("([A-Z])", r"_\1", name).lower(): name for name in declared if name != "admin"}
+        names = {artifacts.snake(name): name for name in declared if name != "admin"}
         if unknown := overrides.keys() - names.keys():
             raise InvalidPlanError(f"unknown parameter {min(unknown)!r}", expected=f"one of {', '.join(names)}")
         self._values = {name: entry.get(profile) for name, entry in declared.items()}

@@ -10,19 +10,13 @@ from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, Traini
 from hydra_node.chain.enums import Review, Role, Stage, SubmissionState
 from hydra_node.chain.events.base import Event
 
-_StakeChange = (
-    events.Staked | events.Allocated | events.Released | events.Slashed | events.WithdrawRequested | events.Withdrawn
-)
-
 
 @dataclass(slots=True)
 class Stake:
-    """An operator's stake. `allocated` is part of `active`; `thawing` can be withdrawn from `ready_at` on."""
+    """An operator's stake. `thawing` is being withdrawn, and is no longer part of `active`."""
 
     active: int = 0
-    allocated: int = 0
     thawing: int = 0
-    ready_at: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,21 +30,18 @@ class Campaign:
 
 @dataclass(slots=True)
 class Submission:
-    """A data submission. `bond_returned` is None until the bond has been returned to `payer` or burned."""
+    """A data submission. `item_count` is zero until it is revealed."""
 
     job_id: int
     contributor: str
-    payer: str
     state: SubmissionState = SubmissionState.COMMITTED
     item_count: int = 0
-    bond_returned: bool | None = None
 
 
 @dataclass(slots=True)
 class Round:
     """A job's latest round. `appeal_end` is zero unless a committee's result is pending."""
 
-    number: int = 0
     stage: Stage = Stage.IDLE
     vote_id: int = 0
     appeal_end: int = 0
@@ -105,14 +96,12 @@ def _campaign(state: Projection, event: Event) -> None:
         case events.CampaignOpened():
             state.campaigns[event.job_id] = _schedule(state.jobs[event.job_id], event.terms)
         case events.Committed():
-            state.submissions[event.submission_id] = Submission(event.job_id, event.contributor, event.payer)
+            state.submissions[event.submission_id] = Submission(event.job_id, event.contributor)
         case events.Revealed():
             state.submissions[event.submission_id].state = SubmissionState.REVEALED
             state.submissions[event.submission_id].item_count = event.item_count
         case events.Revoked():
             state.submissions[event.submission_id].state = SubmissionState.REVOKED
-        case events.BondSettled():
-            state.submissions[event.submission_id].bond_returned = event.returned
 
 
 def _round(state: Projection, event: Event) -> None:
@@ -120,7 +109,7 @@ def _round(state: Projection, event: Event) -> None:
         case events.VoteOpened():
             state.votes[event.vote_id] = event.vote
             current = state.rounds.setdefault(event.job_id, Round())
-            current.number, current.stage, current.vote_id = event.round, Stage.VOTING, event.vote_id
+            current.stage, current.vote_id = Stage.VOTING, event.vote_id
         case events.VoteRescheduled():
             vote = state.votes[event.vote_id]
             state.votes[event.vote_id] = replace(
@@ -139,22 +128,16 @@ def _round(state: Projection, event: Event) -> None:
 
 
 def _stake(state: Projection, event: Event) -> None:
-    if not isinstance(event, _StakeChange):
+    if not isinstance(event, events.Staked | events.Slashed | events.WithdrawRequested | events.Withdrawn):
         return
     stake = state.stakes.setdefault((event.role, event.operator), Stake())
     match event:
         case events.Staked():
             stake.active += event.amount
-        case events.Allocated():
-            stake.allocated += event.amount
-        case events.Released():
-            stake.allocated -= event.amount
         case events.Slashed():
             stake.active -= event.amount
-            stake.allocated -= event.amount
         case events.WithdrawRequested():
             stake.active -= event.amount
             stake.thawing += event.amount
-            stake.ready_at = event.ready_at
         case events.Withdrawn():
             stake.thawing -= event.amount

@@ -99,11 +99,10 @@ class EventStore:
         with self._lock:
             self._db.close()
 
-    def all(self, *, final: bool = False) -> list[Event]:
-        """Return all events as of the last refresh, or with `final` only the finalized ones."""
+    def all(self) -> list[Event]:
+        """Return all events as of the last refresh."""
         with self._lock:
-            last = self._head - self._finality
-            return [event for event in self._events if not final or event.block <= last]
+            return list(self._events)
 
     def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
         """Return the matching events in chain order: `history.find(JobOpened, job_id=3)`.

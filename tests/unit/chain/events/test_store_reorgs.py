@@ -101,7 +101,8 @@ def record_hash(record: LogRecord) -> bytes:
 
 
 def held(store: EventStore, *, final: bool = False) -> list[bytes]:
-    return [event.block_hash + event.log_index.to_bytes(1, "big") for event in store.all(final=final)]
+    events = store.find(Event, final=True) if final else store.all()
+    return [event.block_hash + event.log_index.to_bytes(1, "big") for event in events]
 
 
 def opened(chain: Chain, path: Path | None = None, *, finality: int = 0) -> EventStore:
