@@ -128,7 +128,8 @@ def render_structs(entries: Iterable[Entry]) -> str:
     """Return the source of the module that has a dataclass for each struct in these functions and events."""
     params = [param for entry in entries for param in (*entry["inputs"], *entry.get("outputs", ()))]
     structs = {type_name(struct): struct for param in params for struct in _structs_in(param)}
-    classes = [_dataclass(name, struct["components"]) for name, struct in sorted(structs.items())]
+    # `_structs_in` yields a struct after those that it contains, so no annotation is a forward reference.
+    classes = [_dataclass(name, struct["components"]) for name, struct in structs.items()]
     return _module("Solidity structs.", "\n\n".join(classes).replace("structs.", ""))
 
 
@@ -161,7 +162,7 @@ def render_contract(contract: str, functions: list[Entry]) -> str:
 
 def _module(title: str, text: str, lint: str = "\n") -> str:
     """Put the docstring, and the imports that `text` needs, before it."""
-    groups = ["from __future__ import annotations\n", _imports(text, _STANDARD), _imports(text, _PROJECT)]
+    groups = [_imports(text, _STANDARD), _imports(text, _PROJECT)]
     return _HEADER.format(title=title) + lint + "\n".join(filter(None, groups)) + "\n\n" + text
 
 
