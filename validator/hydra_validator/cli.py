@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from hydra_node.chain.amounts import format_hydra, parse_hydra
+from hydra_node.chain.amounts import parse_hydra
 from hydra_node.chain.bindings.events import ResultProposed, RoundSettled
 from hydra_node.chain.enums import Role
 from hydra_node.console import entry, session
@@ -22,7 +22,7 @@ from hydra_node.console.campaign_models import (
     locate_models,
 )
 from hydra_node.console.data_options import FORMATS, ColumnOptions, SchemaOptions
-from hydra_node.console.jobs import confirm_stake
+from hydra_node.console.jobs import appeal_round, confirm_stake
 from hydra_node.console.node_options import SwarmOptions, WorkerNodeOptions
 from hydra_node.console.options import positive_amount
 from hydra_node.console.output import InteractiveOutput, Output
@@ -225,24 +225,19 @@ def verify(
 
     Example: hydra-validator verify 2
     """
-    from hydra_node.chain.contracts import actions
     from hydra_validator import validator
     from hydra_validator.committee.judge import Check, Services
 
+    if force and not appeal:
+        raise typer.BadParameter("--force requires --appeal")
     client = signer.client() if appeal else signer.reader()
-
-    def send_appeal(number: int) -> None:
-        fee = format_hydra(client.settlements.appeal_fee(job), "up")
-        output.confirm(f"Pay the jury {fee}, which is lost if the result stands?")
-        actions.appeal(client, job, number)
-        output.event("appealed", f"appealed round {number} of job {job}", job=job, round=number)
 
     async def main() -> tuple[ResultProposed | RoundSettled, Check]:
         async with swarm.ephemeral_host(client) as host:
             return await validator.verify(Services.create(host, client, _reporter(output), _resolve(device)), job)
 
     if appeal and force:
-        send_appeal(client.settlements.round(job).number)
+        appeal_round(client, job, client.settlements.round(job).number, output)
         return
     event, check = session.run(main())
     number, result, holds = event.round, event.result, check is Check.HOLDS
@@ -250,7 +245,7 @@ def verify(
     hint = "; peers delete training evidence when appeals end" if check is Check.UNKNOWN else ""
     output.event("settlement", f"the result of round {number} {check.value}{hint}", job=job, round=number, **facts)
     if appeal and check not in {Check.HOLDS, Check.UNKNOWN}:
-        send_appeal(number)
+        appeal_round(client, job, number, output)
     if not holds:
         raise typer.Exit(1)
 

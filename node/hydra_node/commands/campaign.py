@@ -33,6 +33,7 @@ from hydra_node.console.jobs import (
     ESCROW_COLUMNS,
     FETCH_TIMEOUT,
     UNAVAILABLE,
+    appeal_round,
     cancel_job,
     list_jobs,
     refund_job,
@@ -289,14 +290,9 @@ def appeal(number: NumberArgument, signer: SignerOptions, output: InteractiveOut
 
     Example: hydra-node campaign appeal 1
     """
-    from hydra_node.chain.contracts import actions
-
     client = signer.client()
     require_job(client, number, Kind.CAMPAIGN)
-    require_tokens(client, fee := client.settlements.appeal_fee(number))
-    output.confirm(f"Appeal for {format_hydra(fee, 'up')}, which you lose if the result stands?")
-    actions.appeal(client, number, client.settlements.round(number).number)
-    output.event("appealed", f"campaign {number}: appealed", campaign=number, fee_wei=fee)
+    appeal_round(client, number, client.settlements.round(number).number, output)
 
 
 @app.command("list")

@@ -1,4 +1,4 @@
-"""`hydra-node data`: submit data to campaigns and track submissions."""
+"""`hydra-node data`: submit data to campaigns, track submissions and manage the block store."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import typer
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.commands import store
 from hydra_node.console import background, session
 from hydra_node.console.account_options import AccountOptions, SignerOptions
 from hydra_node.console.data_options import FORMATS, ColumnOptions, LicenseOption
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
 app = Commands(no_args_is_help=True, help="Submit data and manage the local block store.")
 
 CampaignOption = Annotated[int, typer.Option("--campaign", min=1, help="Campaign ID.")]
+ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
 
 
 @app.command()
@@ -39,7 +39,6 @@ def submit(
     wait: Annotated[
         bool, typer.Option("--wait/--no-wait", help="Wait for the score, or leave that to a background node.")
     ] = True,
-    claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim the reward once it is final.")] = True,
     node: NodeOptions,
     output: InteractiveOutput,
 ) -> None:
@@ -78,7 +77,7 @@ def submit(
                 return
             with output.if_interrupted(_OFFLINE_HINT, submission=submission):
                 outcome = await submitter.outcome(submission)
-            if claim and outcome.amount:
+            if outcome.amount:
                 paid = await submitter.claim()
                 text = f"{format_hydra(paid)} claimed" if paid else "already claimed"
                 output.event("claimed", text, job=campaign, amount_wei=paid)
@@ -158,7 +157,73 @@ def submission_status(projection: Projection, submission: int, now: int) -> str:
     return found.state.name.lower()
 
 
-app.command("list")(store.list_)
-app.command("keep")(store.keep)
-app.command("remove")(store.remove)
-app.command("limit")(store.limit)
+@app.command()
+def keep(
+    content: ContentArgument,
+    publish: Annotated[bool, typer.Option("--publish", help="Also copy it to your node's Kubo daemon.")] = False,
+    *,
+    node: StoreOptions,
+    output: Output,
+) -> None:
+    """Queue content to be fetched and pinned. Your node fetches it once it is running and a peer provides it.
+
+    Example: hydra-node data keep bafyrei...
+    """
+    from hydra_node.storage.ipld.cid import Cid
+
+    store, root = node.block_store(), Cid.parse(content)
+    store.want(root)
+    if publish:
+        store.mark_public(root)
+    text = f"queued {content}; it is fetched while your node is running: hydra-node node start --wallet {node.wallet}"
+    output.event("wanted", text, cid=content)
+
+
+@app.command("list")
+def list_(node: StoreOptions, output: Output) -> None:
+    """List pinned and queued content.
+
+    Example: hydra-node data list
+    """
+    from hydra_node.storage.blockstore import tags
+
+    store = node.block_store()
+    incomplete, pins = set(store.incomplete_pins()), {pin: tags.read(store, pin) for pin in store.pins()}
+    rows = [(str(cid), "incomplete" if pin in incomplete else "whole", tag) for pin, (tag, cid) in pins.items()]
+    rows += [(str(cid), "wanted", "") for cid in set(store.wanted()) - pins.keys()]
+    output.table("content", ("cid", "state", "tag"), sorted(rows), "no pinned or queued content")
+
+
+@app.command()
+def remove(content: ContentArgument, node: StoreOptions, output: Output) -> None:
+    """Delete content and stop fetching it. Blocks shared with other content are kept.
+
+    Example: hydra-node data remove bafybei...
+    """
+    from hydra_node.storage.blockstore import tags
+    from hydra_node.storage.ipld.cid import Cid
+
+    store, root = node.block_store(), Cid.parse(content)
+    # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
+    models = [pin for pin in store.pins() if (tag := tags.read(store, pin))[0].startswith("model/") and tag[1] == root]
+    size = store.discard(root, *models)
+    output.event("removed", f"{size} bytes removed", cid=content, size=size)
+
+
+@app.command()
+def limit(
+    gigabytes: Annotated[float | None, typer.Argument(min=0, help="New quota in GB; 0 for unlimited.")] = None,
+    *,
+    node: StoreOptions,
+    output: Output,
+) -> None:
+    """Show or set the disk quota of the block store and of training. Existing blocks are kept.
+
+    Example: hydra-node data limit 50
+    """
+    store = node.block_store()
+    if gigabytes is not None:
+        store.set_quota(int(gigabytes * 1e9) or None)
+    used, quota = store.usage().size, store.quota
+    text = f"{used / 1e9:.3f} GB used " + (f"of {quota / 1e9:g} GB" if quota else "(no limit)")
+    output.event("limit", text, used=used, limit=quota)

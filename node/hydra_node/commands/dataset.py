@@ -28,9 +28,6 @@ if TYPE_CHECKING:
 app = Commands(no_args_is_help=True, help="Create, inspect and download datasets.")
 
 DatasetArgument = Annotated[str, typer.Argument(help="Dataset CID, from `dataset create` or `campaign create`.")]
-GatewayOption = Annotated[
-    str, typer.Option("--gateway", help="Read from an IPFS gateway, such as https://ipfs.io, instead of from peers.")
-]
 PULL_TIMEOUT = 3600.0
 KEY_TIMEOUT = 30.0
 """Timeout for fetching the keys of one submission."""
@@ -109,31 +106,30 @@ def _summary(data: Dataset) -> dict[str, Any]:
 
 
 @app.command()
-def show(dataset: DatasetArgument, gateway: GatewayOption = "", *, node: GuestOptions, output: Output) -> None:
+def show(dataset: DatasetArgument, node: GuestOptions, output: Output) -> None:
     """Show a dataset's size, schema, license and contributors.
 
     Example: hydra-node dataset show bafyrei...
     """
-    from hydra_node.console.dataset_source import fetch_dataset, open_source
+    from hydra_node.console.dataset_source import fetch_dataset
     from hydra_node.datasets.sharded import CampaignDataset
 
-    async def main() -> None:
-        async with open_source(node, gateway) as content:
-            data = await fetch_dataset(content, dataset)
-        if not isinstance(data, CampaignDataset):
-            output.details("dataset", _summary(data))
-            return
-        manifest = data.manifest
-        output.details("dataset", _summary(data) | {"rule": manifest.rule})
-        columns = ("submission", "contributor", "items", "lowest_score", "highest_score", "payload")
-        rows = [
-            (each.submission, each.contributor, len(each.accepted), min(each.scores), max(each.scores), each.payload)
-            for each in manifest.entries
-            if each.accepted
-        ]
-        output.table("submissions", columns, rows, "no items")
+    async def fetch() -> Dataset:
+        async with node.guest() as host:
+            return await fetch_dataset(host.ipfs, dataset)
 
-    session.run(main())
+    data = session.run(fetch())
+    if not isinstance(data, CampaignDataset):
+        output.details("dataset", _summary(data))
+        return
+    output.details("dataset", _summary(data) | {"rule": data.manifest.rule})
+    columns = ("submission", "contributor", "items", "lowest_score", "highest_score", "payload")
+    rows = [
+        (each.submission, each.contributor, len(each.accepted), min(each.scores), max(each.scores), each.payload)
+        for each in data.manifest.entries
+        if each.accepted
+    ]
+    output.table("submissions", columns, rows, "no items")
 
 
 @app.command()
@@ -145,8 +141,6 @@ def pull(
             "--out", help="A .parquet file, an .npz file with X (unscaled) and y, or a folder for load_dataset."
         ),
     ],
-    gateway: GatewayOption = "",
-    *,
     node: PullOptions,
     output: Output,
 ) -> None:
@@ -156,7 +150,7 @@ def pull(
 
     Example: hydra-node dataset pull bafyrei... --out digits.npz
     """
-    from hydra_node.console.dataset_source import key_ring, open_source
+    from hydra_node.console.dataset_source import key_ring
     from hydra_node.datasets import card, local, sharded
     from hydra_node.datasets.errors import InvalidDataError
     from hydra_node.storage.ipld.cid import Cid
@@ -173,10 +167,9 @@ def pull(
 
     async def main() -> None:
         with atomic_create(out if out.suffix else out / card.DATA_FILE) as temp_path:
-            if not gateway:
-                await _download(node, cid, ring)
-            async with open_source(node, gateway) as content:
-                data = await asyncio.to_thread(sharded.open_dataset, content, cid, get_keys=ring.get_keys)
+            await _download(node, cid, ring)
+            async with node.guest() as host:
+                data = await asyncio.to_thread(sharded.open_dataset, host.ipfs, cid, get_keys=ring.get_keys)
                 await asyncio.to_thread(export, data, temp_path)
         if not out.suffix:
             with atomic_create(out / "README.md") as temp_path:

@@ -141,7 +141,7 @@ def check_balance(client: ChainClient, wallet: str, address: str) -> str:
     from hydra_node.chain.tx.fees import market_fees
 
     tokens = client.token.balance_of(address)
-    coin = int(client.rpc.request("eth_getBalance", address, "latest"), 16)
+    coin = client.rpc.balance_of(address)
     enough = MIN_GAS * market_fees(client.rpc).limit
     found = f"{wallet} has {format_hydra(tokens)}, and {format_coin(coin)} for gas"
     if not tokens or coin < enough:

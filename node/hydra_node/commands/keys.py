@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Annotated
 
 import typer
@@ -15,15 +14,7 @@ from hydra_node.console.output import Output
 app = Commands(no_args_is_help=True, help="Manage access to sealed (encrypted) datasets.")
 
 DatasetArgument = Annotated[str, typer.Argument(help="CID of a sealed dataset whose keys you hold.")]
-
-
-def _address(text: str) -> str:
-    if not re.fullmatch("0x[0-9a-fA-F]{40}", text):
-        raise typer.BadParameter("not an address: expected 0x followed by 40 hexadecimal digits")
-    return text
-
-
-AddressArgument = Annotated[str, typer.Argument(help="Account address.", callback=_address)]
+AddressArgument = Annotated[str, typer.Argument(help="Account address.")]
 
 
 @app.command()
@@ -32,8 +23,10 @@ def grant(dataset: DatasetArgument, address: AddressArgument, node: StoreOptions
 
     Example: hydra-node keys grant bafyrei... 0x52908400098527886E0F7030069857D2E4169EE7
     """
+    from hydra_node.chain.addresses import parse_address
     from hydra_node.console.dataset_source import decryptable_payloads, key_ring
 
+    address = parse_address(address)
     ring, payloads = key_ring(node), decryptable_payloads(node, dataset)
     for payload in payloads:
         ring.grant(payload, address)
@@ -47,8 +40,10 @@ def revoke(dataset: DatasetArgument, address: AddressArgument, node: StoreOption
 
     Example: hydra-node keys revoke bafyrei... 0x52908400098527886E0F7030069857D2E4169EE7
     """
+    from hydra_node.chain.addresses import parse_address
     from hydra_node.console.dataset_source import decryptable_payloads, key_ring
 
+    address = parse_address(address)
     ring, payloads = key_ring(node), decryptable_payloads(node, dataset)
     for payload in payloads:
         ring.revoke(payload, address)

@@ -108,7 +108,7 @@ def join(
     chain = Rpc(url, chain_id=chain_id)
     refusal = _request_funds(chain, address) if chain_id in LOCAL_CHAINS else ""
     tokens = ChainClient(chain, deployment).token.balance_of(address)
-    gas = int(chain.request("eth_getBalance", address, "latest"), 16)
+    gas = chain.balance_of(address)
     if chain_id in LOCAL_CHAINS and not (gas and (tokens or not refusal)):
         raise NotFundedError(
             f"joined chain {chain_id}, but {wallet} has no funds ({refusal or 'the faucet tries once a day'})",

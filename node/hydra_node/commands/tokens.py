@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
@@ -14,16 +14,17 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.console import session
 from hydra_node.console.account_options import AccountOptions, SignerOptions
+from hydra_node.console.jobs import job_name
 from hydra_node.console.node_options import SwarmOptions
 from hydra_node.console.options import InvalidOptionError, positive_amount, require_tokens
-from hydra_node.console.output import InteractiveOutput, Output, format_value
+from hydra_node.console.output import InteractiveOutput, Output
 from hydra_node.console.progress import waiting_for
 from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
     from hydra_node.chain.contracts.client import ChainClient
 
-RoleOption = Annotated[str, typer.Option("--role", help="Staking role: trainer or validator.")]
+RoleOption = Annotated[Literal["trainer", "validator"], typer.Option(help="Staking role.")]
 AmountArgument = Annotated[str, typer.Argument(help='Token amount, such as "100 HYDRA".')]
 
 
@@ -41,7 +42,7 @@ def stake(
     from hydra_node.chain.contracts import actions
 
     wei = positive_amount(amount)
-    chosen = parse_role(role)
+    chosen = Role[role.upper()]
     client = signer.client()
     require_tokens(client, wei)
     output.confirm(f"Stake {format_hydra(wei, 'exact')} as {role} from {client.address}?")
@@ -62,7 +63,7 @@ def unstake(
 
     Example: hydra-node unstake "100 HYDRA" ; later: hydra-node unstake
     """
-    chosen = parse_role(role)
+    chosen = Role[role.upper()]
     wei = positive_amount(amount) if amount else 0
     client = signer.client()
     if wei:
@@ -128,7 +129,7 @@ def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> Non
     address = account.address()
     client = account.reader()
     fields: dict[str, Any] = {"address": address, "tokens_wei": client.token.balance_of(address)}
-    fields["gas_wei"] = int(client.rpc.request("eth_getBalance", address, "latest"), 16)
+    fields["gas_wei"] = client.rpc.balance_of(address)
     stakes = {role.name.lower(): client.stakes.account_of(role, address) for role in Role}
     for name, part in (("stake_wei", "active"), ("allocated_wei", "allocated"), ("thawing_wei", "thawing")):
         fields[name] = {role: getattr(each, part) for role, each in stakes.items()}
@@ -174,7 +175,6 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
     Example: hydra-node claim --wallet me
     """
     from hydra_node.campaigns.claims import claim_everything
-    from hydra_node.chain.contracts.phases import display_name
     from hydra_node.jobs.registration import release_ended
 
     client = signer.client()
@@ -185,7 +185,7 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
             with waiting_for("the chain"):
                 paid = await claim_everything(client, host.ipfs)
         for job, amount in paid.amounts.items():
-            text = f"{display_name(client.escrow.job(job).kind, job)}: {format_hydra(amount)}"
+            text = f"{job_name(client, job)}: {format_hydra(amount)}"
             output.event("claimed", text, job=job, amount_wei=amount)
         if bonds := await asyncio.to_thread(release_ended, client):
             output.event("bonds_returned", f"takeover bonds: {format_hydra(bonds)}", amount_wei=bonds)
@@ -201,28 +201,16 @@ def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
 
 def _pending_results(client: ChainClient, address: str) -> list[dict[str, Any]]:
     """Describe the results that are not final yet, in the jobs that an account worked on."""
-    from hydra_node.chain.contracts.phases import display_name
-
     work = client.history.find(TrainerJoined, trainer=address) + client.history.find(Committed, contributor=address)
     pending = []
     for job in sorted({event.job_id for event in work}):
         if end := client.settlements.round(job).appeal_end:
-            name = display_name(client.escrow.job(job).kind, job)
-            message = f"{name}: a result becomes claimable at {format_value('final_at', end)}, or when its appeals end"
+            name = job_name(client, job)
+            message = f"{name}: a result becomes claimable at {format_timestamp(end)}, or when its appeals end"
             pending.append({"job": job, "final_at": end, "message": message})
     return pending
 
 
 def _fetch_failure(client: ChainClient, jobs: Sequence[int]) -> str:
-    from hydra_node.chain.contracts.phases import display_name
-
-    names = ", ".join(display_name(client.escrow.job(job).kind, job) for job in jobs)
+    names = ", ".join(job_name(client, job) for job in jobs)
     return f"cannot fetch the rewards of {names}: no peer provided the reward document"
-
-
-def parse_role(name: str) -> Role:
-
-    try:
-        return Role[name.upper()]
-    except KeyError:
-        raise InvalidOptionError(f"invalid role {name!r}", expected="trainer or validator") from None

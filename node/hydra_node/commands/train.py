@@ -43,7 +43,6 @@ def stake_and_train(
     on_battery: Annotated[
         bool, typer.Option("--on-battery/--not-on-battery", help="Keep training on battery power.")
     ] = False,
-    claim: Annotated[bool, typer.Option("--claim/--no-claim", help="Claim rewards as rounds are settled.")] = True,
     self_audit: Annotated[
         bool | None,
         typer.Option(
@@ -114,7 +113,6 @@ def stake_and_train(
             self_audit=client.deployment.chain_id not in LOCAL_CHAINS if self_audit is None else self_audit,
         ),
         availability=Availability(TimeRange.parse(hours) if hours else None, on_battery),
-        claim=claim,
         follow=follow,
     )
     registrations: list[Registration] = []

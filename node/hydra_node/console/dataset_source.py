@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from hydra_node.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.console.node_options import GuestOptions, StoreOptions
+from hydra_node.console.node_options import StoreOptions
 from hydra_node.console.progress import waiting_for
 from hydra_node.datasets.dataset import ContentSource, Manifest, load_manifest
 from hydra_node.datasets.errors import KeyMissingError
@@ -18,19 +18,7 @@ from hydra_node.datasets.sharded import Dataset, open_dataset
 from hydra_node.storage.ipld import dag
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.storage.kubo.gateway import Gateway
 from hydra_node.storage.kubo.server import KuboRpcServer
-
-
-@contextlib.asynccontextmanager
-async def open_source(options: GuestOptions, gateway: str) -> AsyncIterator[ContentSource]:
-    """Open the IPFS gateway if one is given, otherwise the local block store backed by peers."""
-    if gateway:
-        with Gateway(gateway) as content:
-            yield content
-        return
-    async with options.guest() as host:
-        yield host.ipfs
 
 
 @contextlib.contextmanager

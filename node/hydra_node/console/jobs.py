@@ -35,6 +35,13 @@ class NoSuchJobError(HydraError):
     """No job of the requested kind has this ID."""
 
 
+def job_name(client: ChainClient, number: int) -> str:
+    """Return what users call a job, such as "campaign 1" or "job 2"."""
+    from hydra_node.chain.contracts.phases import display_name
+
+    return display_name(client.escrow.job(number).kind, number)
+
+
 def list_jobs(client: ChainClient, kind: Kind) -> dict[int, tuple[Any, ...]]:
     """Return a row of ESCROW_COLUMNS for each job of `kind`, keyed by job ID."""
     from hydra_node.chain.contracts.phases import phase_of
@@ -147,6 +154,18 @@ def cancel_job(client: ChainClient, number: int, kind: Kind, output: Interactive
     else:
         text = f"canceled; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded"
         output.event("canceled", text, job=number, work_end_at=job.work_end)
+
+
+def appeal_round(client: ChainClient, number: int, round_number: int, output: InteractiveOutput) -> None:
+    """Appeal the result of a job's round, once the wallet has the fee and the user has agreed."""
+    from hydra_node.chain.contracts import actions
+
+    fee = client.settlements.appeal_fee(number)
+    require_tokens(client, fee)
+    output.confirm(f"Appeal for {format_hydra(fee, 'up')}, which you lose if the result stands?")
+    actions.appeal(client, number, round_number)
+    text = f"appealed round {round_number} of {job_name(client, number)}"
+    output.event("appealed", text, job=number, round=round_number, fee_wei=fee)
 
 
 def confirm_stake(client: ChainClient, role: Role, stake: str, output: InteractiveOutput) -> int:

@@ -121,6 +121,6 @@ class Watcher:
     def _get_balances(self, account: str) -> Balances:
         """Return an account's balances, cached until the next contract event (every token transfer emits one)."""
         if account not in self._balances:
-            gas = int(self.client.rpc.request("eth_getBalance", account, "latest"), 16)
+            gas = self.client.rpc.balance_of(account)
             self._balances[account] = Balances(self.client.token.balance_of(account), gas)
         return self._balances[account]

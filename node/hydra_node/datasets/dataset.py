@@ -35,7 +35,7 @@ def no_keys(_payload: Cid) -> Keys | None:
 
 
 class ContentSource(Protocol):
-    """A source of hash-verified content, such as an `IpfsClient` or a `Gateway`."""
+    """A source of hash-verified content, such as an `IpfsClient`."""
 
     def cat(self, cid: Cid, max_bytes: int = ...) -> bytes: ...
     def block(self, cid: Cid) -> bytes: ...

@@ -117,7 +117,7 @@ def open_dataset(ipfs: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys
     """Open a dataset created by `write` or by a campaign. Only the manifest is fetched, and nothing is pinned.
 
     Args:
-        ipfs: An `IpfsClient` or `Gateway`.
+        ipfs: The source of the blocks, such as an `IpfsClient`.
         cid: CID of the manifest.
         get_keys: Key lookup for a campaign's sealed payloads.
 

@@ -23,7 +23,7 @@ class StreamedDataset(Dataset[Sample]):
     images in their original form, use `open_dataset`.
 
     Args:
-        content: An `IpfsClient` or `Gateway`.
+        content: The source of the blocks, such as an `IpfsClient`.
         cid: CID of the manifest.
         get_keys: Key lookup for sealed payloads.
     """

@@ -263,7 +263,7 @@ class Relayer:
         new = replace(new, max_fee=fee, gas=SUBMISSION_GAS * market_fees(client.rpc).limit)
         admit(self._budget, [self._charge(each) for each, _ in stages], self._charge(new))
         unfinished = [each for each, stage in stages if stage in ("queued", "committed", "revealed")]
-        ether = int(client.rpc.request("eth_getBalance", client.address, "latest"), 16)
+        ether = client.rpc.balance_of(client.address)
         tokens = client.token.balance_of(client.address)
         if tokens < self._deposits([*queued, new]) or ether < sum(each.gas for each in (*unfinished, new)):
             raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")

@@ -93,7 +93,6 @@ class TrainerOptions:
         min_pay: Without a `job_id`, skip jobs that pay less per hour of computation, in wei.
         worker: Device, CPU limit and memory limit.
         availability: When this machine may train.
-        claim: Whether to claim rewards as rounds are settled. Only claimed rewards count in takeovers.
         job_timeout: Maximum wait for a job to open, in seconds.
         follow: Leave jobs that stall, take none while paused, and treat `stake` as the total for all jobs.
         remote: The devices to share the work with.
@@ -105,7 +104,6 @@ class TrainerOptions:
     min_pay: int = 10**17
     worker: WorkerOptions = field(default_factory=WorkerOptions)
     availability: Availability = field(default_factory=Availability)
-    claim: bool = True
     job_timeout: float = 86_400.0
     follow: bool = False
     remote: RemoteWorkers | None = None
@@ -524,7 +522,7 @@ class Trainer:
     def _claim(self, tree: RewardTree) -> None:
         # The thread of a canceled task may still be claiming.
         with self._claiming:
-            if self._options.claim and self._client.escrow.ledger(tree.job_id).root == tree.root:
+            if self._client.escrow.ledger(tree.job_id).root == tree.root:
                 claim(self._client, tree, self._client.address)
 
     async def _explain(self, settled: RoundSettled) -> settlements.SettlementDocument:
@@ -556,10 +554,9 @@ class Trainer:
         if rounds:
             document = await self._explain(rounds[-1])
             mine = document.statement(client.address)
-            if self._options.claim:
-                await asyncio.to_thread(self._claim, document.tree(rounds[-1]))
-                paid = await asyncio.to_thread(client.escrow.claimed, job_id, client.address)
-                self._report("claimed", f"{format_hydra(paid)} claimed", {"job": job_id, "amount_wei": paid})
+            await asyncio.to_thread(self._claim, document.tree(rounds[-1]))
+            paid = await asyncio.to_thread(client.escrow.claimed, job_id, client.address)
+            self._report("claimed", f"{format_hydra(paid)} claimed", {"job": job_id, "amount_wei": paid})
         await asyncio.to_thread(discard_evidence, self._host.store, job_id)
         if not self._options.follow:  # a follower deletes them
             await asyncio.to_thread(disk.unpin_inputs, self._host.store, lambda each: each == job_id)

@@ -135,7 +135,8 @@ def test_sealed_dataset_grant_revoke_and_open(tmp_path: Path) -> None:
     entry = entry_of(payload, 1, (0, 4))
     dataset = str(node(store, Manifest(schema=SCHEMA, licence="MIT", rule="r", entries=(entry,)).to_node()))
 
-    friend = "0x" + "Fe" * 20
+    friend = "0x52908400098527886E0F7030069857D2E4169EE7"
+    assert "not a valid address" in run_in(tmp_path, "keys", "grant", dataset, friend.replace("E", "e", 1)).stderr
     assert "no keys" in run_in(tmp_path, "keys", "grant", dataset, friend).stderr
     ring.add(KeyRecord(payload, 7, keys.only(entry.accepted)))
     assert run_json(tmp_path, "keys", "grant", dataset, friend)[0]["submissions"] == 1

@@ -89,7 +89,7 @@ def report_to(reported: list[tuple[str, str]]) -> Reporter:
 def make_trainer(folder: Path, reported: list[tuple[str, str]], history: History) -> Trainer:
     rpc = SimpleNamespace(w3=SimpleNamespace(eth=SimpleNamespace(get_block=lambda _: {"timestamp": 0})))
     stub: Any = SimpleNamespace(history=history, rpc=rpc, deployment=SimpleNamespace(address=lambda _name: "0x"))
-    options = TrainerOptions(folder, claim=False)
+    options = TrainerOptions(folder)
     return Trainer(stub, stub, options, report_to(reported))
 
 

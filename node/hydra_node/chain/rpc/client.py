@@ -58,6 +58,10 @@ class Rpc:
             )
         return reported
 
+    def balance_of(self, address: str) -> int:
+        """Return an account's balance of the native currency, which pays for gas, in wei."""
+        return int(self.request("eth_getBalance", address, "latest"), 16)
+
     def find_block(self, identifier: BlockIdentifier) -> BlockData | None:
         """Return the block with this number, hash or tag, or None if the node does not have it."""
         from web3.exceptions import BlockNotFound

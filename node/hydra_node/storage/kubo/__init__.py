@@ -1,1 +1,1 @@
-"""The Kubo RPC API (embedded server and client), the bridge to a Kubo daemon, and HTTP gateways."""
+"""The Kubo RPC API (embedded server and client) and the bridge to a Kubo daemon."""
