@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import aiohttp
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, Field, ValidationError
 
 from hydra_node.host import API_FILE
 
@@ -38,24 +38,20 @@ class RunningNode:
 
 
 class _Peer(BaseModel):
-    model_config = ConfigDict(extra="ignore")
     Addr: str = Field(max_length=400)
     Peer: str = Field(max_length=100)
 
 
 class _Peers(BaseModel):
-    model_config = ConfigDict(extra="ignore")
     Peers: tuple[_Peer, ...] = Field(max_length=10_000)
 
 
 class _Traffic(BaseModel):
-    model_config = ConfigDict(extra="ignore")
     TotalIn: int = Field(ge=0)
     TotalOut: int = Field(ge=0)
 
 
 class _Id(BaseModel):
-    model_config = ConfigDict(extra="ignore")
     ID: str = Field(max_length=100)
 
 

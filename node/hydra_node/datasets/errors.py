@@ -4,11 +4,7 @@ from hydra_node.storage.errors import StorageError
 
 
 class MalformedSubmissionError(StorageError):
-    """A submission payload is invalid. `items` holds the indices of the invalid items, if known."""
-
-    def __init__(self, what: str, *, expected: str = "", remedy: str = "", items: tuple[int, ...] = ()) -> None:
-        super().__init__(what, expected=expected, remedy=remedy)
-        self.items = items
+    """A submission payload is invalid."""
 
 
 class KeyMissingError(StorageError):

@@ -208,7 +208,7 @@ def check(schema: SchemaLike, items: Sequence[Item]) -> None:
 def _reject(bad: Sequence[int], reason: str) -> None:
     if bad:
         named = ", ".join(map(str, bad[:_MAX_REPORTED_ITEMS])) + (", ..." if len(bad) > _MAX_REPORTED_ITEMS else "")
-        raise MalformedSubmissionError(f"{len(bad)} items ({named}): {reason}", items=tuple(bad))
+        raise MalformedSubmissionError(f"{len(bad)} items ({named}): {reason}")
 
 
 def item_hash(item: Item) -> bytes:

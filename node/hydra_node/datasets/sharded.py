@@ -239,12 +239,6 @@ class CampaignDataset(Dataset):
         self._spool = tempfile.TemporaryFile()  # noqa: SIM115
         weakref.finalize(self, self._spool.close)
 
-    def origin_of(self, index: int) -> tuple[int, int]:
-        """Return the submission ID of a row and the item's index within that submission."""
-        number = bisect_right(self._starts, index) - 1
-        entry = self.manifest.entries[number]
-        return entry.submission, entry.accepted[index - self._starts[number]]
-
     def _read(self, ascending: Iterable[int]) -> Iterator[Row]:
         dtype = items.numpy_dtype(self.manifest.schema)
         for index in ascending:

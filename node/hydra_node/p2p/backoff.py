@@ -1,8 +1,9 @@
 """Dial backoff for unreachable peers."""
 
 import random
-from collections import OrderedDict
 from dataclasses import dataclass
+
+from cachetools import FIFOCache
 
 from hydra_node.p2p.errors import PeerUnreachableError
 from hydra_node.p2p.identity import PeerId
@@ -25,15 +26,13 @@ class Backoff:
 
     def __init__(self, jitter: random.Random | None = None) -> None:
         self._jitter = jitter or random.Random()
-        self._failures: OrderedDict[PeerId, _Failure] = OrderedDict()
+        self._failures = FIFOCache[PeerId, _Failure](MAX_PEERS)
 
     def record_failure(self, peer_id: PeerId, now: float, error: PeerUnreachableError) -> None:
         previous = self._failures.pop(peer_id, None)
         count = previous.count + 1 if previous else 1
         delay = min(MAX_DELAY, INITIAL_DELAY * 2 ** min(count - 1, 16)) * self._jitter.uniform(0.5, 1.0)
         self._failures[peer_id] = _Failure(count, now, now + delay, error)
-        while len(self._failures) > MAX_PEERS:
-            self._failures.popitem(last=False)
 
     def reset(self, peer_id: PeerId) -> None:
         self._failures.pop(peer_id, None)

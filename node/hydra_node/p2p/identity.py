@@ -162,8 +162,6 @@ class Identity:
         """
         return self._key.sign(_with_domain(domain, message))
 
-    verify = staticmethod(verify)
-
     def private_key(self) -> Ed25519PrivateKey:
         """Return the private key, for the TLS certificate."""
         return self._key

@@ -36,11 +36,7 @@ def write(path: Path, data: bytes) -> None:
 
 @contextmanager
 def atomic_write(path: Path) -> Iterator[BinaryIO]:
-    """Yield a temporary file that atomically replaces `path` on success. Devices are written directly."""
-    if path.exists() and not path.is_file():
-        with path.open("wb") as device:
-            yield device
-        return
+    """Yield a temporary file that atomically replaces `path` on success."""
     temporary = _temporary_path(path)
     try:
         with temporary.open("xb") as file:

@@ -135,10 +135,9 @@ def test_block_and_transaction_queries_are_consistent(web3: Web3) -> None:
     assert shown["from"] == DEVELOPERS[1].address
     assert web3.eth.get_block(receipt["blockNumber"])["transactions"] == [receipt["transactionHash"]]
     assert web3.eth.get_block(block["number"] - 1)["hash"] == block["parentHash"]
-    for tag in ("latest", "safe", "finalized"):
+    for tag in ("latest", "safe", "finalized", "pending"):
         assert web3.eth.get_block(tag)["number"] == web3.eth.block_number
     assert web3.eth.get_block("earliest")["number"] == 0
-    assert web3.eth.get_block("pending")["number"] == web3.eth.block_number + 1
 
 
 def test_gas_estimate_is_sufficient(web3: Web3, token: Any) -> None:
@@ -298,10 +297,9 @@ def test_time_can_be_advanced(server: Server, web3: Web3) -> None:
     server.raw("evm_mine")
     after = web3.eth.get_block("latest")["timestamp"]
     assert after >= before + 5000
-    server.raw("evm_setNextBlockTimestamp", after + 77)
-    server.raw("evm_mine")
+    server.raw("evm_mine", after + 77)
     assert web3.eth.get_block("latest")["timestamp"] == after + 77
-    assert server.raw("evm_setNextBlockTimestamp", after)["error"]["code"] == -32602
+    assert server.raw("evm_mine", after)["error"]["code"] == -32602
 
 
 def test_a_snapshot_undoes_everything_after_it(server: Server, web3: Web3) -> None:

@@ -6,7 +6,6 @@ from hydra_node.datasets import dataset, items
 from hydra_node.datasets.dataset import Manifest
 from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
 from hydra_node.datasets.items import Schema
-from hydra_node.datasets.sharded import CampaignDataset
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld import dag
 from tests.support.storage.datasets import SCHEMA, Memory, entry_of, item_of, load
@@ -34,8 +33,6 @@ def test_samples_come_in_manifest_order(memory, manifest):
     assert loaded.features.dtype == np.float32
     np.testing.assert_array_equal(loaded.labels, expected)
     assert len(loaded) == len(manifest) == 4
-    opened = CampaignDataset(memory, dataset.save(memory, manifest), manifest, dataset.no_keys)
-    assert [opened.origin_of(i) for i in range(4)] == [(9, 1), (9, 3), (4, 0), (4, 2)]
 
 
 def test_manifest_links_only_the_payloads_that_it_lists(memory, manifest):

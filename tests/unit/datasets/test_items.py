@@ -1,3 +1,5 @@
+import re
+
 import numpy as np
 import pytest
 from hypothesis import given
@@ -11,6 +13,12 @@ from hydra_node.storage.ipld import dag
 
 DIGITS = Schema("u1", (2, 2), 16, 10)
 FLOATS = Schema("f4", (3,), 1.5, 2)
+
+
+def named_items(error: MalformedSubmissionError) -> tuple[int, ...]:
+    """Return the indices of the items that an error message names."""
+    found = re.match(r"\d+ items \(([\d, ]+)\)", error.what)
+    return tuple(map(int, found[1].split(","))) if found else ()
 
 
 def _payload(schema=None, entries=None, **extra):
@@ -81,7 +89,7 @@ def test_malformed_payloads_are_rejected_with_the_reason(data, reason):
 def test_invalid_items_are_reported(entries, bad):
     with pytest.raises(MalformedSubmissionError) as caught:
         items.unpack(_payload(entries=entries))
-    assert caught.value.items == bad
+    assert named_items(caught.value) == bad
 
 
 def test_non_finite_features_are_reported():
@@ -91,7 +99,7 @@ def test_non_finite_features_are_reported():
     entries = [[row.tobytes(), 0] for row in rows]
     with pytest.raises(MalformedSubmissionError, match="finite") as caught:
         items.unpack(_payload(FLOATS.to_node(), entries))
-    assert caught.value.items == (1, 3)
+    assert named_items(caught.value) == (1, 3)
     assert len(items.unpack(_payload(FLOATS.to_node(), entries), check_items=False).items) == 4
 
 
@@ -143,4 +151,4 @@ def test_arrays_to_items_and_back():
 def test_arrays_that_do_not_fit_are_rejected(features, labels, bad):
     with pytest.raises(MalformedSubmissionError) as caught:
         items.from_arrays(DIGITS, features, np.array(labels))
-    assert caught.value.items == bad
+    assert named_items(caught.value) == bad

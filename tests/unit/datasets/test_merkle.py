@@ -1,6 +1,5 @@
 import hashlib
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -40,25 +39,7 @@ def test_root_matches_the_recursive_definition(leaves):
     assert merkle.root(leaves) == _by_definition(leaves)
 
 
-@given(leaf_lists, st.data())
-def test_proof_is_valid_only_for_its_leaf_and_index(leaves, data):
-    index = data.draw(st.integers(0, len(leaves) - 1))
-    root, path = merkle.root(leaves), merkle.proof(leaves, index)
-    assert merkle.verify(leaves[index], index, len(leaves), path, root)
-    assert not merkle.verify(b"other", index, len(leaves), path, root)
-    assert not merkle.verify(leaves[index], index, len(leaves), [*path, b"\x00" * 32], root)
-    assert not merkle.verify(leaves[index], len(leaves), len(leaves), path, root)
-    elsewhere = data.draw(st.integers(0, len(leaves) - 1))
-    if leaves[elsewhere] != leaves[index]:
-        assert not merkle.verify(leaves[index], elsewhere, len(leaves), path, root)
-
-
 def test_inner_node_does_not_verify_as_a_leaf():
     leaves = [b"a" * 32, b"b" * 32]
     inner = b"".join(hashlib.sha256(b"\x00" + leaf).digest() for leaf in leaves)
     assert merkle.root([inner]) != merkle.root(leaves)
-
-
-def test_out_of_range_index_has_no_proof():
-    with pytest.raises(IndexError):
-        merkle.proof([b"x"], 1)

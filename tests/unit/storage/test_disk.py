@@ -9,7 +9,7 @@ from hydra_node.storage.errors import UnreadableFileError
 
 
 def test_a_failed_write_leaves_the_old_file(tmp_path: Path) -> None:
-    path = tmp_path / "archive.car"
+    path = tmp_path / "checkpoint"
     path.write_bytes(b"whole")
     with pytest.raises(ValueError, match="damaged"), atomic_write(path) as file:
         file.write(b"ha")
@@ -19,18 +19,12 @@ def test_a_failed_write_leaves_the_old_file(tmp_path: Path) -> None:
 
 
 def test_successful_write_replaces_the_file(tmp_path: Path) -> None:
-    path = tmp_path / "archive.car"
+    path = tmp_path / "checkpoint"
     for content in (b"old", b"new"):
         with atomic_write(path) as file:
             file.write(content)
         assert path.read_bytes() == content
     assert list(tmp_path.iterdir()) == [path]
-
-
-def test_a_device_is_written_to_and_not_replaced() -> None:
-    with pytest.raises(OSError, match="No space left"), atomic_write(Path("/dev/full")) as device:
-        device.write(b"x" * 100_000)
-    assert not Path("/dev/full").is_file()
 
 
 def test_failed_atomic_create_leaves_no_files(tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from pathlib import Path
 from aiohttp import web
 from eth.abc import SignedTransactionAPI
 
-from hydra_node.devnet.embedded.accounts import dev_accounts, stored_mnemonic
+from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.devnet.embedded.api import EthApi
 from hydra_node.devnet.embedded.evm import GAS_LIMIT, EvmChain, Genesis
 from hydra_node.devnet.embedded.pool import TransactionPool
@@ -31,9 +31,7 @@ from hydra_node.devnet.embedded.unlocked import UnlockedAccounts
 from hydra_node.errors import HydraError
 
 ETHER = 10**18
-TEST_MNEMONIC = "test test test test test test test test test test test junk"
 DATABASE = "chain.sqlite"
-MNEMONIC_FILE = "mnemonic"
 _SHUTDOWN_SECONDS = 2.0
 
 
@@ -50,7 +48,7 @@ class Options:
     data: Path | None
     block_time: int
     chain_id: int
-    mnemonic: str | None
+    mnemonic: str
     accounts: int
     balance: int
     gas_limit: int
@@ -76,7 +74,7 @@ def _parse(argv: list[str] | None) -> Options:
     parser.add_argument("--data", type=Path, help="data directory (default: in memory)")
     parser.add_argument("--block-time", type=_bounded_int(0, 3600), default=1, help="in seconds; 0 mines instantly")
     parser.add_argument("--chain-id", type=_bounded_int(1, 2**53 - 1), default=1337)
-    parser.add_argument("--mnemonic", help="mnemonic of the developer accounts; never pass a secret one")
+    parser.add_argument("--mnemonic", required=True, help="mnemonic of the developer accounts; never pass a secret one")
     parser.add_argument("--accounts", type=_bounded_int(1, 100), default=10, help="number of prefunded accounts")
     parser.add_argument("--balance", type=_bounded_int(0, 10**9), default=1_000_000, help="initial ether per account")
     parser.add_argument("--gas-limit", type=_bounded_int(5_000, 10**9), default=GAS_LIMIT, help="block gas limit")
@@ -110,7 +108,7 @@ async def _serve(options: Options) -> None:
 
 async def _serve_chain(options: Options, store: BlockStore, listener: socket.socket, stop: asyncio.Event) -> None:
     clock = ChainClock()
-    accounts = dev_accounts(_mnemonic(options), options.accounts)
+    accounts = dev_accounts(options.mnemonic, options.accounts)
     balances = {bytes.fromhex(account.address[2:]): int(options.balance) * ETHER for account in accounts}
     chain = EvmChain.open(store, Genesis(options.chain_id, int(clock.now()), balances, options.gas_limit))
     pool: TransactionPool[SignedTransactionAPI] = TransactionPool()
@@ -175,12 +173,6 @@ def _database(data: Path | None) -> Path | None:
             f"cannot create the data directory {data}: {error.strerror}", remedy="choose another with --data"
         ) from error
     return data / DATABASE
-
-
-def _mnemonic(options: Options) -> str:
-    if options.mnemonic is not None:
-        return options.mnemonic
-    return TEST_MNEMONIC if options.data is None else stored_mnemonic(options.data / MNEMONIC_FILE)
 
 
 if __name__ == "__main__":

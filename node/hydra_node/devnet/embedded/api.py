@@ -13,7 +13,6 @@ from eth.exceptions import UnrecognizedTransactionType
 from eth.vm.forks.prague.constants import STANDARD_TOKEN_COST, TOTAL_COST_FLOOR_PER_TOKEN
 from eth_keys.exceptions import BadSignature
 from eth_typing import Address
-from eth_utils.crypto import keccak
 from eth_utils.exceptions import ValidationError
 from rlp.exceptions import RLPException  # type: ignore[import-untyped]  # it ships no types
 
@@ -37,7 +36,6 @@ from hydra_node.devnet.embedded.producer import BlockProducer
 
 REVERTED = 3
 PRIORITY_FEE = 10**9
-MAX_BLOCKS_PER_MINE = 1_000
 MAX_FEE_HISTORY = 1_024
 _ZERO_ADDRESS = bytes(20)
 
@@ -58,14 +56,11 @@ class EthApi:
         self._accounts = list(accounts)
         self.methods: dict[str, Callable[..., Any]] = {
             "web3_clientVersion": lambda: f"hydra-embedded/{version('hydra-node')}/py-evm",
-            "web3_sha3": lambda value: data(keccak(parse_data(value, "data"))),
             "net_version": lambda: str(chain.chain_id),
             "net_listening": lambda: True,
-            "net_peerCount": lambda: quantity(0),
             "eth_chainId": lambda: quantity(chain.chain_id),
             "eth_accounts": lambda: self._accounts,
             "eth_syncing": lambda: False,
-            "eth_mining": lambda: True,
             "eth_blockNumber": lambda: quantity(chain.head.block_number),
             "eth_getBalance": lambda account, tag="latest": quantity(
                 self._state(tag).get_balance(Address(parse_address(account)))
@@ -73,7 +68,6 @@ class EthApi:
             "eth_getCode": lambda account, tag="latest": data(
                 self._state(tag).get_code(Address(parse_address(account)))
             ),
-            "eth_getStorageAt": self._storage,
             "eth_getTransactionCount": self._transaction_count,
             "eth_call": self._call,
             "eth_estimateGas": self._estimate_gas,
@@ -85,12 +79,9 @@ class EthApi:
             "eth_getTransactionReceipt": self._receipt,
             "eth_getBlockByNumber": self._block_by_number,
             "eth_getBlockByHash": self._block_by_hash,
-            "eth_getBlockTransactionCountByNumber": self._count_by_number,
-            "eth_getBlockReceipts": self._block_receipts,
             "eth_getLogs": self._logs,
             "evm_mine": self._mine,
             "evm_increaseTime": self._increase_time,
-            "evm_setNextBlockTimestamp": self._set_next_block_timestamp,
             "evm_snapshot": self._snapshot,
             "evm_revert": self._revert,
         }
@@ -124,38 +115,18 @@ class EthApi:
     def _base_fee(self) -> int:
         return self._chain.head.base_fee_per_gas or 0
 
-    def _storage(self, account: Any, slot: Any, tag: Any = "latest") -> str:
-        value = self._state(tag).get_storage(Address(parse_address(account)), parse_quantity(slot, "slot"))
-        return data(value.to_bytes(32, "big"))
-
     def _transaction_count(self, account: Any, tag: Any = "latest") -> str:
         sender = parse_address(account)
         nonce = self._state(tag).get_nonce(Address(sender))
         return quantity(self._pool.next_nonce(sender, nonce) if tag == "pending" else nonce)
 
     def _block_by_number(self, tag: Any, full: Any = False) -> views.Json | None:
-        if tag == "pending":
-            state = self._chain.state(self._chain.head)
-            waiting = self._pool.executable(lambda sender: state.get_nonce(Address(sender)))
-            header = self._chain.next_header(self._producer.next_timestamp())
-            return views.pending_block_view(header, (item.body for item in waiting), full=bool(full))
-        header_or_none = self._header(tag)
-        return None if header_or_none is None else views.block_view(self._chain.block(header_or_none), full=bool(full))
+        header = self._header(tag)
+        return None if header is None else views.block_view(self._chain.block(header), full=bool(full))
 
     def _block_by_hash(self, block_hash: Any, full: Any = False) -> views.Json | None:
         header = self._chain.header(parse_hash(block_hash))
         return None if header is None else views.block_view(self._chain.block(header), full=bool(full))
-
-    def _count_by_number(self, tag: Any) -> str | None:
-        header = self._header(tag)
-        return None if header is None else quantity(len(self._chain.block(header).transactions))
-
-    def _block_receipts(self, tag: Any) -> list[views.Json] | None:
-        header = self._header(tag)
-        if header is None:
-            return None
-        block = self._chain.block(header)
-        return [views.receipt_view(block, index) for index in range(len(block.receipts))]
 
     # Calls
 
@@ -288,17 +259,9 @@ class EthApi:
 
     # Time and snapshots, for tests
 
-    async def _mine(self, options: Any = None) -> str:
-        timestamp, blocks = options, 1
-        if isinstance(options, dict):
-            timestamp = options.get("timestamp")
-            blocks = parse_quantity(options.get("blocks", 1), "blocks", bits=32)
-        if not 1 <= blocks <= MAX_BLOCKS_PER_MINE:
-            raise invalid(f"blocks must be 1 to {MAX_BLOCKS_PER_MINE}")
+    async def _mine(self, timestamp: Any = None) -> str:
         try:
-            await self._producer.mine(
-                None if timestamp is None else parse_quantity(timestamp, "timestamp", bits=62), blocks
-            )
+            await self._producer.mine(None if timestamp is None else parse_quantity(timestamp, "timestamp", bits=62))
         except ValueError as error:
             raise invalid(str(error)) from error
         return quantity(0)
@@ -306,12 +269,6 @@ class EthApi:
     async def _increase_time(self, seconds: Any) -> int:
         self._producer.advance(parse_quantity(seconds, "seconds", bits=40))
         return round(self._producer.clock.offset)
-
-    async def _set_next_block_timestamp(self, timestamp: Any) -> None:
-        try:
-            self._producer.set_next_timestamp(parse_quantity(timestamp, "timestamp", bits=62))
-        except ValueError as error:
-            raise invalid(str(error)) from error
 
     async def _snapshot(self) -> str:
         return quantity(self._producer.snapshot())

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 
 import rlp  # type: ignore[import-untyped]  # it ships no types
+from cachetools import FIFOCache
 from eth.abc import BlockHeaderAPI, ReceiptAPI, SignedTransactionAPI, StateAPI
 from eth.chains.base import Chain
 from eth.constants import ZERO_HASH32
@@ -48,7 +48,6 @@ class Genesis:
     timestamp: int
     balances: Mapping[bytes, int]
     gas_limit: int = GAS_LIMIT
-    base_fee: int = BASE_FEE
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +86,7 @@ class EvmChain:
         self._reader = self._chain_class(ReadView(store))
         self._header_by_hash = lru_cache(maxsize=_CACHED_HEADERS)(self._reader.chaindb.get_block_header_by_hash)
         self._head = self._reader.get_canonical_head()
-        self._cache: OrderedDict[Hash32, SealedBlock] = OrderedDict()
+        self._cache = FIFOCache[Hash32, SealedBlock](_CACHED_BLOCKS)
         self._cache_lock = threading.Lock()
 
     @classmethod
@@ -161,9 +160,9 @@ class EvmChain:
             body=body,
         )
 
-    def state(self, header: BlockHeaderAPI, state_root: Hash32 | None = None) -> StateAPI:
+    def state(self, header: BlockHeaderAPI) -> StateAPI:
         """Return the post-state of `header`, for reads and for calls in that block's context with a zero base fee."""
-        free = header.copy(base_fee_per_gas=0, state_root=state_root or header.state_root)
+        free = header.copy(base_fee_per_gas=0)
         return PragueVM.build_state(
             self._reader.chaindb.db,
             free,
@@ -249,8 +248,6 @@ class EvmChain:
     def _cache_block(self, block: SealedBlock) -> None:
         with self._cache_lock:
             self._cache[block.header.hash] = block
-            while len(self._cache) > _CACHED_BLOCKS:
-                self._cache.popitem(last=False)
 
 
 def _write_genesis(store: BlockStore, genesis: Genesis) -> None:
@@ -262,7 +259,7 @@ def _write_genesis(store: BlockStore, genesis: Genesis) -> None:
             "difficulty": 0,
             "gas_limit": genesis.gas_limit,
             "timestamp": genesis.timestamp,
-            "base_fee_per_gas": genesis.base_fee,
+            "base_fee_per_gas": BASE_FEE,
             "coinbase": COINBASE,
         },
         {

@@ -27,9 +27,9 @@ _INTERVAL_BUDGET_FRACTION = 0.8
 class ChainClock:
     """The wall clock plus an adjustable offset, in seconds."""
 
-    def __init__(self, now: Callable[[], float] = time.time, offset: float = 0.0) -> None:
+    def __init__(self, now: Callable[[], float] = time.time) -> None:
         self._now = now
-        self.offset = offset
+        self.offset = 0.0
 
     def now(self) -> float:
         return self._now() + self.offset
@@ -61,7 +61,6 @@ class BlockProducer:
         self.pool = pool
         self.clock = clock
         self.block_time = block_time
-        self._next_timestamp: int | None = None
         self._snapshots: dict[int, _Snapshot] = {}
         self._snapshots_taken = 0
         self._lock = asyncio.Lock()
@@ -85,31 +84,22 @@ class BlockProducer:
         finally:
             await asyncio.to_thread(self._builder.shutdown)
 
-    async def mine(self, timestamp: int | None = None, blocks: int = 1) -> None:
-        """Mine blocks now, the first at `timestamp`. The clock advances if a block is ahead of it."""
+    async def mine(self, timestamp: int | None = None) -> None:
+        """Mine a block now, at `timestamp` if given. Raises ValueError unless that is after the head."""
         async with self._lock:
-            for _ in range(blocks):
-                if timestamp is not None:
-                    self.set_next_timestamp(timestamp)
-                    timestamp = None
-                await self._build()
-                if self.chain.head.timestamp > self.clock.now():
-                    self.clock.set(self.chain.head.timestamp)
+            latest = self.chain.head.timestamp
+            if timestamp is not None and timestamp <= latest:
+                raise ValueError(f"timestamp {timestamp} is not after the latest block's {latest}")
+            await self._build(timestamp)
+            if timestamp is not None or self.chain.head.timestamp > self.clock.now():
+                self.clock.set(self.chain.head.timestamp)
 
     def advance(self, seconds: int) -> None:
         """Advance time from the clock or the head's timestamp, whichever is later."""
         self.clock.set(max(self.clock.now(), self.chain.head.timestamp) + seconds)
 
     def next_timestamp(self) -> int:
-        if self._next_timestamp is not None:
-            return self._next_timestamp
         return max(int(self.clock.now()), self.chain.head.timestamp + 1)
-
-    def set_next_timestamp(self, timestamp: int) -> None:
-        """Set the next block's timestamp, from which time continues. Raises ValueError unless it is after the head."""
-        if timestamp <= self.chain.head.timestamp:
-            raise ValueError(f"timestamp {timestamp} is not after the latest block's {self.chain.head.timestamp}")
-        self._next_timestamp = timestamp
 
     def snapshot(self) -> int:
         """Take a snapshot and return its ID, which is valid until the process exits."""
@@ -125,7 +115,6 @@ class BlockProducer:
                 return False
             self._snapshots = {key: value for key, value in self._snapshots.items() if key < number}
             self.pool.clear()
-            self._next_timestamp = None
             await self._in_builder(lambda: self.chain.rewind(snapshot.head))
             self.clock.offset = snapshot.offset
             return True
@@ -133,10 +122,10 @@ class BlockProducer:
     async def _next_interval(self) -> None:
         due = self.chain.head.timestamp + self.block_time
         delay = due - self.clock.now()
-        if delay > 0 and self._next_timestamp is None:
+        if delay > 0:
             await asyncio.sleep(min(delay, self.block_time))
         async with self._lock:
-            if self._next_timestamp is not None or self.clock.now() >= self.chain.head.timestamp + self.block_time:
+            if self.clock.now() >= self.chain.head.timestamp + self.block_time:
                 await self._build()
 
     async def _next_arrival(self) -> None:
@@ -147,24 +136,20 @@ class BlockProducer:
         if built is not None:
             self._arrived.set()
 
-    async def _build(self, *, only_with_transactions: bool = False) -> BuildResult | None:
-        built = await self._in_builder(lambda: self._build_in_thread(only_with_transactions))
+    async def _build(self, timestamp: int | None = None, *, only_with_transactions: bool = False) -> BuildResult | None:
+        built = await self._in_builder(lambda: self._build_in_thread(timestamp, only_with_transactions))
         if built is not None:
             self.built.set()
             self.built = asyncio.Event()
         return built
 
-    def _build_in_thread(self, only_with_transactions: bool) -> BuildResult | None:
+    def _build_in_thread(self, timestamp: int | None, only_with_transactions: bool) -> BuildResult | None:
         state = self.chain.state(self.chain.head)
         candidates = self.pool.executable(lambda sender: state.get_nonce(Address(sender)))
         if only_with_transactions and not candidates:
             return None
         budget = self.block_time * _INTERVAL_BUDGET_FRACTION if self.block_time else _INSTANT_BUDGET
-        timestamp, dated = self.next_timestamp(), self._next_timestamp is not None
-        built = self.chain.build(candidates, timestamp, budget)
-        if dated:
-            self._next_timestamp = None
-            self.clock.set(timestamp)
+        built = self.chain.build(candidates, timestamp or self.next_timestamp(), budget)
         mined = {transaction.hash for transaction in built.block.transactions}
         self.pool.discard([transaction for transaction in candidates if transaction.hash in mined])
         for transaction, reason in built.rejected:

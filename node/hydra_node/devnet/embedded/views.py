@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any
 
@@ -61,18 +60,6 @@ def block_view(block: SealedBlock, *, full: bool) -> Json:
     else:
         transactions = [data(transaction.hash) for transaction in block.transactions]
     return {**header_view(block.header), "size": quantity(block.size), "transactions": transactions}
-
-
-def pending_block_view(header: BlockHeaderAPI, waiting: Iterable[SignedTransactionAPI], *, full: bool) -> Json:
-    """Format the pending block. Fields that are only known after sealing are null."""
-    return {
-        **header_view(header),
-        "hash": None,
-        "nonce": None,
-        "logsBloom": None,
-        "size": quantity(0),
-        "transactions": [transaction_view(item) if full else data(item.hash) for item in waiting],
-    }
 
 
 def transaction_view(transaction: SignedTransactionAPI) -> Json:

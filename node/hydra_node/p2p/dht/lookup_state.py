@@ -31,7 +31,6 @@ class LookupState:
 
     def __init__(self, target: bytes, own_id: bytes, start: Iterable[Contact], *, width: int, alpha: int) -> None:
         self._target = target
-        self._own_id = own_id
         self._width = width
         self._alpha = alpha
         self._candidates: list[Contact] = []

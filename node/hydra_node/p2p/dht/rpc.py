@@ -3,12 +3,13 @@
 import asyncio
 import logging
 import secrets
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import cast
 
 import msgspec
+from cachetools import FIFOCache
 from kademlia.node import Node
 
 from hydra_node.p2p.dht.lookup_state import Contact
@@ -75,8 +76,8 @@ class DhtProtocol(asyncio.DatagramProtocol):
         self._pending: dict[bytes, _PendingRequest] = {}
         self._due: deque[tuple[float, bytes, int]] = deque()
         self._cookies = Cookies()
-        self._remote_cookies: OrderedDict[Address, bytes] = OrderedDict()
-        self._verified: OrderedDict[Address, bytes] = OrderedDict()
+        self._remote_cookies = FIFOCache[Address, bytes](MAX_CACHED)
+        self._verified = FIFOCache[Address, bytes](MAX_CACHED)
         self._limit = RateLimit()
         self.table = RoutingTable(self.node_id, self, self._loop.time, cooldown)
         self.on_contact: Callable[[Contact], None] = lambda contact: None
@@ -137,7 +138,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
             message = decode(data)
             if isinstance(message, Signed):
                 response = verify_response(message, self._pending)
-                _cache(self._verified, address, response.sender)
+                self._verified[address] = response.sender
                 self._on_response(response, address)
             elif isinstance(message, Response):
                 if self._verified.get(address) == message.sender:
@@ -224,7 +225,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
         if pending is None or pending.address != address or pending.repeated or isinstance(pending.request, Ping):
             return
         pending.repeated = True
-        _cache(self._remote_cookies, address, retry.cookie)
+        self._remote_cookies[address] = retry.cookie
         pending.request = msgspec.structs.replace(pending.request, cookie=retry.cookie)
         self._send(pending.request, address)
 
@@ -286,11 +287,3 @@ class DhtProtocol(asyncio.DatagramProtocol):
             return
         if not any(pending.address == address for pending in self._pending.values()):
             self._request(Ping(self._tag(), self._sender()), address)
-
-
-def _cache(cache: OrderedDict[Address, bytes], address: Address, value: bytes) -> None:
-    """Insert into a per-address cache that keeps the newest MAX_CACHED entries."""
-    cache[address] = value
-    cache.move_to_end(address)
-    while len(cache) > MAX_CACHED:
-        cache.popitem(last=False)

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 import msgspec
+from cachetools import FIFOCache
 
 from hydra_node.p2p.errors import BlockUnavailableError, MalformedFrameError, PeerBusyError, PeerError, RemoteError
 from hydra_node.p2p.exchange.banlist import BanList
@@ -104,7 +105,7 @@ class BlockExchange:
         self.banlist = BanList() if banlist is None else banlist
         self.uploads = UploadScheduler(self._options.upload)
         self.received = 0
-        self._parents: OrderedDict[bytes, tuple[PeerId, ...]] = OrderedDict()
+        self._parents = FIFOCache[bytes, tuple[PeerId, ...]](MAX_PARENTS)
         self._recent: OrderedDict[PeerId, None] = OrderedDict()
         self._provided: Counter[Cid] = Counter()
         self._locks: weakref.WeakValueDictionary[Cid, asyncio.Lock] = weakref.WeakValueDictionary()
@@ -319,11 +320,8 @@ class BlockExchange:
         peers = (source, *(peer for peer in others if peer != source))
         for child in children:
             self._parents[child.digest] = peers
-            self._parents.move_to_end(child.digest)
         for cid in blocks:
             self._parents.pop(cid.digest, None)
-        while len(self._parents) > MAX_PARENTS:
-            self._parents.popitem(last=False)
 
     # Serving
 

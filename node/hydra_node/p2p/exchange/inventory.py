@@ -1,12 +1,12 @@
 """Inventory of the raw leaves under a root, indexed in traversal order and split into segments."""
 
-from collections import OrderedDict
 from collections.abc import Collection
 from dataclasses import dataclass
 from itertools import islice
 from threading import Lock
 
 import numpy as np
+from cachetools import LRUCache
 
 from hydra_node.p2p.errors import MalformedFrameError
 from hydra_node.storage.blockstore.store import BlockStore
@@ -35,7 +35,7 @@ class Inventory:
 
     def __init__(self, store: BlockStore) -> None:
         self._store = store
-        self._segments: OrderedDict[tuple[Cid, int], Segment] = OrderedDict()
+        self._segments = LRUCache[tuple[Cid, int], Segment](_CACHED)
         self._lock = Lock()
 
     def segment(self, root: Cid, number: int) -> Segment:
@@ -46,9 +46,6 @@ class Inventory:
                 raw = (cid for cid in self._store.walk(root) if cid.codec is Codec.RAW)
                 leaves = tuple(islice(raw, number * SEGMENT, (number + 1) * SEGMENT))
                 self._segments[key] = Segment(root, number, leaves)
-            self._segments.move_to_end(key)
-            while len(self._segments) > _CACHED:
-                self._segments.popitem(last=False)
             return self._segments[key]
 
     def held(self, segment: Segment) -> set[int]:

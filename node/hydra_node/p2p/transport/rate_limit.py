@@ -2,10 +2,12 @@
 
 import hashlib
 import secrets
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable, Hashable, Mapping
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
+
+from cachetools import FIFOCache
 
 COOKIE_SIZE = 8
 COOKIE_SECONDS = 600.0
@@ -85,7 +87,7 @@ class RateLimit:
     """One token bucket per source subnet. Private and loopback addresses are exempt."""
 
     def __init__(self) -> None:
-        self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
+        self._buckets = FIFOCache[str, tuple[float, float]](MAX_SOURCES)
 
     def allow(self, host: str, now: float) -> bool:
         """Take a token for a request from `host`, returning False if none is left."""
@@ -96,6 +98,4 @@ class RateLimit:
         left = min(BURST, left + (now - at) * REQUESTS_PER_SECOND)
         admitted = left >= 1
         self._buckets[subnet] = (left - admitted, now)
-        while len(self._buckets) > MAX_SOURCES:
-            self._buckets.popitem(last=False)
         return admitted

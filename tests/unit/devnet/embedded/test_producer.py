@@ -114,7 +114,8 @@ async def test_instant_mining_waits_for_nonce_gaps() -> None:
 
 async def test_manual_mining_advances_the_clock() -> None:
     devnet = Devnet(block_time=1)
-    await devnet.producer.mine(blocks=5)
+    for _ in range(5):
+        await devnet.producer.mine()
     assert (devnet.number, devnet.timestamp) == (5, START + 5)
     assert devnet.clock.now() == START + 5
     await devnet.producer.mine(START + 100)
@@ -131,12 +132,10 @@ async def test_advanced_time_applies_to_the_next_block() -> None:
 
 async def test_next_timestamp_must_be_after_the_head() -> None:
     devnet = Devnet(block_time=1)
-    devnet.producer.set_next_timestamp(START + 50)
-    async with devnet.running():
-        await until(lambda: devnet.number == 1)
+    await devnet.producer.mine(START + 50)
     assert devnet.timestamp == START + 50
     with pytest.raises(ValueError, match="not after the latest"):
-        devnet.producer.set_next_timestamp(START + 50)
+        await devnet.producer.mine(START + 50)
 
 
 async def test_snapshot_restores_blocks_and_time_once() -> None:
@@ -145,7 +144,8 @@ async def test_snapshot_restores_blocks_and_time_once() -> None:
     first = devnet.producer.snapshot()
     second = devnet.producer.snapshot()
     devnet.clock.offset += 1000
-    await devnet.producer.mine(blocks=2)
+    for _ in range(2):
+        await devnet.producer.mine()
     assert await devnet.producer.revert(first)
     assert (devnet.number, devnet.clock.now()) == (1, START + 1)
     assert not await devnet.producer.revert(second)
