@@ -87,6 +87,9 @@ def fund(sender: Any, wanted: dict[str, dict[str, int]], path: Path) -> dict[str
         raise DeploymentError(f"{path} has no HydraToken; finish the deployment first")
     verify("HydraToken", address, {})
     token = contract_class("HydraToken").at(address)
+    # Balances do not show the pending transfers of an interrupted run, which would be made again.
+    if web3.eth.get_transaction_count(sender.address, "pending") > web3.eth.get_transaction_count(sender.address):
+        raise DeploymentError(f"{sender.address} has pending transactions; run again when they are mined")
     lacking = missing_funds(sender, wanted, token)
     sent = []
     for recipient, amounts in lacking.items():

@@ -30,9 +30,9 @@ def list_(
     """
     rows = []
     for entry in _outbox(account).entries()[-last:]:
-        tx_hash = f"0x{entry.attempts[-1].tx_hash.hex()}" if entry.attempts else ""
-        rows.append((entry.number, entry.state, entry.call.title, int(entry.created), tx_hash, entry.reason or ""))
-    columns = ("number", "state", "call", "created_at", "hash", "reason")
+        hashes = " ".join(f"0x{attempt.tx_hash.hex()}" for attempt in entry.attempts)
+        rows.append((entry.number, entry.state, entry.call.title, int(entry.created), hashes, entry.reason or ""))
+    columns = ("number", "state", "call", "created_at", "hashes", "reason")
     output.table("transactions", columns, rows, empty="no transactions sent from this machine")
 
 

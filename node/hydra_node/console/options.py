@@ -45,7 +45,8 @@ def reject_conflicts(context: typer.Context, option: str, *parameters: str) -> N
 def require_tokens(client: ChainClient, wei: int) -> None:
     """Raise InvalidOptionError if the token balance is below `wei`. Call this before prompting for confirmation."""
     tokens = client.token.balance_of(client.address)
-    if tokens < wei:
+    # An interrupted run of the same command may have spent them. If it has not, the simulation reports the shortage.
+    if tokens < wei and not (client.sender and client.sender.recently_interrupted()):
         raise InvalidOptionError(
             f"insufficient balance: {client.address} has {format_hydra(tokens)}",
             expected=f"at least {format_hydra(wei, 'up')}",

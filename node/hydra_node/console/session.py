@@ -82,7 +82,7 @@ def require_devnet(client: ChainClient, option: str) -> None:
 def _warn_unreported(sender: Sender) -> None:
     """Warn about transactions of interrupted commands, so that a user who retries knows their outcome."""
     sender.refresh()
-    for entry in sender.outbox.unacknowledged():
+    for entry in sender.recently_interrupted():
         log.warning(
             "%s was sent by an interrupted command and is now %s (number %d in hydra-node tx list); "
             "rerunning the same command resumes it",

@@ -63,7 +63,7 @@ def simulate(client: ChainClient, proposal: Proposal) -> dict[str, Any]:
     """
     call = proposal.call
     assert call.address is not None
-    _result, gas = Simulation(client.rpc, proposal.account).run(call)
+    gas = Simulation(client.rpc, proposal.account).run(call)
     price = int(client.rpc.request("eth_gasPrice"), 16)
     return {
         "title": proposal.title,

@@ -67,8 +67,11 @@ def schedule(seed: int, rpc: Rpc, funder: Sender, proxy: FaultProxy, folder: Pat
         if chance.random() < 0.3:
             sender = Sender(Rpc(proxy.url), wallet, folder, finality=DEPTH, bump_seconds=0.5, bump_blocks=0)
     for _ in range(ROUNDS_TO_FINAL):
-        if not sender.recover():
+        sender.refresh()
+        unsettled = sender.outbox.unsettled()
+        if not unsettled:
             break
+        sender.resume(unsettled[-1].key or "")
         rpc.request("anvil_mine", "0x1")
     balances = [int(rpc.request("eth_getBalance", receiver, "latest"), 16) for receiver in receivers]
     assert balances == [1] * len(receivers), f"seed {seed}"

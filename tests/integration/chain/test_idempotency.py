@@ -18,11 +18,11 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import (
     TransactionReplacedError,
     TransactionStatusUnknownError,
-    TransactionTimeoutError,
 )
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainSpec, launch
-from tests.support.chain.network import Network, balance, gift, mining_stopped
+from tests.support.chain.network import Network, balance, gift, mining_stopped, submit
+from tests.support.chain.outbox import add_entry
 from tests.support.chain.rpc import InterceptedRpc
 
 HYDRA = 10**18
@@ -66,7 +66,7 @@ def test_retry_after_an_outage_executes_once(anvil_network: Network, tmp_path: P
     again = Sender(network.rpc, wallet, tmp_path)
     receipt = again.send(gift(receiver))
     assert balance(network, receiver) == 7
-    assert again.outbox.unacknowledged() == []
+    assert again.recently_interrupted() == []
     assert again.send(gift(receiver)).tx_hash != receipt.tx_hash, "now it is a wish of its own"
     assert balance(network, receiver) == 14
 
@@ -76,7 +76,7 @@ def test_retry_after_a_timeout_executes_once(anvil_network: Network, tmp_path: P
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path)
     with mining_stopped(network):
-        with pytest.raises(TransactionTimeoutError):
+        with pytest.raises(TransactionStatusUnknownError):
             sender.send(gift(receiver), timeout=0.2)
         network.rpc.request("anvil_mine", "0x1")
     sender.send(gift(receiver))
@@ -91,7 +91,7 @@ def test_refresh_sends_nothing(anvil_network: Network, tmp_path: Path) -> None:
         Sender(OutageBeforeSend(network.url), wallet, tmp_path).send(gift(receiver))
     sender = Sender(network.rpc, wallet, tmp_path)
     sender.refresh()
-    (entry,) = sender.outbox.unacknowledged()
+    (entry,) = sender.recently_interrupted()
     assert (entry.state, balance(network, receiver)) == (TxState.SENT, 0)
     with mining_stopped(network):
         sender.cancel(entry.number)
@@ -106,14 +106,16 @@ def test_refresh_sends_nothing(anvil_network: Network, tmp_path: Path) -> None:
 def test_bump_after_cancel_bumps_the_cancellation(anvil_network: Network, tmp_path: Path) -> None:
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
-    sender = Sender(network.rpc, wallet, tmp_path)
+    sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0)
     with mining_stopped(network):
-        sent = sender.submit(sender.simulate(gift(receiver)))
+        sent = submit(sender, gift(receiver))
         sender.cancel(sent.number)
-        sender.bump(sent.number)
+        with pytest.raises(TransactionStatusUnknownError):
+            sender.send(gift(receiver), timeout=0.5)
+        assert len(sender.outbox.entry(sent.number).attempts) > 2
         network.rpc.request("anvil_mine", "0x1")
     with pytest.raises(TransactionReplacedError, match="was canceled"):
-        sender.wait(sent)
+        sender.send(gift(receiver))
     assert balance(network, receiver) == 0
 
 
@@ -136,11 +138,11 @@ def test_transactions_are_not_replayed_on_a_reset_chain(anvil_network: Network, 
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0)
     with mining_stopped(network):
-        sent = sender.submit(sender.simulate(gift(receiver)))
+        submit(sender, gift(receiver))
         with launch(ChainSpec("embedded"), tmp_path / "log") as other:
             rpc.anew = Rpc(other.rpc_url)
             with pytest.raises(WrongChainError, match="was reset"):
-                sender.wait(sent, timeout=20)
+                sender.send(gift(receiver), timeout=20)
             assert int(rpc.request("eth_getTransactionCount", wallet.address, "pending"), 16) == 0
 
 
@@ -157,14 +159,14 @@ def test_full_disk_is_not_reported_as_corruption(anvil_network: Network, tmp_pat
     (size,) = sender.outbox._db.execute("PRAGMA page_count").fetchone()
     sender.outbox._db.execute(f"PRAGMA max_page_count = {size}")
     with pytest.raises(OutboxUnusableError, match=r"full.*keep the file.*free some space"):
-        for _ in range(100):
-            sender.outbox.prepare(gift(sender.address))
+        for nonce in range(100):
+            add_entry(sender.outbox, nonce)
 
 
 def test_corruption_after_the_first_page_is_reported(anvil_network: Network, tmp_path: Path) -> None:
     sender = Sender(anvil_network.rpc, anvil_network.account().wallet, tmp_path)
-    for _ in range(50):
-        sender.outbox.prepare(gift(sender.address))
+    for nonce in range(50):
+        add_entry(sender.outbox, nonce)
     sender.outbox._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     (file,) = (tmp_path / "outbox").glob("*.sqlite")
     sender.outbox._db.close()

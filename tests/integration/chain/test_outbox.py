@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -18,11 +15,11 @@ from hydra_node.chain.tx.transactions import (
     FeeTooLowError,
     NotPendingError,
     TransactionReplacedError,
-    TransactionTimeoutError,
+    TransactionStatusUnknownError,
 )
 from hydra_node.chain.wallet.keystore import Wallet
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
-from tests.support.chain.network import Network, balance, gift, mining_stopped
+from tests.support.chain.network import Network, balance, gift, mining_stopped, submit
 
 GWEI = 10**9
 HYDRA = 10**18
@@ -62,36 +59,14 @@ def test_reverted_call_can_be_retried(network: Network, tmp_path: Path) -> None:
     account = network.account(tokens=5)
     sender = Sender(network.rpc, account.wallet, tmp_path)
     token = network.treasury.token
-    with pytest.raises(RevertedError):
+    with pytest.raises(RevertedError, match="are needed"):
         sender.send(token.call("transfer", network.treasury.address, 6), key="pay")
-    (refused,) = sender.outbox.entries()
-    assert refused.state is TxState.FAILED
-    assert "are needed" in (refused.reason or "")
     sender.send(token.call("transfer", network.treasury.address, 5), key="pay")
-    assert [entry.state for entry in sender.outbox.entries()] == [TxState.FAILED, TxState.FINAL]
-
-
-def test_unsent_entry_of_a_dead_process_fails_with_a_reason(network: Network, tmp_path: Path) -> None:
-    """An entry with a key is kept for a retry; one without a key is orphaned."""
-    wallet = network.account().wallet
-    script = (
-        "import os, sys; from pathlib import Path; from hydra_node.chain.tx.outbox import Outbox;"
-        "from hydra_node.chain.tx.transactions import ContractCall;"
-        "box = Outbox(Path(sys.argv[1])); call = ContractCall('gift', sys.argv[2], b'', value=1, gas=21000);"
-        "box.prepare(call); box.prepare(call, 'named'); os.kill(os.getpid(), 9)"
-    )
-    sender = Sender(network.rpc, wallet, tmp_path)
-    (file,) = (tmp_path / "outbox").glob("*.sqlite")
-    done = subprocess.run([sys.executable, "-c", script, str(file), wallet.address], env=dict(os.environ), check=False)
-    assert done.returncode == -9
-    assert sender.recover() == []
-    nameless, named = sender.outbox.entries()
-    assert (nameless.state, named.state) == (TxState.FAILED, TxState.PREPARED)
-    assert "exited before it was sent" in (nameless.reason or "")
+    assert [entry.state for entry in sender.outbox.entries()] == [TxState.FINAL]
 
 
 def test_reorg_does_not_lose_a_transaction(anvil_network: Network, tmp_path: Path) -> None:
-    """After a three-block reorg drops it, the same bytes are rebroadcast and finalized."""
+    """After a three-block reorg drops it, the next transaction rebroadcasts the same bytes."""
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path, finality=4)
@@ -102,35 +77,37 @@ def test_reorg_does_not_lose_a_transaction(anvil_network: Network, tmp_path: Pat
         network.rpc.request("anvil_rollback", 3)
         network.rpc.request("anvil_mine", "0x5")
         assert balance(network, receiver) == 0
-        (open_again,) = sender.recover()
-        assert open_again.state is TxState.SENT
-        network.rpc.request("anvil_mine", "0x1")
-    sender.recover()
-    (entry,) = sender.outbox.entries()
+        sender.refresh()
+        assert sender.outbox.entries()[0].state is TxState.SENT
+    sender.send(gift(wallet.address))
+    sender.refresh()
+    entry = sender.outbox.entries()[0]
     assert entry.state is TxState.MINED
     assert [attempt.tx_hash for attempt in entry.attempts] == [receipt.tx_hash]
     assert balance(network, receiver) == 7
     network.rpc.request("anvil_mine", "0x4")
-    assert sender.recover() == []
+    sender.refresh()
+    assert sender.outbox.unsettled() == []
     assert sender.outbox.entries()[0].state is TxState.FINAL
 
 
-def test_a_stuck_transaction_is_bumped_up_to_the_limit(anvil_network: Network, tmp_path: Path) -> None:
+def test_a_replacement_respects_the_fee_cap(anvil_network: Network, tmp_path: Path) -> None:
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path)
     with mining_stopped(network):
-        sent = sender.submit(sender.simulate(gift(receiver)))
-        offered = sender.outbox.entry(sent.number).attempts[-1].fees.limit
-        sender.max_fee = offered
+        sent = submit(sender, gift(receiver))
+        offered = sent.latest.fees.limit
         with pytest.raises(FeeTooLowError, match="gwei"):
-            sender.bump(sent.number)
-        sender.max_fee = 2 * offered
-        assert sender.bump(sent.number).attempts[-1].fees.limit > offered
+            Sender(network.rpc, wallet, tmp_path, max_fee=offered).cancel(sent.number)
+        eager = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0, max_fee=2 * offered)
+        with pytest.raises(TransactionStatusUnknownError):
+            eager.send(gift(receiver), timeout=0.5)
+        assert offered < sender.outbox.entry(sent.number).latest.fees.limit <= 2 * offered
         network.rpc.request("anvil_mine", "0x1")
-    assert sender.wait(sent).tx_hash == sender.outbox.entry(sent.number).attempts[-1].tx_hash
+    assert sender.send(gift(receiver)).tx_hash == sender.outbox.entry(sent.number).latest.tx_hash
     with pytest.raises(NotPendingError, match="final"):
-        sender.bump(sent.number)
+        sender.cancel(sent.number)
 
 
 def test_fee_cap_holds_while_waiting(anvil_network: Network, tmp_path: Path) -> None:
@@ -139,12 +116,12 @@ def test_fee_cap_holds_while_waiting(anvil_network: Network, tmp_path: Path) -> 
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0, max_fee=3 * GWEI)
     with mining_stopped(network):
-        sent = sender.submit(sender.simulate(gift(receiver)))
-        with pytest.raises(TransactionTimeoutError):
-            sender.wait(sent, timeout=0.5)
+        sent = submit(sender, gift(receiver))
+        with pytest.raises(TransactionStatusUnknownError):
+            sender.send(gift(receiver), timeout=0.5)
         assert all(attempt.fees.limit <= 3 * GWEI for attempt in sender.outbox.entry(sent.number).attempts)
         network.rpc.request("anvil_mine", "0x1")
-    sender.wait(sent, timeout=10)
+    sender.send(gift(receiver), timeout=10)
     assert balance(network, receiver) == 7
 
 
@@ -153,11 +130,11 @@ def test_canceled_transaction_has_no_effect(anvil_network: Network, tmp_path: Pa
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path)
     with mining_stopped(network):
-        sent = sender.submit(sender.simulate(gift(receiver)))
+        sent = submit(sender, gift(receiver))
         sender.cancel(sent.number)
         network.rpc.request("anvil_mine", "0x1")
     with pytest.raises(TransactionReplacedError, match="canceled"):
-        sender.wait(sent, timeout=10)
+        sender.send(gift(receiver), timeout=10)
     entry = sender.outbox.entry(sent.number)
     assert (entry.state, entry.reason) == (TxState.REPLACED, "gift was canceled")
     assert balance(network, receiver) == 0

@@ -19,9 +19,9 @@ from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.rpc.provider import SEND
 from hydra_node.chain.tx.outbox import OutboxCorruptError, TxState
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.tx.transactions import ContractCall, TransactionReplacedError, TransactionTimeoutError
+from hydra_node.chain.tx.transactions import ContractCall, TransactionReplacedError, TransactionStatusUnknownError
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
-from tests.support.chain.network import Network, mining_stopped
+from tests.support.chain.network import Network, gift, mining_stopped, submit
 from tests.support.chain.rpc import InterceptedRpc
 
 PASSWORD = "only for tests"
@@ -65,7 +65,8 @@ def send_from_two_processes(network: Network, directory: Path, count: int, how: 
     reader = ChainClient(network.rpc, network.deployment)
     assert reader.token.balance_of(receiver) == 2 * count
     sender = Sender(network.rpc, account.wallet, directory / "state")
-    assert sorted(entry.nonce or 0 for entry in sender.outbox.in_state(TxState.FINAL)) == list(range(2 * count))
+    final = [entry for entry in sender.outbox.entries() if entry.state is TxState.FINAL]
+    assert sorted(entry.nonce for entry in final) == list(range(2 * count))
     assert int(network.rpc.request("eth_getTransactionCount", account.wallet.address, "latest"), 16) == 2 * count
 
 
@@ -92,7 +93,7 @@ def test_threads_share_a_sender(network: Network) -> None:
     assert client.token.balance_of(receiver) == 20
 
 
-def test_sender_bypassing_the_lock_causes_only_a_retry(network: Network, tmp_path: Path) -> None:
+def test_senders_with_separate_outboxes_can_take_turns(network: Network, tmp_path: Path) -> None:
     wallet = network.account().wallet
     ours, theirs = (Sender(network.rpc, wallet, tmp_path / name) for name in ("ours", "theirs"))
     call = ContractCall("gift", network.treasury.address, b"", value=1)
@@ -159,16 +160,18 @@ def test_on_chain_revert_reports_its_reason(anvil_network: Network) -> None:
     network = anvil_network
     client = network.client(tokens=10)
     assert client.sender is not None
-    with mining_stopped(network):
-        simulated = client.sender.simulate(client.token.call("transfer", network.treasury.address, 10))
-        sent = [client.sender.submit(simulated) for _ in range(2)]
+    call = client.token.call("transfer", network.treasury.address, 10, gas=100_000)
+    with mining_stopped(network), client.sender.batch() as batch:
+        sent = [client.sender.submit(batch, call, key=key) for key in ("first", "second")]
         network.rpc.request("anvil_mine", "0x1")
-    assert client.sender.wait(sent[0]).event(Transfer).value == 10
+    assert client.sender.send(call, key="first").event(Transfer).value == 10
     with pytest.raises(RevertedError) as caught:
-        client.sender.wait(sent[1])
+        client.sender.send(call, key="second")
     assert caught.value.error_name == "ERC20InsufficientBalance"
     assert caught.value.error_args["balance"] == 0
-    assert caught.value.transaction == f"0x{sent[1].hashes[0].hex()}"
+    assert caught.value.transaction == f"0x{sent[1].latest.tx_hash.hex()}"
+    first, second = client.sender.outbox.entries()
+    assert (first.state, second.state, second.reason) == (TxState.FINAL, TxState.FAILED, str(caught.value))
 
 
 def test_stuck_transaction_is_bumped_and_mined_once(anvil_network: Network, tmp_path: Path) -> None:
@@ -176,16 +179,14 @@ def test_stuck_transaction_is_bumped_and_mined_once(anvil_network: Network, tmp_
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0)
     with mining_stopped(network):
-        sent = sender.submit(sender.simulate(ContractCall("gift", receiver, b"", value=7)))
-        with pytest.raises(TransactionTimeoutError, match="may still be mined") as caught:
-            sender.wait(sent, timeout=0.3)
-        offered = caught.value.sent
-        assert len(offered.hashes) > 1
-        fees = [attempt.fees.limit for attempt in sender.outbox.entry(sent.number).attempts]
+        with pytest.raises(TransactionStatusUnknownError, match="may or may not be mined"):
+            sender.send(gift(receiver), timeout=0.5)
+        (entry,) = sender.outbox.entries()
+        assert len(entry.attempts) > 1
+        fees = [attempt.fees.limit for attempt in entry.attempts]
         assert fees == sorted(set(fees)), "each offer is higher than the one before"
         network.rpc.request("anvil_mine", "0x1")
-    receipt = sender.wait(offered)
-    assert receipt.tx_hash in offered.hashes
+    assert sender.send(gift(receiver)).tx_hash in [attempt.tx_hash for attempt in entry.attempts]
     assert int(network.rpc.request("eth_getBalance", receiver, "latest"), 16) == 7
 
 
@@ -194,20 +195,9 @@ def test_replaced_transaction_raises(anvil_network: Network, tmp_path: Path) -> 
     wallet, receiver = network.account().wallet, Wallet.create().address
     sender = Sender(network.rpc, wallet, tmp_path / "ours", bump_seconds=0.0, bump_blocks=0)
     with mining_stopped(network):
-        sent = sender.submit(sender.simulate(ContractCall("gift", receiver, b"", value=7)))
-        network.rpc.request("anvil_dropTransaction", f"0x{sent.hashes[0].hex()}")
-        theirs = Sender(network.rpc, wallet, tmp_path / "theirs")
-        theirs.submit(theirs.simulate(ContractCall("gift", receiver, b"", value=1)))
+        sent = submit(sender, gift(receiver))
+        network.rpc.request("anvil_dropTransaction", f"0x{sent.latest.tx_hash.hex()}")
+        submit(Sender(network.rpc, wallet, tmp_path / "theirs"), gift(receiver, 1))
         network.rpc.request("anvil_mine", "0x1")
     with pytest.raises(TransactionReplacedError, match="used nonce 0"):
-        sender.wait(sent, timeout=10)
-
-
-def test_confirmations_are_waited_for(anvil_network: Network, tmp_path: Path) -> None:
-    network = anvil_network
-    sender = Sender(network.rpc, network.account().wallet, tmp_path)
-    sent = sender.submit(sender.simulate(ContractCall("gift", network.treasury.address, b"", value=1)))
-    with pytest.raises(TransactionTimeoutError):
-        sender.wait(sent, timeout=0.3, confirmations=2)
-    network.rpc.request("anvil_mine", "0x2")
-    assert sender.wait(sent, timeout=10, confirmations=2).block > 0
+        sender.send(gift(receiver), timeout=10)

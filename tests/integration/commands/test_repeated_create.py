@@ -45,7 +45,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         yield world
 
 
-@pytest.mark.parametrize("moment", [*CRASH_POINTS[1::2], "after acknowledge"])
+@pytest.mark.parametrize("moment", CRASH_POINTS)
 def test_a_key_opens_one_job_although_the_terms_change(
     world: World, monkeypatch: pytest.MonkeyPatch, moment: str
 ) -> None:
@@ -61,7 +61,7 @@ def test_a_key_opens_one_job_although_the_terms_change(
         patch.setattr(CrashingOutbox, "_at", crash)
         with pytest.raises(Crash):
             actions.open_job(world.client("sponsor"), JOB, TRAINING, moment)
-    signed = moment not in ("after prepare", "after mark_simulated")
+    signed = moment != "before add"
     client = world.client("sponsor")
     assert actions.resume_opening(client, moment) == (number if signed else None)
     assert actions.open_job(client, second, TRAINING, moment) == number == client.escrow.job_count()
@@ -100,7 +100,7 @@ def test_a_killed_command_resumes_its_job(home: Path, hydra: Command, tmp_path: 
     number, before = client.escrow.job_count() + 1, client.token.balance_of(client.address)
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
     # The first kill hits the approval, and the others the opening.
-    for moment in ("after record_attempt", "after mark_simulated", "after record_attempt", "after acknowledge"):
+    for moment in ("after add", "before add", "after add", "after mark_reported"):
         crashing = [sys.executable, "-c", CRASHING_CLI, moment, *command, "--yes"]
         killed = subprocess.run(crashing, env=environment, cwd=ROOT, capture_output=True, timeout=120, check=False)
         assert killed.returncode == -signal.SIGKILL, killed.stderr

@@ -21,17 +21,16 @@ def test_list(hydra: Command) -> None:
     newest = items[-1]
     assert len(items) > len(before)
     assert (newest["call"], newest["state"], newest["reason"]) == ("StakeManager.stake", "final", "")
-    assert newest["hash"].startswith("0x")
+    assert newest["hashes"].startswith("0x")
     assert "StakeManager.stake" in hydra("tx", "list").stdout
 
 
-def test_failed_transaction_records_its_reason(hydra: Command) -> None:
+def test_call_that_fails_in_simulation_sends_nothing(hydra: Command) -> None:
+    before = hydra("tx", "list", "--json").stdout
     refused = hydra("unstake", "--role", "validator")
     assert refused.returncode == 2
-    newest = json.loads(hydra("tx", "list", "--json").stdout)["items"][-1]
-    assert newest["state"] == "failed"
-    assert newest["hash"] == ""
-    assert "nothing thawing" in newest["reason"]
+    assert "nothing thawing" in refused.stderr
+    assert hydra("tx", "list", "--json").stdout == before
 
 
 def test_mined_transaction_cannot_be_replaced(hydra: Command) -> None:

@@ -12,11 +12,11 @@ from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx import sender as sender_module
 from hydra_node.chain.tx.outbox import Outbox
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.tx.transactions import ContractCall, TransactionRejectedError, TransactionTimeoutError
+from hydra_node.chain.tx.transactions import ContractCall, TransactionRejectedError
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
 
-STEPS = ("prepare", "mark_simulated", "record_attempt", "mark_mined")
+STEPS = ("add", "set_state", "mark_reported")
 CRASH_POINTS = tuple(f"{moment} {step}" for step in STEPS for moment in ("before", "after"))
 RETRY_TIMEOUT = 4.0
 
@@ -30,20 +30,14 @@ class CrashingOutbox(Outbox):
         if moment == self.moment:
             os.kill(os.getpid(), signal.SIGKILL)
 
-    def prepare(self, *arguments: Any, **keywords: Any) -> Any:
-        return self._crash_around("prepare", *arguments, **keywords)
+    def add(self, *arguments: Any, **keywords: Any) -> Any:
+        return self._crash_around("add", *arguments, **keywords)
 
-    def mark_simulated(self, *arguments: Any, **keywords: Any) -> Any:
-        return self._crash_around("mark_simulated", *arguments, **keywords)
+    def set_state(self, *arguments: Any, **keywords: Any) -> Any:
+        return self._crash_around("set_state", *arguments, **keywords)
 
-    def record_attempt(self, *arguments: Any, **keywords: Any) -> Any:
-        return self._crash_around("record_attempt", *arguments, **keywords)
-
-    def mark_mined(self, *arguments: Any, **keywords: Any) -> Any:
-        return self._crash_around("mark_mined", *arguments, **keywords)
-
-    def acknowledge(self, *arguments: Any, **keywords: Any) -> Any:
-        return self._crash_around("acknowledge", *arguments, **keywords)
+    def mark_reported(self, *arguments: Any, **keywords: Any) -> Any:
+        return self._crash_around("mark_reported", *arguments, **keywords)
 
     def _crash_around(self, step: str, *arguments: Any, **keywords: Any) -> Any:
         self._at(f"before {step}")
@@ -62,7 +56,7 @@ def pay(url: str, key: bytes, folder: str, receivers: list[str], moment: str) ->
         for receiver in receivers:
             call = ContractCall("payment", receiver, b"", value=1, gas=21_000)
             sender.send(call, key=receiver, timeout=6.0)
-    except (RpcUnavailableError, TransactionTimeoutError, TransactionRejectedError):
+    except (RpcUnavailableError, TransactionRejectedError):
         os._exit(3)
     except HydraError as error:
         os.write(2, f"{type(error).__name__}: {error}\n".encode())

@@ -45,7 +45,7 @@ class Contract:
         return f"{self.NAME}({self.address})"
 
     def call(self, function: str, *args: Any, gas: int | None = None) -> ContractCall:
-        """Encode a call by function name, for `Sender.simulate` or `Sender.send`."""
+        """Encode a call by function name, for `Sender.send`."""
         title = f"{self.NAME}.{function}"
         return ContractCall(title, self.address, encode_call(self.NAME, function, args), gas=gas)
 

@@ -26,7 +26,7 @@ from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.simulation import Simulation
-from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt, Sent, Simulated
+from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt
 from hydra_node.errors import HydraError
 
 HYDRA = 10**18
@@ -94,7 +94,7 @@ def check_parameters(rpc: Rpc, deployer: str, parameters: Parameters) -> None:
     placeholders = {step["contract"]: deployer for step in steps}
     for step in steps:
         arguments = [_resolve(argument, values, placeholders) for argument in step["args"]]
-        Simulation(rpc, deployer).run(replace(_creation(step["contract"], arguments).call, gas=None))
+        Simulation(rpc, deployer).run(replace(_creation(step["contract"], arguments), gas=None))
 
 
 def deploy(
@@ -102,24 +102,30 @@ def deploy(
 ) -> Deployment:
     """Deploy all contracts, grant roles, renounce the admin role and write the deployment file.
 
-    The file is written only after everything is mined. Raises `InvalidPlanError` and the errors of `Sender.wait`.
+    The file is written only after everything is mined. Repeating an interrupted call with the same parameters resumes
+    its transactions. Raises `InvalidPlanError` and the errors of `Sender.send`.
     """
     plan = json.loads(PLAN.read_text())
     values = (parameters or Parameters()).values(sender.address)
     addresses: dict[str, str] = {}
     external: dict[str, str] = {}
-    sent: list[Sent] = []
-    for step in plan["deployments"]:
-        name = step["contract"]
-        if replacement := values.get(step.get("replacedBy", "")):
-            external[name] = replacement
-            continue
-        arguments = [_resolve(argument, values, addresses | external) for argument in step["args"]]
-        creation = sender.submit(_creation(name, arguments))
-        addresses[name] = creation_address(sender.address, creation.nonce)
-        sent.append(creation)
-    sent.extend(sender.submit(call) for call in _wiring(plan, addresses, sender.address))
-    receipts = [sender.wait(each, timeout=timeout) for each in sent]
+    # Titles are part of a call's identity, so contracts of a run with other parameters are never mixed in.
+    label = keccak(json.dumps([plan, values], sort_keys=True).encode())[:4].hex()
+    with sender.batch() as batch:
+
+        def submit(call: ContractCall) -> int:
+            return sender.submit(batch, replace(call, title=f"{call.title} (deployment {label})")).nonce
+
+        for step in plan["deployments"]:
+            name = step["contract"]
+            if replacement := values.get(step.get("replacedBy", "")):
+                external[name] = replacement
+                continue
+            arguments = [_resolve(argument, values, addresses | external) for argument in step["args"]]
+            addresses[name] = creation_address(sender.address, submit(_creation(name, arguments)))
+        for call in _wiring(plan, addresses, sender.address):
+            submit(call)
+        receipts = sender.wait(batch, timeout=timeout)
     deployment = Deployment(chain_id=rpc.chain_id, block=receipts[0].block, addresses=addresses)
     deployment.check(rpc)
     deployment.save(path)
@@ -146,13 +152,13 @@ def creation_address(deployer: str, nonce: int) -> str:
     return to_checksum_address(keccak(rlp.encode([to_canonical_address(deployer), nonce]))[-20:])
 
 
-def _creation(name: str, arguments: Sequence[Any]) -> Simulated:
+def _creation(name: str, arguments: Sequence[Any]) -> ContractCall:
     payload = encode_deployment(name, arguments)
     gas = _CREATION_GAS + _CREATION_GAS_PER_BYTE * len(payload)
-    return Simulated(ContractCall(f"creation of {name}", None, payload, gas=gas), b"", gas)
+    return ContractCall(f"creation of {name}", None, payload, gas=gas)
 
 
-def _wiring(plan: Mapping[str, Any], addresses: Mapping[str, str], admin: str) -> Iterator[Simulated]:
+def _wiring(plan: Mapping[str, Any], addresses: Mapping[str, str], admin: str) -> Iterator[ContractCall]:
     for grant in plan["grants"]:
         role = keccak(grant["role"].encode())
         yield _call(grant["contract"], addresses, "grantRole", (role, addresses[grant["to"]]))
@@ -160,9 +166,9 @@ def _wiring(plan: Mapping[str, Any], addresses: Mapping[str, str], admin: str) -
         yield _call(name, addresses, "renounceRole", (ADMIN_ROLE, admin))
 
 
-def _call(name: str, addresses: Mapping[str, str], function: str, arguments: Sequence[Any]) -> Simulated:
+def _call(name: str, addresses: Mapping[str, str], function: str, arguments: Sequence[Any]) -> ContractCall:
     payload = encode_call(name, function, arguments)
-    return Simulated(ContractCall(f"{name}.{function}", addresses[name], payload, gas=_ROLE_GAS), b"", _ROLE_GAS)
+    return ContractCall(f"{name}.{function}", addresses[name], payload, gas=_ROLE_GAS)
 
 
 def _resolve(argument: Mapping[str, Any], values: Mapping[str, Any], addresses: Mapping[str, str]) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hydra_node.chain.rpc.errors import WrongChainError
+from hydra_node.chain.rpc.schema import FullBlock, parse_full_block
 
 if TYPE_CHECKING:
     from web3.types import BlockData, BlockIdentifier
@@ -70,6 +71,10 @@ class Rpc:
             return self.w3.eth.get_block(identifier)
         except BlockNotFound:
             return None
+
+    def find_full_block(self, number: int) -> FullBlock | None:
+        """Return a block with its transactions, or None if the node does not have it."""
+        return parse_full_block(self.request("eth_getBlockByNumber", hex(number), True))
 
     def request(self, method: str, *params: Any) -> Any:
         """Send a request without web3.py's formatting.

@@ -8,6 +8,8 @@ from typing import Annotated, Any, NotRequired, TypedDict
 
 import msgspec
 
+from hydra_node.chain.rpc.errors import RpcError
+
 _Quantity = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{1,64}\Z")] | int
 _Data = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]*\Z")]
 _Hash = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{64}\Z")]
@@ -17,6 +19,7 @@ _Address = Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-fA-F]{40}\Z")]
 class _Block(TypedDict):
     number: _Quantity
     hash: _Hash
+    parentHash: NotRequired[_Hash]
     timestamp: _Quantity
     baseFeePerGas: NotRequired[_Quantity]
 
@@ -43,6 +46,30 @@ class _Receipt(_Mined):
     contractAddress: NotRequired[_Address]
 
 
+class _Transaction(msgspec.Struct, frozen=True):
+    hash: _Hash
+    sender: _Address = msgspec.field(name="from")
+    nonce: _Quantity | None = None  # absent from the system transactions of some rollups
+
+
+class FullBlock(msgspec.Struct, frozen=True):
+    """A block with the sender and nonce of each transaction."""
+
+    hash: _Hash
+    transactions: list[_Transaction]
+
+    @property
+    def block_hash(self) -> bytes:
+        return bytes.fromhex(self.hash[2:])
+
+    def find(self, sender: str, nonce: int) -> bytes | None:
+        """Return the hash of the transaction with this sender and nonce, or None if the block has none."""
+        for each in self.transactions:
+            if each.sender.lower() == sender.lower() and each.nonce is not None and int(str(each.nonce), 0) == nonce:
+                return bytes.fromhex(each.hash[2:])
+        return None
+
+
 RESULTS: dict[str, Any] = {
     **dict.fromkeys(("eth_blockNumber", "eth_chainId", "eth_getBalance", "eth_getTransactionCount"), _Quantity),
     **dict.fromkeys(("eth_estimateGas", "eth_gasPrice", "eth_maxPriorityFeePerGas"), _Quantity),
@@ -64,3 +91,11 @@ def parse_result(method: str, params: Any, result: Any) -> Any:
         result = result if result.keys() & {"hash", "blockHash"} else None
     always_exists = method == "eth_getBlockByNumber" and "latest" in params
     return msgspec.convert(result, _Block if always_exists else RESULTS[method])
+
+
+def parse_full_block(result: Any) -> FullBlock | None:
+    """Parse a block that was requested with its transactions. Raises `RpcError` if it is malformed."""
+    try:
+        return None if result is None else msgspec.convert(result, FullBlock)
+    except msgspec.ValidationError as error:
+        raise RpcError("eth_getBlockByNumber", f"malformed block: {error}") from None

@@ -10,8 +10,9 @@ from eth_utils.address import to_checksum_address
 from filelock import FileLock, Timeout
 
 from hydra_node.chain.files import private_directory
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.tx.outbox import Entry, Outbox
+from hydra_node.chain.tx.outbox import Entry, Outbox, TxState
 from hydra_node.errors import HydraError
 
 LOCK_SECONDS = 60.0
@@ -65,7 +66,9 @@ class NonceManager:
         return nonce
 
     def _uses_nonce(self, entry: Entry) -> bool:
-        """Return whether the nonce is used. A terminal entry needs a receipt, since a devnet can be rolled back."""
-        return not entry.state.is_terminal or any(
-            self._rpc.request("eth_getTransactionReceipt", f"0x{attempt.tx_hash.hex()}") for attempt in entry.attempts
-        )
+        """Return whether an entry holds its nonce. It always does, unless a development chain has been rolled back."""
+        if entry.state in (TxState.SENT, TxState.MINED) or self._rpc.chain_id not in LOCAL_CHAINS:
+            return True
+        assert entry.block is not None
+        block = self._rpc.find_full_block(entry.block)
+        return block is not None and block.find(self._address, entry.nonce) is not None

@@ -1,23 +1,20 @@
 """The durable transaction outbox of one account, stored in SQLite.
 
-    prepared -> simulated -> sent -> mined -> final
-                    |          |  \\-> replaced
-                    \\----------+---> failed, with the reason
+    sent <-> mined -> final, failed or replaced
 
-A signed transaction is fsynced before it is broadcast. After a crash at any point, the next process finds everything
-that may have been sent and rebroadcasts exactly those bytes.
+An entry is a call together with its nonce, and exists from the moment at which the call is signed. It is fsynced before
+it is broadcast. No method removes an entry, changes its nonce or leaves one of the last three states.
 
-An entry may have an idempotency key ("round-7-commit"), which finds the same entry from any process. For one hour, a
-call without a key likewise resumes an identical call whose outcome was never reported.
+An entry may have an idempotency key ("round-7-commit"), which finds it from any process. An entry without a key belongs
+to the caller that waits for it. If that caller stops before it has the outcome, the entry is *interrupted*, and an
+identical call takes it over.
 """
 
 from __future__ import annotations
 
 import sqlite3
 import threading
-import time
 import uuid
-import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -37,28 +34,22 @@ BUSY_SECONDS = 30.0
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS entries (
     number INTEGER PRIMARY KEY AUTOINCREMENT,
-    key TEXT, title TEXT NOT NULL, target TEXT, data BLOB NOT NULL, value TEXT NOT NULL, gas INTEGER,
-    state TEXT NOT NULL, nonce INTEGER, reason TEXT, block INTEGER, block_hash BLOB,
-    owner TEXT NOT NULL, created REAL NOT NULL, updated REAL NOT NULL
+    key TEXT, title TEXT NOT NULL, target TEXT, data BLOB NOT NULL, value TEXT NOT NULL, gas INTEGER NOT NULL,
+    state TEXT NOT NULL, nonce INTEGER NOT NULL, reason TEXT, block INTEGER, owner TEXT, created REAL NOT NULL
 );
 CREATE UNIQUE INDEX IF NOT EXISTS keys ON entries (key) WHERE state NOT IN ('failed', 'replaced');
 CREATE INDEX IF NOT EXISTS states ON entries (state);
 CREATE INDEX IF NOT EXISTS nonces ON entries (nonce);
-CREATE INDEX IF NOT EXISTS untold ON entries (created) WHERE owner != 'told';
-CREATE TABLE IF NOT EXISTS offers (
-    entry INTEGER NOT NULL REFERENCES entries (number), position INTEGER NOT NULL,
-    hash BLOB NOT NULL, raw BLOB NOT NULL, fee TEXT NOT NULL, tip TEXT, cancels INTEGER NOT NULL,
-    PRIMARY KEY (entry, position)
+CREATE INDEX IF NOT EXISTS unreported ON entries (number) WHERE owner IS NOT NULL;
+CREATE TABLE IF NOT EXISTS attempts (
+    entry INTEGER NOT NULL REFERENCES entries (number), hash BLOB NOT NULL, raw BLOB NOT NULL,
+    fee TEXT NOT NULL, tip TEXT, signed_at REAL NOT NULL, signed_block INTEGER NOT NULL, cancels INTEGER NOT NULL
 );
+CREATE INDEX IF NOT EXISTS attempts_by_entry ON attempts (entry);
 """
 
 _MAX_SQLITE_INTEGER = 2**63 - 1
-
-RESUME_WINDOW_SECONDS = 3600.0
-_ACKNOWLEDGED = "told"
-"""Owner value: the caller has received the outcome."""
-_ABANDONED = "nobody"
-"""Owner value: the caller stopped waiting."""
+_UNSETTLED = "state IN ('sent', 'mined')"
 
 
 class OutboxCorruptError(HydraError):
@@ -79,8 +70,6 @@ _CORRUPTION_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 class TxState(StrEnum):
     """The lifecycle state of a transaction."""
 
-    PREPARED = "prepared"
-    SIMULATED = "simulated"
     SENT = "sent"
     MINED = "mined"
     FINAL = "final"
@@ -88,41 +77,48 @@ class TxState(StrEnum):
     FAILED = "failed"
 
     @property
-    def is_terminal(self) -> bool:
-        return self in {TxState.FINAL, TxState.REPLACED, TxState.FAILED}
+    def has_failed(self) -> bool:
+        """Whether the call has had no effect and never will."""
+        return self in {TxState.REPLACED, TxState.FAILED}
 
 
 @dataclass(frozen=True, slots=True)
 class TxAttempt:
-    """One of the signed transactions that share an entry's nonce. `cancels` marks a no-op replacement."""
+    """One of the signed transactions that share an entry's nonce.
+
+    `signed_at` is in Unix seconds, `signed_block` was the head at that time, and `cancels` marks a no-op replacement.
+    """
 
     tx_hash: bytes
     raw: bytes = field(repr=False)
     fees: Fees
+    signed_at: float
+    signed_block: int
     cancels: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A transaction and its status. Times are Unix seconds; `block` is where it was mined."""
+    """A signed call and its status.
+
+    `reason` says why it has failed or is delayed, `block` is where its nonce was used, and `created` is in Unix
+    seconds. `owner` is None if it has a key or its outcome has been reported.
+    """
 
     number: int
     key: str | None
     call: ContractCall
     state: TxState
-    nonce: int | None
+    nonce: int
     attempts: tuple[TxAttempt, ...]
     reason: str | None
     block: int | None
-    block_hash: bytes | None
-    owner: str
+    owner: str | None
     created: float
-    updated: float
 
     @property
-    def is_canceled(self) -> bool:
-        """Whether a cancellation was signed. An earlier attempt may still be mined."""
-        return any(attempt.cancels for attempt in self.attempts)
+    def latest(self) -> TxAttempt:
+        return self.attempts[-1]
 
 
 class Outbox:
@@ -135,9 +131,6 @@ class Outbox:
         self._path = path
         private_directory(path.parent)
         self._lock = threading.Lock()
-        self.owner = uuid.uuid4().hex
-        self._alive: FileLock | None = None
-        self._alive_mutex = threading.Lock()
         with self._translate_errors():
             self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
             path.chmod(0o600)
@@ -155,8 +148,9 @@ class Outbox:
     def entries(self) -> list[Entry]:
         return self._select("1")
 
-    def in_state(self, *states: TxState) -> list[Entry]:
-        return self._select(f"state IN ({', '.join('?' * len(states))})", *states)
+    def unsettled(self) -> list[Entry]:
+        """Return the entries whose state can still change."""
+        return self._select(_UNSETTLED)
 
     def by_key(self, key: str) -> Entry | None:
         """Return the entry with this idempotency key, unless it failed or was replaced."""
@@ -166,129 +160,78 @@ class Outbox:
     def by_nonce(self, nonce: int) -> list[Entry]:
         return self._select("nonce = ?", nonce)
 
-    def prepare(self, call: ContractCall, key: str | None = None) -> Entry:
-        """Create an entry for a call, or return the one with the same key, which takes the call unless it is signed."""
-        now = time.time()
-        self._hold_owner_lock()
+    def interrupted(self, call: ContractCall | None = None) -> list[Entry]:
+        """Return the entries whose owner is gone; with `call`, those that equal it apart from the gas limit.
+
+        The caller must hold the account lock, because two concurrent probes would take each other for the owner.
+        """
+        if call is None:
+            owned = self._select("owner IS NOT NULL")
+        else:
+            same_call = "owner IS NOT NULL AND title = ? AND target IS ? AND data = ? AND value = ?"
+            owned = self._select(same_call, call.title, call.address, call.data, str(call.value))
+        left = [entry for entry in owned if entry.owner is not None and not self._is_present(entry.owner)]
+        # Read again, because an owner may have received its outcome just before it left.
+        return [entry for entry in left if self.entry(entry.number).owner is not None]
+
+    def add(self, call: ContractCall, key: str | None, owner: str, nonce: int, attempt: TxAttempt) -> Entry:
+        """Fsync a newly signed call. This must happen before it is broadcast."""
         what = (call.title, call.address, call.data, str(call.value), call.gas)
-        with self._transaction() as db:
-            if key is not None:
-                row = db.execute(
-                    "SELECT number FROM entries WHERE key = ? AND state NOT IN ('failed', 'replaced')", (key,)
-                ).fetchone()
-                if row is not None:
-                    number = row[0]
-                    db.execute(
-                        "UPDATE entries SET title = ?, target = ?, data = ?, value = ?, gas = ?, owner = ? "
-                        "WHERE number = ? AND state IN ('prepared', 'simulated')",
-                        (*what, self.owner, number),
-                    )
-                    return self._read(db, "number = ?", number)[0]
-            cursor = db.execute(
-                "INSERT INTO entries (key, title, target, data, value, gas, state, owner, created, updated) "
-                "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-                (key, *what, TxState.PREPARED, self.owner, now, now),
-            )
-            return self._read(db, "number = ?", cursor.lastrowid)[0]
-
-    def mark_simulated(self, number: int, gas: int) -> Entry:
-        return self._update(number, state=TxState.SIMULATED, gas=gas)
-
-    def record_attempt(self, number: int, nonce: int, attempt: TxAttempt) -> Entry:
-        """Fsync a signed attempt. This must happen before it is broadcast."""
         with self._transaction(durable=True) as db:
-            (position,) = db.execute("SELECT COUNT(*) FROM offers WHERE entry = ?", (number,)).fetchone()
-            fees = attempt.fees
-            db.execute(
-                "INSERT INTO offers VALUES (?, ?, ?, ?, ?, ?, ?)",
-                (
-                    number,
-                    position,
-                    attempt.tx_hash,
-                    attempt.raw,
-                    str(fees.limit),
-                    None if fees.tip is None else str(fees.tip),
-                    attempt.cancels,
-                ),
-            )
-            return self._set(db, number, {"state": TxState.SENT, "nonce": nonce})
+            number = db.execute(
+                "INSERT INTO entries (key, title, target, data, value, gas, state, nonce, owner, created) "
+                "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+                (key, *what, TxState.SENT, nonce, owner if key is None else None, attempt.signed_at),
+            ).lastrowid
+            assert number is not None
+            _insert_attempt(db, number, attempt)
+        return self.entry(number)
 
-    def discard_attempts(self, number: int) -> Entry:
-        """Allow signing again after the node definitely rejected the nonce."""
+    def add_attempt(self, number: int, attempt: TxAttempt) -> None:
+        """Fsync a signed replacement. This must happen before it is broadcast."""
+        with self._transaction(durable=True) as db:
+            _insert_attempt(db, number, attempt)
+
+    def set_state(self, number: int, state: TxState, block: int | None, reason: str | None = None) -> None:
+        """Record what the chain shows, unless the entry is already settled."""
+        update = f"UPDATE entries SET state = ?, block = ?, reason = ? WHERE number = ? AND {_UNSETTLED}"  # noqa: S608
         with self._transaction() as db:
-            db.execute("DELETE FROM offers WHERE entry = ?", (number,))
-            return self._set(db, number, {"state": TxState.SIMULATED, "nonce": None})
+            db.execute(update, (state, block, reason, number))
 
-    def mark_mined(self, number: int, block: int, block_hash: bytes, *, final: bool) -> Entry:
-        state = TxState.FINAL if final else TxState.MINED
-        return self._update(number, state=state, block=block, block_hash=block_hash)
-
-    def mark_reorged(self, number: int) -> Entry:
-        """Return an entry to SENT after a reorg removed its block."""
-        return self._update(number, state=TxState.SENT, block=None, block_hash=None)
-
-    def mark_replaced(self, number: int, reason: str) -> Entry:
-        return self._update(number, state=TxState.REPLACED, reason=reason)
-
-    def mark_failed(self, number: int, reason: str, *, block: int | None = None) -> Entry:
-        """Record a rejection or revert; `block` is set if the transaction was mined."""
-        return self._update(number, state=TxState.FAILED, reason=reason, block=block)
-
-    def acknowledge(self, number: int) -> None:
-        self._update(number, owner=_ACKNOWLEDGED)
-
-    def abandon(self, number: int) -> None:
-        self._update(number, owner=_ABANDONED)
-
-    def unacknowledged(self) -> list[Entry]:
-        """Return recent pending or mined entries without a key whose outcome no caller received, newest first."""
-        since = time.time() - RESUME_WINDOW_SECONDS
-        states = (TxState.SENT, TxState.MINED, TxState.FINAL)
-        found = self._select("state IN (?, ?, ?) AND key IS NULL AND owner != 'told' AND created > ?", *states, since)
-        return [entry for entry in reversed(found) if not entry.is_canceled and self._is_abandoned(entry)]
-
-    def adopt_matching(self, call: ContractCall) -> Entry | None:
-        """Take ownership of the newest unacknowledged entry with an identical call, if any."""
-        what = (call.address, call.data, call.value)
-        for entry in self.unacknowledged():
-            if (entry.call.address, entry.call.data, entry.call.value) == what and self._take_over(entry):
-                return entry
-        return None
-
-    def adopt_orphan(self, entry: Entry) -> bool:
-        """Take ownership of an entry if its owner is gone, and return whether that succeeded."""
-        return self._is_abandoned(entry) and self._take_over(entry)
-
-    def _take_over(self, entry: Entry) -> bool:
-        """Compare-and-swap the owner. Return False if another process won."""
-        self._hold_owner_lock()
+    def set_reason(self, number: int, reason: str) -> None:
+        """Record why an unsettled entry is delayed."""
+        update = f"UPDATE entries SET reason = ? WHERE number = ? AND {_UNSETTLED}"  # noqa: S608
         with self._transaction() as db:
-            changed = "UPDATE entries SET owner = ? WHERE number = ? AND owner = ?"
-            return db.execute(changed, (self.owner, entry.number, entry.owner)).rowcount == 1
+            db.execute(update, (reason, number))
 
-    def _is_abandoned(self, entry: Entry) -> bool:
-        if entry.owner in (self.owner, _ACKNOWLEDGED):
-            return False
-        if entry.owner == _ABANDONED:
-            return True
-        lock = self._owner_lock(entry.owner)
+    def set_owner(self, number: int, owner: str) -> None:
+        with self._transaction() as db:
+            db.execute("UPDATE entries SET owner = ? WHERE number = ?", (owner, number))
+
+    def mark_reported(self, numbers: Sequence[int]) -> None:
+        """Record that the caller has the outcome of these entries, so that an identical call is a new one."""
+        with self._transaction() as db:
+            db.executemany("UPDATE entries SET owner = NULL WHERE number = ?", [(number,) for number in numbers])
+
+    @contextmanager
+    def new_owner(self) -> Iterator[str]:
+        """Yield an owner that is present while the block runs. Its proof is a lock file, which a crash releases too."""
+        owner = uuid.uuid4().hex
+        lock = self._owner_lock(owner)
+        lock.acquire()
+        try:
+            yield owner
+        finally:
+            _remove(lock)
+
+    def _is_present(self, owner: str) -> bool:
+        lock = self._owner_lock(owner)
         try:
             lock.acquire(timeout=0)
         except Timeout:
-            return False
-        lock.release()
-        Path(lock.lock_file).unlink(missing_ok=True)
-        return True
-
-    def _hold_owner_lock(self) -> None:
-        """Hold a lock file as proof of liveness. The OS releases it however the process exits."""
-        # Without the mutex, a second thread would block forever on the first thread's file lock.
-        with self._alive_mutex:
-            if self._alive is None:
-                lock = self._owner_lock(self.owner)
-                lock.acquire()
-                self._alive = lock
-                weakref.finalize(self, _remove, lock)
+            return True
+        _remove(lock)
+        return False
 
     def _owner_lock(self, owner: str) -> FileLock:
         folder = private_directory(self._path.parent / "owners")
@@ -317,25 +260,21 @@ class Outbox:
             with transaction(self._db):
                 yield self._db
 
-    def _update(self, number: int, **columns: Any) -> Entry:
-        with self._transaction() as db:
-            return self._set(db, number, columns)
-
-    def _set(self, db: sqlite3.Connection, number: int, columns: dict[str, Any]) -> Entry:
-        columns["updated"] = time.time()
-        assignments = ", ".join(f"{name} = ?" for name in columns)
-        db.execute(f"UPDATE entries SET {assignments} WHERE number = ?", (*columns.values(), number))  # noqa: S608  column names are constants
-        return self._read(db, "number = ?", number)[0]
-
     def _select(self, condition: str, *values: Any) -> list[Entry]:
-        with self._lock, self._translate_errors():
-            return self._read(self._db, condition, *values)
-
-    def _read(self, db: sqlite3.Connection, condition: str, *values: Any) -> list[Entry]:
         query = f"SELECT * FROM entries WHERE {condition} ORDER BY number"  # noqa: S608  constant SQL
-        rows = db.execute(query, values).fetchall()
-        attempts = "SELECT * FROM offers WHERE entry = ? ORDER BY position"
-        return [_entry(row, db.execute(attempts, (row["number"],)).fetchall()) for row in rows]
+        attempts = "SELECT * FROM attempts WHERE entry = ? ORDER BY rowid"
+        with self._lock, self._translate_errors():
+            rows = self._db.execute(query, values).fetchall()
+            return [_entry(row, self._db.execute(attempts, (row["number"],)).fetchall()) for row in rows]
+
+
+def _insert_attempt(db: sqlite3.Connection, number: int, attempt: TxAttempt) -> None:
+    fee = str(attempt.fees.limit)
+    tip = None if attempt.fees.tip is None else str(attempt.fees.tip)
+    db.execute(
+        "INSERT INTO attempts VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+        (number, attempt.tx_hash, attempt.raw, fee, tip, attempt.signed_at, attempt.signed_block, attempt.cancels),
+    )
 
 
 def _remove(lock: FileLock) -> None:
@@ -355,14 +294,14 @@ def _entry(row: sqlite3.Row, attempts: Sequence[sqlite3.Row]) -> Entry:
                 tx_hash=attempt["hash"],
                 raw=attempt["raw"],
                 fees=Fees(int(attempt["fee"]), None if attempt["tip"] is None else int(attempt["tip"])),
+                signed_at=attempt["signed_at"],
+                signed_block=attempt["signed_block"],
                 cancels=bool(attempt["cancels"]),
             )
             for attempt in attempts
         ),
         reason=row["reason"],
         block=row["block"],
-        block_hash=row["block_hash"],
         owner=row["owner"],
         created=row["created"],
-        updated=row["updated"],
     )

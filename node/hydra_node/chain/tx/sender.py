@@ -1,58 +1,69 @@
-"""Transaction sending: simulate, sign under the account lock, broadcast, wait, and recover after a crash.
+"""Transaction sending: simulate, sign under the account lock, broadcast, and wait for the outcome.
 
-A call that would revert raises `RevertedError` before anything is sent. A stuck transaction is replaced with higher
-fees and the same nonce, so at most one attempt is mined.
+A call is executed at most once because it gets a nonce at most once. `Sender.submit` is the only place that assigns
+one, and it first looks for the call in the outbox. Everything after it resends the same bytes or signs a replacement
+with the same nonce.
+
+The response to a broadcast decides nothing. Even an error such as "nonce too low" or "insufficient funds" may refer to
+a copy that a proxy has already delivered. Outcomes come from blocks alone; see `Tracker`.
 """
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
+
+from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import format_gas_price
 from hydra_node.chain.deployment import chain_name
-from hydra_node.chain.events.logs import BlockReplacedError, LogDecoder
+from hydra_node.chain.events.logs import LogDecoder
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
+from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, UnknownEndpointError, WrongChainError
 from hydra_node.chain.tx.fees import Fees, market_fees
-from hydra_node.chain.tx.inclusion import POLL_SECONDS
-from hydra_node.chain.tx.nonces import NonceManager, lock_account
+from hydra_node.chain.tx.nonces import AccountBusyError, NonceManager, lock_account
 from hydra_node.chain.tx.outbox import Entry, Outbox, TxAttempt, TxState
+from hydra_node.chain.tx.simulation import Simulation
 from hydra_node.chain.tx.tracking import Tracker
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
     ContractCall,
     FeeTooLowError,
+    InsufficientFundsError,
     NotPendingError,
     Receipt,
-    Sent,
-    Simulated,
-    TransactionRejectedError,
     TransactionReplacedError,
     TransactionStatusUnknownError,
-    TransactionTimeoutError,
 )
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.errors import HydraError
 
+POLL_SECONDS = 0.1
+RESEND_SECONDS = 1.0
 BUMP_SECONDS = 8.0
 BUMP_BLOCKS = 4
 ALLOWANCE_SECONDS = 4 * TIMEOUT
+_RECENT_SECONDS = 24 * 3600
 _TRANSFER_GAS = 21_000
-_NONCE_ATTEMPTS = 5
-_ALREADY_KNOWN = ("already known", "already imported", "known transaction", "alreadyknown")
-_NONCE_ERRORS = (
-    "nonce too low",
-    "nonce is too low",
-    "correct nonce",
-    "invalid nonce",
-    "incorrect nonce",
-    "can't be replaced, mining has already started",
-)
-_SEND_ATTEMPTS = 5
+# Responses of a node that already has a transaction with this nonce, which is usually the same one.
+_NONCE_IN_USE = ("already", "known transaction", "nonce", "replacement")
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """The transactions that one caller waits for, in order. `owner` marks them in the outbox."""
+
+    owner: str
+    entries: list[Entry] = field(default_factory=list)
 
 
 class Sender:
@@ -62,7 +73,6 @@ class Sender:
         rpc: Connection to the chain.
         wallet: Account that signs.
         state_dir: Directory for the outbox and lock files.
-        decoder: Decoder for receipt logs. Without one, receipts have no events.
         bump_seconds: Seconds before a pending transaction is replaced with higher fees.
         bump_blocks: Blocks that must also pass before it is replaced.
         max_fee: Fee cap in wei per gas.
@@ -75,7 +85,6 @@ class Sender:
         wallet: Wallet,
         state_dir: Path,
         *,
-        decoder: LogDecoder | None = None,
         bump_seconds: float = BUMP_SECONDS,
         bump_blocks: int = BUMP_BLOCKS,
         max_fee: int | None = None,
@@ -85,16 +94,14 @@ class Sender:
         self._wallet = wallet
         self._bump_seconds = bump_seconds
         self._bump_blocks = bump_blocks
-        self.max_fee = max_fee
+        self._max_fee = max_fee
         self._chain = chain_name(rpc)
         path = outbox_path(self._chain, wallet.address, state_dir)
         self.outbox = Outbox(path)
-        self._tracker = Tracker(rpc, wallet.address, self.outbox, decoder=decoder, finality=finality)
-        self._inclusion = self._tracker.inclusion
-        self._simulation = self._tracker.simulation
+        self._tracker = Tracker(rpc, wallet.address, self.outbox, finality=finality)
+        self._simulation = Simulation(rpc, wallet.address)
         self._nonces = NonceManager(rpc, wallet.address, self.outbox, path.with_suffix(".lock"))
         self._allowances = path.with_suffix(".allowances.lock")
-        self._recovered = False
 
     @property
     def address(self) -> str:
@@ -113,7 +120,7 @@ class Sender:
         return self._wallet.sign_typed_data(typed)
 
     def set_decoder(self, decoder: LogDecoder) -> None:
-        """Set the decoder for the events of future receipts."""
+        """Set the decoder for the events of future receipts. Without one, receipts have no events."""
         self._tracker.set_decoder(decoder)
 
     @contextmanager
@@ -122,258 +129,254 @@ class Sender:
         with lock_account(self._allowances, self.address, ALLOWANCE_SECONDS):
             yield
 
-    def send(
-        self, call: ContractCall, *, key: str | None = None, timeout: float = TIMEOUT, confirmations: int = 0
-    ) -> Receipt:
+    def send(self, call: ContractCall, *, key: str | None = None, timeout: float = TIMEOUT) -> Receipt:
         """Simulate a call, send it and wait until it is mined.
 
         Args:
             call: Call to send.
             key: Idempotency key. Reusing it, even from a later process, resumes the existing transaction. Without a
-                key, an identical call from the last hour is resumed if its outcome was never reported.
-            timeout: Seconds to wait for the receipt.
-            confirmations: Blocks required on top of the transaction's block.
+                key, an identical call is resumed if its outcome was never reported.
+            timeout: Seconds to wait for the outcome.
 
         Returns:
             The receipt of the successful transaction.
 
         Raises:
-            RevertedError: The call reverted, in simulation or on chain.
-            TransactionRejectedError: The node rejected it, for example with `InsufficientFundsError`.
-            TransactionReplacedError: It was canceled, or another transaction used its nonce.
-            TransactionTimeoutError: The wait timed out. It may still be mined.
-            TransactionStatusUnknownError: The node stopped responding. It may have been mined.
+            RevertedError: The call reverted, in simulation or in a final block.
+            TransactionRejectedError: Nothing was signed, for example because of an `InsufficientFundsError`.
+            TransactionReplacedError: A cancellation or another transaction has its nonce in a final block.
+            TransactionStatusUnknownError: It was signed but has no outcome yet. Repeat the call to resume it.
         """
-        self._recover_once()
-        entry = self.outbox.by_key(key) if key is not None else self.outbox.adopt_matching(call)
-        if entry is not None and entry.attempts:
-            return self.wait(self._resume(entry), timeout=timeout, confirmations=confirmations)
-        return self.wait(self.submit(self.simulate(call, key=key)), timeout=timeout, confirmations=confirmations)
-
-    def resume(self, key: str) -> Receipt | None:
-        """Wait for the transaction with this idempotency key, like `send`. Return None if none can be mined."""
-        self._recover_once()
-        entry = self.outbox.by_key(key)
-        return self.wait(self._resume(entry)) if entry is not None and entry.attempts else None
+        with self.batch() as batch:
+            self.submit(batch, self._prepare(call, key), key=key)
+            return self.wait(batch, timeout=timeout)[0]
 
     def send_all(self, calls: Sequence[ContractCall], *, timeout: float = TIMEOUT) -> list[Receipt]:
         """Send independent calls together, so that they can share a block, and return their receipts in order.
 
         All are simulated before any is sent. Raises the errors of `send` for the first call that fails.
         """
-        self._recover_once()
-        ready = [self.outbox.adopt_matching(call) or self.simulate(call) for call in calls]
-        sent = [self.submit(each) if isinstance(each, Simulated) else self._resume(each) for each in ready]
-        return [self.wait(each, timeout=timeout) for each in sent]
+        with self.batch() as batch:
+            prepared = [self._prepare(call, None) for call in calls]
+            for call in prepared:
+                self.submit(batch, call)
+            return self.wait(batch, timeout=timeout)
 
-    def simulate(self, call: ContractCall, *, key: str | None = None) -> Simulated:
-        """Run the call against the latest state and estimate its gas. Raises `RevertedError`."""
-        number = self.outbox.prepare(call, key).number
-        try:
-            result, gas = self._simulation.run(call)
-        except (RevertedError, TransactionRejectedError) as error:
-            self.outbox.mark_failed(number, str(error))
-            raise
-        self.outbox.mark_simulated(number, gas)
-        return Simulated(call, result, gas, number)
-
-    def submit(self, simulated: Simulated) -> Sent:
-        """Broadcast a simulated call without waiting. Raises `InsufficientFundsError`, `TransactionRejectedError`."""
-        self._recover_once()
-        number = self._fresh_entry(simulated)
-        fees = self._capped(market_fees(self._rpc))
-        for retry in range(_NONCE_ATTEMPTS):
-            with self._nonces.locked():
-                nonce = self._nonces.next()
-                try:
-                    entry = self._sign_and_broadcast(number, simulated.call, simulated.gas, nonce, fees)
-                    return _sent(simulated, entry)
-                except RpcError as error:
-                    # A nonce error means that another sender bypassed the lock, so retry with the next nonce.
-                    if retry + 1 == _NONCE_ATTEMPTS or not error.matches(_NONCE_ERRORS):
-                        rejection = self._simulation.rejection(simulated.call, error)
-                        self.outbox.mark_failed(number, str(rejection))
-                        raise rejection from None
-                    self.outbox.discard_attempts(number)
-        raise AssertionError("unreachable")
-
-    def wait(self, sent: Sent, *, timeout: float = TIMEOUT, confirmations: int = 0) -> Receipt:
-        """Wait for a submitted transaction and return its receipt. See `send` for the options and errors."""
-        with self._abandon_if_unknown(sent.number, sent.simulated.call):
-            receipt = self._wait(sent, timeout, confirmations)
-        self.outbox.acknowledge(sent.number)
-        return receipt
+    def resume(self, key: str) -> Receipt | None:
+        """Wait for the transaction with this idempotency key, like `send`. Return None if none can be mined."""
+        entry = self.outbox.by_key(key)
+        if entry is None:
+            return None
+        with self.batch() as batch:
+            batch.entries.append(entry)
+            return self.wait(batch)[0]
 
     @contextmanager
-    def _abandon_if_unknown(self, number: int, call: ContractCall) -> Iterator[None]:
-        """Mark the entry abandoned if its outcome is unknown, so that a retry resumes it."""
-        try:
-            yield
-        except (TransactionTimeoutError, TransactionStatusUnknownError):
-            self.outbox.abandon(number)
-            raise
-        except RpcUnavailableError as error:
-            self.outbox.abandon(number)
-            raise TransactionStatusUnknownError(call.title, number, error) from None
+    def batch(self) -> Iterator[Batch]:
+        """Open a batch for `submit` and `wait`. Identical calls resume it if the block ends before `wait` does."""
+        with self.outbox.new_owner() as owner:
+            batch = Batch(owner)
+            try:
+                yield batch
+            except TransactionStatusUnknownError:
+                raise
+            except (RpcUnavailableError, RpcError, UnknownEndpointError, AccountBusyError) as error:
+                if not batch.entries:
+                    raise
+                raise TransactionStatusUnknownError(batch.entries[-1].call.title, error.what) from error
 
-    def _wait(self, sent: Sent, timeout: float, confirmations: int) -> Receipt:
-        started = attempted = time.monotonic()
-        head = self._inclusion.head()
-        while True:
-            entry = self.outbox.entry(sent.number)
-            raw = self._inclusion.find_receipt(entry)
-            if raw is not None and self._inclusion.has_confirmations(raw, confirmations):
-                try:
-                    return self._tracker.record_receipt(entry, raw)
-                except BlockReplacedError:
-                    raw = None
-            if entry.state is TxState.REPLACED:
-                raise TransactionReplacedError(entry.reason or "")
-            now = time.monotonic()
-            if now - started >= timeout:
-                raise TransactionTimeoutError(_sent(sent.simulated, entry), timeout)
-            late = raw is None and now - attempted >= self._bump_seconds
-            if late and self._inclusion.head() - head >= self._bump_blocks:
-                self._bump_stuck(entry)
-                attempted, head = now, self._inclusion.head()
-            time.sleep(min(POLL_SECONDS, max(0.0, started + timeout - now)))
-
-    def refresh(self) -> None:
-        """Update the status of all unfinished transactions without sending anything."""
-        self._tracker.refresh_all()
-
-    def recover(self) -> list[Entry]:
-        """Reconcile the outbox with the chain and return the entries that are sent but not final.
-
-        Rebroadcasts dropped transactions, and fails those without a key that a dead process never sent.
-        """
-        with self._nonces.locked():
-            for entry in self.outbox.in_state(TxState.PREPARED, TxState.SIMULATED):
-                if entry.key is None and self.outbox.adopt_orphan(entry):
-                    self.outbox.mark_failed(entry.number, "its process exited before it was sent")
-            for entry in self.outbox.in_state(TxState.MINED, TxState.SENT):
-                self._recover_entry(entry)
-        return self.outbox.in_state(TxState.MINED, TxState.SENT)
-
-    def bump(self, number: int, fees: Fees | None = None) -> Entry:
-        """Resend the latest attempt of a transaction, even a cancellation, with higher fees.
+    def submit(self, batch: Batch, call: ContractCall, *, key: str | None = None) -> Entry:
+        """Add a call to a batch: resume its earlier transaction, or else sign and broadcast it without simulation.
 
         Args:
-            number: Outbox entry number.
-            fees: Fees of the replacement. Default: 25% more, or the market rate if that is higher.
+            batch: An open batch.
+            call: Call with a gas limit.
+            key: Idempotency key; see `send`.
 
         Raises:
-            NotPendingError: The transaction is not pending.
-            FeeTooLowError: The replacement would exceed the fee cap.
-            TransactionRejectedError: The node rejected the replacement.
+            InsufficientFundsError: The account cannot pay for it. Nothing was signed.
         """
-        entry = self._pending_entry(number)
-        return self._replace(entry, fees, cancels=entry.is_canceled)
-
-    def cancel(self, number: int, fees: Fees | None = None) -> Entry:
-        """Send a no-op with the nonce of a pending transaction. The original may still be mined first.
-
-        Args:
-            number: Outbox entry number.
-            fees: Fees of the replacement. Default: 25% more, or the market rate if that is higher.
-
-        Raises:
-            NotPendingError: The transaction is not pending.
-            FeeTooLowError: The replacement would exceed the fee cap.
-            TransactionRejectedError: The node rejected the replacement.
-        """
-        return self._replace(self._pending_entry(number), fees, cancels=True)
-
-    def replacement_fees(self, number: int) -> Fees:
-        """Return the fees needed to replace entry `number`. Raises `NotPendingError`, `FeeTooLowError`."""
-        entry = self._pending_entry(number)
-        fees = entry.attempts[-1].fees.bumped(market_fees(self._rpc))
-        if self._capped(fees) != fees:
-            raise FeeTooLowError(
-                f"replacing {entry.call.title} costs {format_gas_price(fees.limit)}",
-                expected=f"at most {format_gas_price(self.max_fee or 0)}",
-                remedy="raise the cap with HYDRA_MAX_FEE, or wait",
-            )
-        return fees
-
-    def _recover_once(self) -> None:
-        if not self._recovered:
-            self._recovered = True
-            self.recover()
-
-    def _recover_entry(self, entry: Entry) -> None:
-        now = self._tracker.refresh(entry)
-        if now.state is TxState.SENT:
-            self._rebroadcast(now)
-
-    def _recover_lower_nonces(self, nonce: int) -> None:
-        """Recover lower nonces: one that a reorg dropped blocks all later transactions."""
+        fees = market_fees(self._rpc)
+        if self._max_fee is not None:
+            fees = fees.capped(self._max_fee)
         with self._nonces.locked():
-            for entry in self.outbox.in_state(TxState.MINED, TxState.SENT):
-                if entry.nonce is not None and entry.nonce < nonce:
-                    self._recover_entry(entry)
-
-    def _rebroadcast(self, entry: Entry) -> None:
-        """Resend the exact bytes of the latest attempt. A node that rejects it may still have an earlier one."""
-        attempt = entry.attempts[-1]
-        if self._inclusion.has_transaction(attempt.tx_hash):
-            return
-        self._require_same_chain()
-        try:
-            self._rpc.w3.eth.send_raw_transaction(attempt.raw)
-        except RpcUnavailableError:
-            return
-        except RpcError as error:
-            attempted = (each.tx_hash for each in entry.attempts)
-            if not error.matches((*_ALREADY_KNOWN, *_NONCE_ERRORS)) and not any(
-                map(self._inclusion.has_transaction, attempted)
-            ):
-                self.outbox.mark_failed(entry.number, str(self._simulation.rejection(entry.call, error)))
-
-    def _resume(self, entry: Entry) -> Sent:
-        if not entry.state.is_terminal:
-            with self._nonces.locked():
-                self._recover_entry(self.outbox.entry(entry.number))
-        return _sent(Simulated(entry.call, b"", entry.call.gas or 0, entry.number), entry)
-
-    def _pending_entry(self, number: int) -> Entry:
-        entry = self.outbox.entry(number)
-        if entry.state is not TxState.SENT:
-            raise NotPendingError(f"transaction number {number} is {entry.state}", expected="a pending transaction")
+            entry = self._find_earlier(call, key)
+            if entry is None:
+                self._require_funds(call, fees)
+                nonce = self._nonces.next()
+                entry = self.outbox.add(call, key, batch.owner, nonce, self._sign(call, nonce, fees))
+                self._broadcast(entry)
+            elif key is None:
+                sent_at = format_timestamp(int(entry.created))
+                log.warning("resuming %s of %s instead of sending it again", call.title, sent_at)
+                self.outbox.set_owner(entry.number, batch.owner)
+        batch.entries.append(entry)
         return entry
 
-    def _replace(self, entry: Entry, fees: Fees | None, *, cancels: bool) -> Entry:
-        self._require_same_chain()
-        bumped = fees or self.replacement_fees(entry.number)
-        call = ContractCall(entry.call.title, self.address, b"", 0, _TRANSFER_GAS) if cancels else entry.call
-        with self._nonces.locked():
+    def wait(self, batch: Batch, *, timeout: float = TIMEOUT) -> list[Receipt]:
+        """Wait up to `timeout` seconds for each transaction of a batch. See `send` for the errors."""
+        receipts: list[Receipt] = []
+        failures: list[HydraError] = []
+        for entry in batch.entries:
             try:
-                return self._sign_and_broadcast(
-                    entry.number, call, call.gas or _TRANSFER_GAS, entry.nonce or 0, bumped, cancels=cancels
-                )
-            except RpcError as error:
-                if self._inclusion.find_receipt(entry) is None and not error.matches(_NONCE_ERRORS):
-                    raise self._simulation.rejection(entry.call, error) from None
-        return self.outbox.entry(entry.number)
+                receipts.append(self._wait_for(entry.number, timeout))
+            except (RevertedError, TransactionReplacedError) as failure:
+                failures.append(failure)
+        # All at once, or repeating an interrupted batch would send its first calls again.
+        self.outbox.mark_reported([entry.number for entry in batch.entries])
+        if failures:
+            raise failures[0]
+        return receipts
 
-    def _bump_stuck(self, entry: Entry) -> None:
-        """Bump a stuck transaction's fees up to `max_fee`, or fill the nonce gap that blocks it."""
-        if entry.state is TxState.MINED:
-            # A reorg removed its block.
-            with self._nonces.locked():
-                self._recover_entry(entry)
+    def refresh(self) -> None:
+        """Update the status of all transactions that are not final, without sending anything."""
+        self._tracker.refresh_all()
+
+    def recently_interrupted(self) -> list[Entry]:
+        """Return the transactions that a user may be about to repeat: interrupted, and pending or under a day old."""
+        with self._nonces.locked():
+            entries = [entry for entry in self.outbox.interrupted() if not entry.state.has_failed]
+        since = time.time() - _RECENT_SECONDS
+        return [entry for entry in entries if entry.state is TxState.SENT or entry.created > since]
+
+    def cancel(self, number: int) -> None:
+        """Send a no-op with the nonce of the pending outbox entry `number`. The original may still be mined first.
+
+        Raises:
+            NotPendingError: The transaction is not pending.
+            FeeTooLowError: The replacement would exceed the fee cap.
+        """
+        with self._nonces.locked():
+            entry = self.outbox.entry(number)
+            if entry.state is not TxState.SENT:
+                raise NotPendingError(f"transaction number {number} is {entry.state}", expected="a pending transaction")
+            self._replace(entry, cancels=True)
+
+    def _prepare(self, call: ContractCall, key: str | None) -> ContractCall:
+        """Return the call with its gas limit. An earlier transaction is not simulated, since it may have been mined."""
+        with self._nonces.locked():
+            earlier = self._find_earlier(call, key)
+            if earlier is not None and not earlier.state.has_failed:
+                return replace(call, gas=earlier.call.gas)
+            if earlier is not None:
+                self.outbox.mark_reported([earlier.number])  # it had no effect, so the call can be sent again
+        return replace(call, gas=self._simulation.run(call))
+
+    def _find_earlier(self, call: ContractCall, key: str | None) -> Entry | None:
+        """Return the transaction that this call repeats, if any. The caller must hold the account lock."""
+        if key is not None:
+            return self.outbox.by_key(key)
+        return next(iter(self.outbox.interrupted(call)), None)
+
+    def _require_funds(self, call: ContractCall, fees: Fees) -> None:
+        """Check the balance before signing, after which a rejection can no longer be trusted."""
+        assert call.gas is not None
+        if self._rpc.w3.eth.get_balance(to_checksum_address(self.address)) < call.value + call.gas * fees.limit:
+            raise InsufficientFundsError(self.address, call.title)
+
+    def _wait_for(self, number: int, timeout: float) -> Receipt:
+        deadline = time.monotonic() + timeout
+        interval = min(RESEND_SECONDS, self._bump_seconds)
+        next_push = time.monotonic() + interval
+        while True:
+            receipt = self._tracker.outcome(number)
+            if receipt is not None:
+                return receipt
+            if time.monotonic() >= next_push:
+                self._push(self.outbox.entry(number))
+                next_push = time.monotonic() + interval
+            if time.monotonic() >= deadline:
+                entry = self.outbox.entry(number)
+                detail = entry.reason or "no block is known to contain it"
+                raise TransactionStatusUnknownError(entry.call.title, f"after {timeout:g} s, {detail}")
+            time.sleep(POLL_SECONDS)
+
+    def _push(self, waiting: Entry) -> None:
+        """Help a transaction without an outcome along, and with it the lower nonces that must be mined first."""
+        self._require_same_chain()
+        next_nonce = self._tracker.transaction_count("latest")
+        if next_nonce > waiting.nonce:
+            self._tracker.refresh(waiting)
             return
-        if entry.nonce is not None and self._inclusion.mined_count() < entry.nonce:
-            self._recover_lower_nonces(entry.nonce)
+        for entry in self.outbox.unsettled():
+            if next_nonce <= entry.nonce <= waiting.nonce:
+                is_rejected = self._rebroadcast(entry)
+                if entry.nonce == next_nonce:
+                    self._replace_if_stuck(entry, blocks_others=is_rejected and entry.nonce < waiting.nonce)
+
+    def _rebroadcast(self, entry: Entry) -> bool:
+        """Resend the latest attempt if the node lacks it, and return whether the node rejected it."""
+        if self._tracker.node_has(entry.latest):
+            return False
+        with self._nonces.locked():
+            # Ganache executes a duplicate twice, so check again: another thread may just have resent it.
+            entry = self.outbox.entry(entry.number)
+            return not self._tracker.node_has(entry.latest) and self._broadcast(entry)
+
+    def _replace_if_stuck(self, entry: Entry, *, blocks_others: bool) -> None:
+        """Raise the fees of an overdue transaction, or cancel it if the node rejects it and others wait behind it."""
+        latest = entry.latest
+        if time.time() - latest.signed_at < self._bump_seconds:
             return
+        # Fees cannot be the obstacle if they match the market and the node still does not keep the transaction.
+        needs_higher_fees = self._tracker.node_has(latest) or latest.fees.limit < market_fees(self._rpc).limit
+        if needs_higher_fees:
+            if self._rpc.w3.eth.block_number - latest.signed_block < self._bump_blocks:
+                return
+            cancels = latest.cancels
+        elif blocks_others and not latest.cancels:
+            cancels = True
+        else:
+            return
+        with self._nonces.locked():
+            if self.outbox.entry(entry.number).latest != latest:
+                return  # another caller has just replaced it
+            try:
+                self._replace(entry, cancels=cancels)
+            except FeeTooLowError as error:
+                self.outbox.set_reason(entry.number, str(error))
+
+    def _replace(self, entry: Entry, *, cancels: bool) -> None:
+        """Sign and broadcast another attempt with the same nonce and higher fees. Needs the account lock."""
+        fees = entry.latest.fees.bumped(market_fees(self._rpc))
+        if self._max_fee is not None and fees.limit > self._max_fee:
+            raise FeeTooLowError(
+                f"replacing {entry.call.title} costs {format_gas_price(fees.limit)}",
+                expected=f"at most {format_gas_price(self._max_fee)}",
+                remedy="raise the cap with HYDRA_MAX_FEE, or wait",
+            )
+        call = ContractCall(entry.call.title, self.address, b"", gas=_TRANSFER_GAS) if cancels else entry.call
+        self.outbox.add_attempt(entry.number, replace(self._sign(call, entry.nonce, fees), cancels=cancels))
+        self._broadcast(self.outbox.entry(entry.number))
+
+    def _sign(self, call: ContractCall, nonce: int, fees: Fees) -> TxAttempt:
+        transaction: dict[str, Any] = {
+            "chainId": self._rpc.chain_id,
+            "nonce": nonce,
+            "gas": call.gas,
+            "value": call.value,
+            "data": call.data,
+            **fees.fields(),
+        }
+        if call.address is not None:
+            transaction["to"] = call.address
+        signed = self._wallet.sign_transaction(transaction)
+        return TxAttempt(bytes(signed.hash), bytes(signed.raw), fees, time.time(), self._rpc.w3.eth.block_number)
+
+    def _broadcast(self, entry: Entry) -> bool:
+        """Send an entry's latest attempt once, and return whether the node rejected it. It may be mined either way."""
         try:
-            entry = self._replace(entry, None, cancels=entry.attempts[-1].cancels)
-        except NotPendingError:
-            return  # another process saw it mined in the meantime
-        except FeeTooLowError:
-            with self._nonces.locked():
-                self._rebroadcast(entry)
-        self._tracker.detect_replacement(entry)
+            self._rpc.w3.eth.send_raw_transaction(entry.latest.raw)
+        except (RpcUnavailableError, UnknownEndpointError) as error:
+            log.debug("no response to the broadcast of %s: %s", entry.call.title, error)
+        except RpcError as error:
+            if error.matches(_NONCE_IN_USE):
+                return False
+            if error.what != entry.reason:
+                log.warning("%s is delayed: %s", entry.call.title, error)
+                self.outbox.set_reason(entry.number, error.what)
+            return True
+        return False
 
     def _require_same_chain(self) -> None:
         """Prevent replay on a reset devnet, which has the same chain ID. Raises `WrongChainError`."""
@@ -382,73 +385,7 @@ class Sender:
                 f"chain {self._rpc.chain_id} was reset", remedy="earlier transactions are lost; start over"
             )
 
-    def _fresh_entry(self, simulated: Simulated) -> int:
-        """Return the entry number to send, creating an entry if the call has none or was already sent."""
-        if simulated.number is not None:
-            entry = self.outbox.entry(simulated.number)
-            if entry.state is TxState.SIMULATED:
-                return entry.number
-        number = self.outbox.prepare(simulated.call).number
-        return self.outbox.mark_simulated(number, simulated.gas).number
-
-    def _capped(self, fees: Fees) -> Fees:
-        return fees if self.max_fee is None else fees.capped(self.max_fee)
-
-    def _sign_and_broadcast(
-        self, number: int, call: ContractCall, gas: int, nonce: int, fees: Fees, *, cancels: bool = False
-    ) -> Entry:
-        """Sign a transaction, persist it, and only then broadcast it."""
-        transaction: dict[str, Any] = {
-            "chainId": self._rpc.chain_id,
-            "nonce": nonce,
-            "gas": gas,
-            "value": call.value,
-            "data": call.data,
-            **fees.fields(),
-        }
-        if call.address is not None:
-            transaction["to"] = call.address
-        signed = self._wallet.sign_transaction(transaction)
-        entry = self.outbox.record_attempt(
-            number, nonce, TxAttempt(bytes(signed.hash), bytes(signed.raw), fees, cancels)
-        )
-        with self._abandon_if_unknown(number, call):
-            self._broadcast(bytes(signed.raw), bytes(signed.hash), nonce)
-        return entry
-
-    def _broadcast(self, raw: bytes, tx_hash: bytes, nonce: int) -> None:
-        for retry in range(_SEND_ATTEMPTS):
-            try:
-                self._rpc.w3.eth.send_raw_transaction(raw)
-            except RpcUnavailableError:
-                # It may have arrived anyway, in which case it must not be resent.
-                if self._inclusion.has_transaction(tx_hash):
-                    return
-                if retry + 1 == _SEND_ATTEMPTS:
-                    raise
-            except RpcError as error:
-                if not self._was_accepted(tx_hash, nonce, error):
-                    raise
-                return
-            else:
-                return
-
-    def _was_accepted(self, tx_hash: bytes, nonce: int, error: RpcError) -> bool:
-        """Return whether the node accepted the transaction despite returning an error."""
-        if error.matches(_ALREADY_KNOWN):
-            return True
-        return (
-            self._inclusion.wait_until_indexed(tx_hash, nonce)
-            if error.matches(_NONCE_ERRORS)
-            else self._inclusion.has_transaction(tx_hash)
-        )
-
 
 def outbox_path(chain: str, address: str, state_dir: Path) -> Path:
     """Return an account's outbox file. `chain` is from `chain_name`, so a reset devnet gets a new outbox."""
     return state_dir / "outbox" / f"{chain}-{address.lower()}.sqlite"
-
-
-def _sent(simulated: Simulated, entry: Entry) -> Sent:
-    assert entry.nonce is not None
-    return Sent(simulated, entry.number, entry.nonce, tuple(attempt.tx_hash for attempt in entry.attempts))

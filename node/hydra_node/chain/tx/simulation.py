@@ -26,19 +26,25 @@ class Simulation:
     rpc: Rpc
     address: str
 
-    def run(self, call: ContractCall) -> tuple[bytes, int]:
-        """Return the call's return data and gas limit. Raises `RevertedError`, `TransactionRejectedError`."""
+    def run(self, call: ContractCall) -> int:
+        """Run the call on the latest state and return its gas limit.
+
+        Raises:
+            RevertedError: The call reverted.
+            TransactionRejectedError: The node could not run it, for example because of an `InsufficientFundsError`.
+        """
         eth, fields = self.rpc.w3.eth, self._fields(call)
         numerator, denominator = _GAS_MARGIN
         try:
-            result = b"" if call.address is None else bytes(eth.call(fields, "latest"))
-            return result, eth.estimate_gas(
-                fields, "latest"
-            ) * numerator // denominator if call.gas is None else call.gas
+            if call.address is not None:
+                eth.call(fields, "latest")
+            if call.gas is not None:
+                return call.gas
+            return eth.estimate_gas(fields, "latest") * numerator // denominator
         except RpcError as error:
             data = revert_data(error)
             if data is None:
-                raise self.rejection(call, error) from None
+                raise self._rejection(call, error) from None
             raise decode_revert(call.title, data, error.message) from None
 
     def failure(self, call: ContractCall, mined: TxReceipt) -> RevertedError:
@@ -52,12 +58,10 @@ class Simulation:
             return decode_revert(call.title, revert_data(error) or b"", error.message, transaction=tx_hash)
         return decode_revert(call.title, b"", "the state changed before it was mined", transaction=tx_hash)
 
-    def rejection(self, call: ContractCall, error: RpcError) -> TransactionRejectedError:
+    def _rejection(self, call: ContractCall, error: RpcError) -> TransactionRejectedError:
         """Convert a node's rejection of the call to a specific error."""
         if error.matches(_INSUFFICIENT_FUNDS):
-            return InsufficientFundsError(
-                f"{self.address} cannot pay for {call.title}", remedy="fund it with the native coin for gas"
-            )
+            return InsufficientFundsError(self.address, call.title)
         return TransactionRejectedError(f"the node rejected {call.title} ({' '.join(error.message.split())[:300]})")
 
     def _fields(self, call: ContractCall) -> TxParams:

@@ -1,92 +1,176 @@
-"""Transaction status tracking. It needs no key and sends nothing."""
+"""The outcome of signed transactions, read from the chain. This needs no key and sends nothing.
+
+Every response may come from a different node, and any node may lag. A missing receipt therefore proves nothing, even
+if the nonce is used. A transaction has failed only if a final block shows that it reverted, or contains another
+transaction with its nonce.
+"""
 
 from __future__ import annotations
 
 import contextlib
 from typing import TYPE_CHECKING
 
+from eth_typing import Hash32
+from eth_utils.address import to_checksum_address
+
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.events.logs import BlockReplacedError, BlockTimes, LogDecoder
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.tx.inclusion import Inclusion
-from hydra_node.chain.tx.outbox import Entry, Outbox, TxState
+from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.tx.outbox import Entry, Outbox, TxAttempt, TxState
 from hydra_node.chain.tx.simulation import Simulation
 from hydra_node.chain.tx.transactions import Receipt, TransactionReplacedError
 
 if TYPE_CHECKING:
-    from web3.types import TxReceipt
+    from web3.types import BlockIdentifier, TxReceipt
 
 
 class Tracker:
-    """An updater of the outbox entries of `address`. See `Sender` for `decoder` and `finality`."""
+    """An updater of the outbox entries of `address`. See `Sender` for `finality`."""
 
-    def __init__(
-        self, rpc: Rpc, address: str, outbox: Outbox, *, decoder: LogDecoder | None = None, finality: int | None = None
-    ) -> None:
-        self.inclusion = Inclusion(rpc, address)
-        self.simulation = Simulation(rpc, address)
-        self._address = address
+    def __init__(self, rpc: Rpc, address: str, outbox: Outbox, *, finality: int | None = None) -> None:
+        self._rpc = rpc
+        self._address = to_checksum_address(address)
         self._outbox = outbox
         self._finality = finality_depth(rpc.chain_id) if finality is None else finality
-        self._decoder = decoder
-        self._times = decoder.times if decoder else BlockTimes(rpc)
+        self._decoder: LogDecoder | None = None
+        self._times = BlockTimes(rpc)
 
     def set_decoder(self, decoder: LogDecoder) -> None:
         self._decoder, self._times = decoder, decoder.times
 
+    def transaction_count(self, block: BlockIdentifier) -> int:
+        """Return how many of the account's transactions were mined up to a block."""
+        return self._rpc.w3.eth.get_transaction_count(self._address, block)
+
+    def node_has(self, attempt: TxAttempt) -> bool:
+        """Return whether the node has the signed transaction, pending or mined."""
+        return bool(self._rpc.request("eth_getTransactionByHash", f"0x{attempt.tx_hash.hex()}"))
+
+    def outcome(self, number: int) -> Receipt | None:
+        """Look up and record the receipt of an outbox entry. Return it, or None if there is no outcome yet.
+
+        Raises:
+            RevertedError: It reverted in a final block.
+            TransactionReplacedError: A cancellation or another transaction has its nonce in a final block.
+        """
+        entry = self._outbox.entry(number)
+        if entry.state is TxState.REPLACED:
+            raise TransactionReplacedError(entry.reason or "")
+        mined = self._find_receipt(entry)
+        return None if mined is None else self._record(entry, mined)
+
     def refresh_all(self) -> None:
-        """Update the status of all sent transactions that are not final."""
-        for entry in self._outbox.in_state(TxState.MINED, TxState.SENT):
+        """Update the status of all transactions that are not final."""
+        for entry in self._outbox.unsettled():
             self.refresh(entry)
 
-    def refresh(self, entry: Entry) -> Entry:
-        """Update a sent transaction's status from the chain and return the new entry."""
-        raw = self.inclusion.find_receipt(entry)
-        if raw is not None:
-            with contextlib.suppress(RevertedError, TransactionReplacedError, BlockReplacedError):
-                self.record_receipt(entry, raw)
-        elif entry.state is TxState.MINED:
-            return self._outbox.mark_reorged(entry.number)
-        else:
-            self.detect_replacement(entry)
-        return self._outbox.entry(entry.number)
+    def refresh(self, entry: Entry) -> None:
+        """Update a transaction's status from its receipt, or else from the block that used its nonce."""
+        mined = self._find_receipt(entry)
+        if mined is not None:
+            with contextlib.suppress(RevertedError, TransactionReplacedError):  # the outbox has recorded it
+                self._record(entry, mined)
+            return
+        try:
+            self._inspect_nonce(entry)
+        except RpcError as error:  # a node that lags, or has pruned the state of old blocks
+            self._outbox.set_reason(entry.number, f"the block that used its nonce cannot be found ({error.what})")
 
-    def detect_replacement(self, entry: Entry) -> None:
-        """Mark the entry replaced if another transaction used its nonce."""
-        if self.inclusion.is_replaced(entry):
-            taken = TransactionReplacedError(
-                f"another transaction used nonce {entry.nonce} of {self._address}, so {entry.call.title} "
-                "will not be mined",
-                remedy="check who else uses this account, then send again",
-            )
-            self._outbox.mark_replaced(entry.number, str(taken))
+    def _find_receipt(self, entry: Entry) -> TxReceipt | None:
+        """Return the receipt of whichever attempt was mined, or None."""
+        from web3.exceptions import TransactionNotFound
 
-    def record_receipt(self, entry: Entry, raw: TxReceipt) -> Receipt:
-        """Record a receipt. Raises `RevertedError`, `BlockReplacedError`, or `TransactionReplacedError` if canceled."""
-        block, tx_hash = raw["blockNumber"], bytes(raw["transactionHash"])
-        if any(attempt.cancels and attempt.tx_hash == tx_hash for attempt in entry.attempts):
+        for attempt in reversed(entry.attempts):
+            with contextlib.suppress(TransactionNotFound):
+                return self._rpc.w3.eth.get_transaction_receipt(Hash32(attempt.tx_hash))
+        return None
+
+    def _record(self, entry: Entry, mined: TxReceipt) -> Receipt | None:
+        """Record a receipt and return the outcome, as `outcome` does."""
+        block, block_hash = mined["blockNumber"], bytes(mined["blockHash"])
+        is_canceled = any(each.cancels and each.tx_hash == mined["transactionHash"] for each in entry.attempts)
+        if mined["status"] == 1 and not is_canceled:
+            return self._record_success(entry, mined)
+        if not self._is_final(block, block_hash):
+            # A reorg could still replace this block with one in which the call succeeds.
+            what = "was canceled" if is_canceled else "reverted"
+            reason = f"it {what} in block {block}, which is not final"
+            self._outbox.set_state(entry.number, TxState.MINED, block, reason)
+            return None
+        if is_canceled:
             reason = f"{entry.call.title} was canceled"
-            self._outbox.mark_replaced(entry.number, reason)
+            self._outbox.set_state(entry.number, TxState.REPLACED, block, reason)
             raise TransactionReplacedError(reason)
-        if raw["status"] != 1:
-            failure = self.simulation.failure(entry.call, raw)
-            self._outbox.mark_failed(entry.number, str(failure), block=block)
-            raise failure
-        receipt = self._receipt(raw)
-        if not entry.state.is_terminal:
-            final = self.inclusion.has_confirmations(raw, self._finality)
-            self._outbox.mark_mined(entry.number, block, receipt.block_hash, final=final)
+        failure = Simulation(self._rpc, self._address).failure(entry.call, mined)
+        self._outbox.set_state(entry.number, TxState.FAILED, block, str(failure))
+        raise failure
+
+    def _record_success(self, entry: Entry, mined: TxReceipt) -> Receipt | None:
+        try:
+            receipt = Receipt(
+                tx_hash=bytes(mined["transactionHash"]),
+                block=mined["blockNumber"],
+                block_hash=bytes(mined["blockHash"]),
+                tx_index=mined["transactionIndex"],
+                timestamp=self._times.at(mined["blockHash"]),
+                gas_used=mined["gasUsed"],
+                contract=mined.get("contractAddress"),
+                events=tuple(self._decoder.decode(mined["logs"])) if self._decoder else (),
+            )
+        except BlockReplacedError:
+            return None  # a reorg removed the block, or this node does not have it yet
+        is_final = self._finality == 0 or self._rpc.w3.eth.block_number - receipt.block >= self._finality
+        self._outbox.set_state(entry.number, TxState.FINAL if is_final else TxState.MINED, receipt.block)
         return receipt
 
-    def _receipt(self, raw: TxReceipt) -> Receipt:
-        return Receipt(
-            tx_hash=bytes(raw["transactionHash"]),
-            block=raw["blockNumber"],
-            block_hash=bytes(raw["blockHash"]),
-            tx_index=raw["transactionIndex"],
-            timestamp=self._times.at(raw["blockHash"]),
-            gas_used=raw["gasUsed"],
-            contract=raw.get("contractAddress"),
-            events=tuple(self._decoder.decode(raw["logs"])) if self._decoder else (),
-        )
+    def _inspect_nonce(self, entry: Entry) -> None:
+        """Update an entry that has no receipt. It is replaced if a final block has another transaction in its place."""
+        # The block is remembered because a pruning node keeps too little state to find it again later.
+        number = self._find_block_of(entry.nonce) if entry.block is None else entry.block
+        if number is None:
+            return
+        block = self._rpc.find_full_block(number)
+        occupant = None if block is None else block.find(self._address, entry.nonce)
+        if block is None or occupant is None:
+            self._outbox.set_state(entry.number, TxState.SENT, None)  # a reorg, or a node that lags
+            return
+        # Read after the block: another process may have signed a replacement in the meantime.
+        attempts = self._outbox.entry(entry.number).attempts
+        if any(attempt.tx_hash == occupant for attempt in attempts):
+            self._outbox.set_state(entry.number, TxState.MINED, number, f"block {number} has it, but no receipt yet")
+            return
+        taken = f"another transaction used nonce {entry.nonce} of {self._address}"
+        if self._is_final(number, block.block_hash):
+            reason = f"{taken}, so {entry.call.title} will not be mined; check who else uses the account and send again"
+            self._outbox.set_state(entry.number, TxState.REPLACED, number, reason)
+        else:
+            self._outbox.set_state(entry.number, TxState.SENT, number, f"{taken} in block {number}, which is not final")
+
+    def _find_block_of(self, nonce: int) -> int | None:
+        """Return the number of the block that used a nonce, or None if it is unused. Searches back from the head."""
+        used_at = self._rpc.w3.eth.block_number
+        if self.transaction_count(used_at) <= nonce:
+            return None
+        distance = 1
+        while distance < used_at and self.transaction_count(used_at - distance) > nonce:
+            distance *= 2
+        unused_at = max(0, used_at - distance)
+        while used_at - unused_at > 1:
+            middle = (unused_at + used_at) // 2
+            if self.transaction_count(middle) > nonce:
+                used_at = middle
+            else:
+                unused_at = middle
+        return used_at
+
+    def _is_final(self, number: int, block_hash: bytes) -> bool:
+        """Return whether a block has `finality` descendants.
+
+        Comparing its number with the head would not do: the block may come from a node that stopped on a dead fork.
+        """
+        block = self._rpc.find_block(number + self._finality)
+        while block is not None and block["number"] > number and "parentHash" in block:
+            block = self._rpc.find_block(block["parentHash"])
+        return block is not None and block["hash"] == block_hash

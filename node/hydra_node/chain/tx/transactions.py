@@ -1,4 +1,4 @@
-"""The stages of a transaction (ContractCall -> Simulated -> Sent -> Receipt) and their errors."""
+"""A call, its receipt, and the errors that can come between them."""
 
 from __future__ import annotations
 
@@ -12,32 +12,23 @@ TIMEOUT = 120.0
 
 
 class TransactionRejectedError(HydraError):
-    """The node rejected the transaction."""
+    """The call cannot be sent. Nothing was signed."""
 
 
 class InsufficientFundsError(TransactionRejectedError):
     """The account cannot pay for the gas (or the value) of the transaction."""
 
-
-class TransactionTimeoutError(HydraError):
-    """The transaction was not mined in time but still may be. Pass `sent` to `Sender.wait` to keep waiting."""
-
-    def __init__(self, sent: Sent, timeout: float) -> None:
-        self.sent = sent
-        super().__init__(
-            f"{sent.simulated.call.title} was sent but not mined within {timeout:g} s "
-            f"(transaction 0x{sent.hashes[-1].hex()})",
-            remedy="it may still be mined: rerun the command to resume it; see also hydra-node tx list",
-        )
+    def __init__(self, address: str, title: str) -> None:
+        super().__init__(f"{address} cannot pay for {title}", remedy="fund it with the native coin for gas")
 
 
 class TransactionStatusUnknownError(RpcUnavailableError):
-    """The node stopped responding while a transaction was in flight, so it may or may not be mined."""
+    """A transaction was signed, but the wait ended before its outcome was known. Repeating the call resumes it."""
 
-    def __init__(self, title: str, number: int, reason: RpcUnavailableError) -> None:
+    def __init__(self, title: str, reason: str) -> None:
         super().__init__(
-            f"{reason.what} while {title} was in flight: it may or may not be mined",
-            remedy="once the node responds, rerun the command to resume it; see also hydra-node tx list",
+            f"{title} was sent and may or may not be mined ({reason})",
+            remedy="rerun the command to resume it, which does not send it twice; see also hydra-node tx list",
         )
 
 
@@ -46,7 +37,7 @@ class TransactionReplacedError(HydraError):
 
 
 class NotPendingError(HydraError):
-    """Only a pending transaction can be bumped or canceled."""
+    """Only a pending transaction can be canceled."""
 
 
 class FeeTooLowError(HydraError):
@@ -69,26 +60,6 @@ class ContractCall:
     data: bytes = field(repr=False)
     value: int = 0
     gas: int | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Simulated:
-    """A successfully simulated call with its return data, gas limit and outbox entry `number`, if any."""
-
-    call: ContractCall
-    result: bytes
-    gas: int
-    number: int | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Sent:
-    """A broadcast transaction with its outbox entry `number` and one hash per attempt, oldest first."""
-
-    simulated: Simulated
-    number: int
-    nonce: int
-    hashes: tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)

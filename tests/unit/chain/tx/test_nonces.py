@@ -9,21 +9,21 @@ from typing import Any, cast
 import pytest
 
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.nonces import NonceManager
-from hydra_node.chain.tx.outbox import Outbox, TxAttempt
-from hydra_node.chain.tx.transactions import ContractCall
+from hydra_node.chain.tx.outbox import Outbox, TxState
+from tests.support.chain.outbox import ADDRESS, add_entry
 from tests.support.chain.rpc import InterceptedRpc
 
-ADDRESS = "0x" + "11" * 20
+HASH = "0x" + "07" * 32
 
 
 @dataclass
 class Node(InterceptedRpc):
-    """A fake node with one account's transaction count and receipts."""
+    """A fake node with one account's transaction count, and a block with the nonces in `mined`."""
 
     counted: int = 0
-    mined: set[str] = field(default_factory=set)
+    mined: set[int] = field(default_factory=set)
+    chain: int = 1337
 
     def __post_init__(self) -> None:
         super().__init__()
@@ -31,8 +31,11 @@ class Node(InterceptedRpc):
     def request(self, method: str, *params: Any) -> Any:
         if method == "eth_getTransactionCount":
             return hex(self.counted)
-        assert method == "eth_getTransactionReceipt"
-        return {"transactionHash": params[0]} if params[0] in self.mined else None
+        if method == "eth_chainId":
+            return hex(self.chain)
+        assert method == "eth_getBlockByNumber"
+        transactions = [{"hash": HASH, "from": ADDRESS, "nonce": hex(nonce)} for nonce in self.mined]
+        return {"hash": HASH, "transactions": transactions}
 
 
 @pytest.fixture
@@ -44,45 +47,42 @@ def nonce_manager(node: Node, outbox: Outbox, tmp_path: Path) -> NonceManager:
     return NonceManager(cast(Rpc, node), ADDRESS, outbox, tmp_path / "account.lock")
 
 
-def sent(outbox: Outbox, nonce: int) -> tuple[int, str]:
-    """Add a pending transaction and return its entry number and hash."""
-    tx_hash = bytes([nonce]) * 32
-    number = outbox.prepare(ContractCall("payment", ADDRESS, b"", value=1, gas=21_000)).number
-    outbox.record_attempt(number, nonce, TxAttempt(tx_hash, b"raw", Fees(1, None)))
-    return number, f"0x{tx_hash.hex()}"
-
-
 def test_pending_nonce_is_skipped(outbox: Outbox, tmp_path: Path) -> None:
-    sent(outbox, 0)
-    sent(outbox, 1)
+    add_entry(outbox, 0)
+    add_entry(outbox, 1)
     assert nonce_manager(Node(), outbox, tmp_path).next() == 2
 
 
 def test_mined_nonce_is_skipped_when_the_node_lags(outbox: Outbox, tmp_path: Path) -> None:
-    number, _ = sent(outbox, 0)
-    outbox.mark_mined(number, 7, b"\x07" * 32, final=False)
+    number = add_entry(outbox, 0).number
+    outbox.set_state(number, TxState.MINED, 7)
     assert nonce_manager(Node(), outbox, tmp_path).next() == 1
 
 
 def test_nonce_finalized_during_the_query_is_skipped(outbox: Outbox, tmp_path: Path) -> None:
     """Reusing it would produce identical bytes, and the second transaction would appear to be mined already."""
-    number, tx_hash = sent(outbox, 0)
-    outbox.mark_mined(number, 7, b"\x07" * 32, final=True)
-    assert nonce_manager(Node(counted=0, mined={tx_hash}), outbox, tmp_path).next() == 1
+    number = add_entry(outbox, 0).number
+    outbox.set_state(number, TxState.FINAL, 7)
+    assert nonce_manager(Node(counted=0, mined={0}), outbox, tmp_path).next() == 1
 
 
 def test_reverted_transaction_uses_its_nonce(outbox: Outbox, tmp_path: Path) -> None:
-    number, tx_hash = sent(outbox, 0)
-    outbox.mark_failed(number, "it ran out of gas", block=7)
-    assert nonce_manager(Node(counted=0, mined={tx_hash}), outbox, tmp_path).next() == 1
+    number = add_entry(outbox, 0).number
+    outbox.set_state(number, TxState.FAILED, 7, "it ran out of gas")
+    assert nonce_manager(Node(counted=0, mined={0}), outbox, tmp_path).next() == 1
 
 
 def test_rolled_back_nonce_is_reused(outbox: Outbox, tmp_path: Path) -> None:
-    number, _ = sent(outbox, 0)
-    outbox.mark_mined(number, 7, b"\x07" * 32, final=True)
+    number = add_entry(outbox, 0).number
+    outbox.set_state(number, TxState.FINAL, 7)
     assert nonce_manager(Node(), outbox, tmp_path).next() == 0
 
 
 def test_external_transactions_are_counted(outbox: Outbox, tmp_path: Path) -> None:
-    sent(outbox, 0)
+    add_entry(outbox, 0)
     assert nonce_manager(Node(counted=5), outbox, tmp_path).next() == 5
+
+
+def test_final_nonce_is_never_reused_on_a_public_chain(outbox: Outbox, tmp_path: Path) -> None:
+    outbox.set_state(add_entry(outbox, 0).number, TxState.FINAL, 7)
+    assert nonce_manager(Node(chain=8453), outbox, tmp_path).next() == 1
