@@ -50,7 +50,7 @@ def artifact(name: str) -> dict[str, Any]:
     """Load the artifact written by `scripts/compile.js`. Raises `DeploymentError`."""
     path = ARTIFACTS / f"{name}.json"
     if not path.exists():
-        raise DeploymentError(f"the plan names {name}, which {ARTIFACTS} does not have; run `make contracts`")
+        raise DeploymentError(f"the plan names {name}, which {ARTIFACTS} does not have; run `make generate`")
     compiled: dict[str, Any] = json.loads(path.read_text())
     return compiled
 

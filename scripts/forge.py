@@ -17,7 +17,7 @@ HOME = ROOT / ".home"
 def main() -> NoReturn:
     found = list((ROOT / "node_modules" / "@foundry-rs").glob("forge-*/bin/forge*"))
     if not found:
-        raise SystemExit("forge is not installed; run: make test-contracts")
+        raise SystemExit("forge is not installed; run: make install")
     compiler = HOME / ".solcx" / "solc-v0.8.28"
     environment = {**os.environ, "HOME": str(HOME), "FOUNDRY_DISABLE_NIGHTLY_WARNING": "1"}
     command = [str(found[0]), *sys.argv[1:], "--use", str(compiler)]

@@ -154,7 +154,7 @@ def main() -> int:
     if not options.all:
         bugs = random.Random(options.seed).sample(bugs, min(options.count, len(bugs)))
     if test := failing_test(options.suite or ".", {}):
-        raise SystemExit(f"{test} fails without a planted bug; see: make test-forge")
+        raise SystemExit(f"{test} fails without a planted bug; see: python scripts/forge.py test")
     missed = 0
     for start in range(0, len(bugs), BATCH):
         for bug, code in compile_bugs(bugs[start : start + BATCH]):

@@ -29,7 +29,7 @@ EXCLUDED = {
 def main() -> int:
     forge = next((ROOT / "node_modules" / "@foundry-rs").glob("forge-*/bin"), None)
     if forge is None:
-        raise SystemExit("forge is not installed; run: make test-forge")
+        raise SystemExit("forge is not installed; run: make install")
     environment = {
         **os.environ,
         "HOME": str(HOME),

@@ -1,4 +1,4 @@
-"""pyproject.toml has no missing or unused dependencies."""
+"""pyproject.toml has no missing or unused dependencies, and the lock file pins all that they pull in."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ import ast
 import re
 import sys
 import tomllib
-from importlib.metadata import packages_distributions
+from importlib.metadata import distribution, packages_distributions
+
+from packaging.requirements import Requirement
 
 from tests.support.paths import ROOT
 
@@ -43,6 +45,27 @@ def test_declared_dependencies_match_imports() -> None:
     used = {module: {canonical(name) for name in known.get(module, [module])} for module in modules}
     assert {module: names for module, names in used.items() if not names & declared} == {}
     assert declared - {name for names in used.values() for name in names} - NEVER_IMPORTED == set()
+
+
+def installed_for(name: str, extras: set[str], found: dict[str, str]) -> None:
+    """Add the version of everything that a distribution needs, directly or not, to `found`."""
+    for requirement in map(Requirement, distribution(name).requires or []):
+        if requirement.marker and not any(requirement.marker.evaluate({"extra": extra}) for extra in {"", *extras}):
+            continue
+        needed = canonical(requirement.name)
+        if needed not in found or requirement.extras:
+            found[needed] = distribution(needed).version
+            installed_for(needed, requirement.extras, found)
+
+
+def test_every_installed_dependency_has_its_locked_version() -> None:
+    lines = (ROOT / "requirements.lock").read_text().splitlines()
+    locked = {pin.name: pin.specifier for pin in (Requirement(line) for line in lines if not line.startswith("#"))}
+    installed: dict[str, str] = {}
+    installed_for("hydra-node", {"dev"}, installed)
+    assert {"torch", "scipy", "pytest"} < installed.keys()
+    assert installed.keys() - locked.keys() == set(), "run `make generate`"
+    assert {name: version for name, version in installed.items() if version not in locked[name]} == {}
 
 
 def test_function_level_imports_are_detected() -> None:

@@ -31,7 +31,7 @@ def deploy(rpc_url: str, deployment: Path, parameters: Parameters, workspace: Pa
     """Run `scripts/deploy.py`, which writes `deployment`. Raises BrownieMissingError, BrownieFailedError."""
     if not BROWNIE.exists():
         raise BrownieMissingError(
-            "brownie is not installed", remedy="run `make install-dev` in a checkout and use its hydra-node"
+            "brownie is not installed", remedy="run `make install` in a checkout and use its hydra-node"
         )
     home = workspace / "brownie-home"
     chain_id = Rpc(rpc_url).chain_id

@@ -312,7 +312,7 @@ def npm_package(name: str) -> Path:
         return package
     raise ChainNotInstalledError(
         f"the npm package {name} is not installed",
-        remedy="use the built-in --chain embedded, or run `make install-dev` in a checkout and use its hydra-node",
+        remedy="use the built-in --chain embedded, or run `make install` in a checkout and use its hydra-node",
     )
 
 
@@ -327,7 +327,7 @@ def _anvil_program() -> str:
     if found is None:
         raise ChainNotInstalledError(
             "Anvil is not installed",
-            remedy="use the built-in --chain embedded, or run `make install-dev` in a checkout and use its hydra-node",
+            remedy="use the built-in --chain embedded, or run `make install` in a checkout and use its hydra-node",
         )
     return found
 

@@ -28,15 +28,11 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.host import Host
 from tests.support.browser import ANNOUNCE, AXE, SCREENSHOTS, TITLE, Background, BrowserWallet, accessibility_issues
+from tests.support.data import require_data
 from tests.support.gateway import TIMEOUT_MS, new_phone, open_page, phone_browser, running_gateway
-from tests.support.paths import SHARED_DATA
 from tests.support.validator.validators import HYDRA, TERMS, WINDOW, World, eventually, quiet, running_world
 
-PHOTOS, PLAYS = SHARED_DATA / "real" / "grocery.tar.gz", SHARED_DATA / "tinyshakespeare.txt"
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(not (PHOTOS.exists() and PLAYS.exists()), reason="no photos or texts in ../shared/data"),
-]
+pytestmark = pytest.mark.slow
 SHAPE = (48, 48, 3)
 OFFER = Offer(reward=200 * HYDRA, validator_fee=20 * HYDRA, duration=2 * WINDOW, window=WINDOW)
 CONSENT = "I made these myself."
@@ -51,7 +47,7 @@ window.fetch = (url, options) => (options?.body && uploads.push([...options.body
 def deal_photos(reference: Path) -> dict[str, list[bytes]]:
     """Write a reference set of two classes, and return ten other photos of each."""
     found: dict[str, list[bytes]] = {}
-    with tarfile.open(PHOTOS) as archive:
+    with tarfile.open(require_data("real/grocery.tar.gz")) as archive:
         for member in archive:
             name = Path(member.name).parent.name
             if (file := archive.extractfile(member)) and (name in found or len(found) < 2):
@@ -154,7 +150,8 @@ def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
 
 def test_phones_submit_leave_and_are_paid(world: World) -> None:
     photos = deal_photos(world.folder / "photos")
-    lines = list(dict.fromkeys(line.strip() for line in PLAYS.read_text().splitlines() if len(line) > 40))[::40]
+    plays = require_data("tinyshakespeare.txt")
+    lines = list(dict.fromkeys(line.strip() for line in plays.read_text().splitlines() if len(line) > 40))[::40]
     np.random.default_rng(0).shuffle(lines)
     (world.folder / "plays.jsonl").write_text("\n".join(json.dumps({"text": line}) for line in lines[40:240]))
     references = {"Groceries": world.folder / "photos", TITLE: world.folder / "plays.jsonl"}

@@ -23,7 +23,7 @@ from tests.support.chain.crashing_sender import CRASH_POINTS, pay
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.seeds import SEED
 
-SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES") or 2 * int(os.environ.get("HYDRA_TRIALS", "30")))
+SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "20"))
 PAYMENTS = 3
 DEATHS = 3
 LIVES = 30

@@ -70,11 +70,7 @@ REQUIRED_CHECKS = (
 )
 """The checks that must pass under any fault."""
 
-pytestmark = [
-    pytest.mark.timeout(60 * MINUTES + 1200),
-    pytest.mark.stress,
-    pytest.mark.skipif("HYDRA_MINUTES" not in os.environ, reason="stress test: make chaos"),
-]
+pytestmark = [pytest.mark.timeout(60 * MINUTES + 1200), pytest.mark.stress]
 
 
 class ChaosSupervisor(Supervisor):

@@ -1,10 +1,9 @@
 """MNIST under chaos: training never restarts, no sample is duplicated or lost, and all replicas end identical.
 
-`make test-chaos` injects 100 faults into six trainers; HYDRA_FAULTS=6 injects six into four. HYDRA_SEED sets the seed.
+`pytest -m stress` injects 100 faults into six trainers; HYDRA_FAULTS=6 injects six into four. HYDRA_SEED sets the seed.
 """
 
 import asyncio
-import gzip
 import os
 from pathlib import Path
 
@@ -20,27 +19,15 @@ from hydra_node.training.data.sampler_state import SamplerState
 from hydra_node.training.engine.baseline import train_single
 from hydra_node.training.journal.journal import Journal
 from hydra_node.training.tasks.registry import load_task
-from tests.support.paths import SHARED_DATA
+from tests.support.data import mnist
 from tests.support.seeds import SEED
 from tests.support.training.chaos import Trainer, faults
 from tests.support.training.trainers import FIRST_TRAINER, World, is_
 
-DATA = SHARED_DATA
-FAULTS = int(os.environ.get("HYDRA_FAULTS", "6"))
+FAULTS = int(os.environ.get("HYDRA_FAULTS", "100"))
 TRAINERS = 6 if FAULTS > 20 else 4
 
-pytestmark = [
-    pytest.mark.timeout(1800 + 60 * FAULTS),
-    pytest.mark.stress,
-    pytest.mark.skipif("HYDRA_FAULTS" not in os.environ, reason="stress test: make test-chaos"),
-    pytest.mark.skipif(not DATA.exists(), reason="the MNIST images of ../shared/data are not here"),
-]
-
-
-def mnist() -> tuple[np.ndarray, np.ndarray]:
-    images = gzip.decompress((DATA / "mnist-t10k-images-idx3-ubyte.gz").read_bytes())
-    labels = gzip.decompress((DATA / "mnist-t10k-labels-idx1-ubyte.gz").read_bytes())
-    return np.frombuffer(images, np.uint8, offset=16).reshape(-1, 28, 28), np.frombuffer(labels, np.uint8, offset=8)
+pytestmark = [pytest.mark.timeout(1800 + 60 * FAULTS), pytest.mark.stress]
 
 
 def committed(trainers: list[Trainer]) -> list[records.StepRecord]:

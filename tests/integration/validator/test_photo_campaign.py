@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from hydra_node.inference.files import IMAGE_ENCODER
+from tests.support.data import require_data
 from tests.support.hub import require_model
-from tests.support.paths import ROOT, SHARED_DATA
+from tests.support.paths import ROOT
 
-PHOTOS = SHARED_DATA / "real" / "grocery.tar.gz"
 CLASSES, PER_CLASS = 3, 25
 STRIDE = 3  # consecutive photos are often near duplicates
 
@@ -23,7 +23,7 @@ STRIDE = 3  # consecutive photos are often near duplicates
 def split_photos(folder: Path) -> None:
     """Deal the photos of a few classes to the sponsor and the contributor."""
     counts: Counter[str] = Counter()
-    with tarfile.open(PHOTOS) as archive:
+    with tarfile.open(require_data("real/grocery.tar.gz")) as archive:
         for member in archive:
             name = Path(member.name).parent.name
             if (file := archive.extractfile(member)) and (name in counts or len(counts) < CLASSES):
@@ -36,10 +36,8 @@ def split_photos(folder: Path) -> None:
 
 @pytest.mark.slow
 def test_photos_become_a_dataset_and_a_model(tmp_path: Path) -> None:
-    if not PHOTOS.exists():
-        pytest.skip("no photos in ../shared/data")
-    require_model(IMAGE_ENCODER)
     split_photos(tmp_path)
+    require_model(IMAGE_ENCODER)
     env = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
     script = [str(ROOT / "examples" / "photo_campaign.sh"), "reference", "contributed", "out"]
     printed = subprocess.check_output(script, cwd=tmp_path, env=env, text=True, timeout=1500)

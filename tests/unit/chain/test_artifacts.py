@@ -34,7 +34,7 @@ def test_artifacts_match_the_compiled_sources(tmp_path: Path) -> None:
     compiled = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
     shipped = {path.name: path.read_bytes() for path in ARTIFACTS.glob("*.json") if path.name != "plan.json"}
     assert compiled.keys() == shipped.keys()
-    assert [name for name in compiled if compiled[name] != shipped[name]] == [], "run `make contracts`"
+    assert [name for name in compiled if compiled[name] != shipped[name]] == [], "run `make generate`"
 
 
 @pytest.mark.parametrize("step", PLAN["deployments"], ids=lambda step: step["contract"])

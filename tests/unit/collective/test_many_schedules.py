@@ -1,4 +1,4 @@
-"""Thousands of fault schedules; `make schedules` runs them on all cores."""
+"""Thousands of fault schedules; `make verify` runs them beside the slow tests."""
 
 import os
 
@@ -8,7 +8,7 @@ from hydra_node.testing.collective.schedule import Schedule
 from hydra_node.testing.collective.simulator import run
 from tests.support.seeds import SEED
 
-SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "2000"))
+SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "18000"))
 BLOCK = 100
 FIRST = 2000 + 100_000 * (SEED - 1)
 """Earlier seeds are those of `test_simulator`."""

@@ -16,7 +16,7 @@ def test_bundles_are_reproducible(tmp_path: Path) -> None:
         {path.relative_to(folder): path.read_bytes() for path in folder.glob("*/static/vendor/*")}
         for folder in (tmp_path, ROOT / "node" / "hydra_node")
     )
-    assert [name for name in built | kept if built.get(name) != kept.get(name)] == [], "run `make vendor`"
+    assert [name for name in built | kept if built.get(name) != kept.get(name)] == [], "run `make generate`"
 
 
 def test_lock_file_names_no_registry() -> None:

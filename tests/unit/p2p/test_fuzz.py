@@ -1,6 +1,6 @@
 """Fuzzing: corrupt, truncated, oversized and replayed frames and datagrams raise typed errors and leak no memory.
 
-`make fuzz-peers` runs a million cases; the default is a few thousand.
+HYDRA_FUZZ=1000000 runs a million cases; the default is a few thousand.
 """
 
 import asyncio

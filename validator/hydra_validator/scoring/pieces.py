@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
+from pathlib import Path
 from typing import TypeVar
 
 from joblib import Parallel, delayed, parallel_config
@@ -43,16 +44,27 @@ def using(cluster: str = "") -> Iterator[None]:
         with parallel_config(backend="threading", n_jobs=os.cpu_count()):
             yield
         return
+    connect(cluster)
+    with parallel_config(backend="ray"):
+        yield
+
+
+def connect(cluster: str) -> None:
+    """Connect this process to the Ray cluster at an address, unless it is connected. Raises NoClusterError.
+
+    Call this before starting threads that use relative paths, because it briefly changes the current directory.
+    """
     try:
         import ray
         from ray.util.joblib import register_ray
 
-        ray.init(cluster, ignore_reinit_error=True, log_to_driver=False)
+        if not ray.is_initialized():
+            # Ray's workers import first from the directory in which the client connected, which may be anyone's.
+            with chdir(Path(__file__).parents[2]):
+                ray.init(cluster, log_to_driver=False)
     except (ImportError, ConnectionError, ValueError) as error:
         raise NoClusterError(
             f"there is no Ray cluster at {cluster!r} ({error})",
             remedy="run `pip install ray` and `ray start --head`, or score without --ray",
         ) from error
     register_ray()
-    with parallel_config(backend="ray"):
-        yield

@@ -179,5 +179,5 @@ def _resolve(argument: Mapping[str, Any], values: Mapping[str, Any], addresses: 
     except KeyError as error:
         raise InvalidPlanError(
             f"the deployment plan refers to {error.args[0]!r}, which is not known at that point",
-            remedy="compile the contracts again: make contracts",
+            remedy="compile the contracts again: make generate",
         ) from error

@@ -1,6 +1,6 @@
 """Simulated DHT lookups under packet loss, churn and network partitions.
 
-`make simulate-dht` simulates an hour with a thousand nodes.
+`pytest -m stress` simulates an hour with a thousand nodes.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from benchmarks.support.virtual_dht import Node, World
 from hydra_node.p2p.dht.lookup_state import Contact
 from hydra_node.p2p.dht.records import location_of
 
-NODES = int(os.environ.get("HYDRA_DHT_NODES", "0"))
+NODES = int(os.environ.get("HYDRA_DHT_NODES", "1000"))
 MINUTES = float(os.environ.get("HYDRA_DHT_MINUTES", "60"))
 TOGETHER = 20
 
@@ -191,7 +191,6 @@ def test_partition_heals_through_one_bridge_node() -> None:
 
 
 @pytest.mark.stress
-@pytest.mark.skipif(not NODES, reason="make simulate-dht")
 @pytest.mark.timeout(7200)
 def test_large_network_survives_an_hour_of_churn() -> None:
     """Half of the nodes are replaced within an hour, without notice."""

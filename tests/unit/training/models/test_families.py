@@ -20,9 +20,7 @@ from hydra_node.training.models.dropout import MissingRngKeysError
 from hydra_node.training.models.factory import InvalidPluginError
 from hydra_node.training.optim import optimizers
 from hydra_node.training.tasks.registry import load_task
-from tests.support.paths import SHARED_DATA
-
-TEXT = SHARED_DATA / "tinyshakespeare.txt"
+from tests.support.data import require_data
 
 FAMILIES: dict[str, tuple[tuple[int, ...], dict[str, Any]]] = {
     "mlp": ((12,), {"family": "mlp", "hidden": [9, 7], "dropout": 0.2}),
@@ -161,9 +159,8 @@ def test_unavailable_device_is_reported() -> None:
         resolve_device("abacus")
 
 
-@pytest.mark.skipif(not TEXT.exists(), reason="shared/data/tinyshakespeare.txt is not here")
 def test_gpt_beats_the_unigram_entropy() -> None:
-    letters = np.frombuffer(TEXT.read_bytes()[:100_000], np.uint8)
+    letters = np.frombuffer(require_data("tinyshakespeare.txt").read_bytes()[:100_000], np.uint8)
     known, tokens = np.unique(letters, return_inverse=True)
     rows = tokens[: len(tokens) // 33 * 33].reshape(-1, 33)
     spec = spec_of((33,), {"family": "gpt", "width": 32, "layers": 1, "heads": 2}, classes=len(known), steps=60)

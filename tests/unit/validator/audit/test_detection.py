@@ -1,12 +1,11 @@
 """Eight trainers learn digits while two of them cheat: nothing is lost by it, and the cheats are soon out.
 
-`make test-cheats` takes MNIST and every way of cheating; else it is a small job and those who cheat as members.
+With HYDRA_CHEATS=all it takes MNIST and every way of cheating; else it is a small job and those who cheat as members.
 Trainers and auditors are the real ones, in virtual time: who is caught in a round still takes part in the next.
 """
 
 from __future__ import annotations
 
-import gzip
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -24,12 +23,11 @@ from hydra_node.training.config.spec import TrainingSpec
 from hydra_node.training.data.samples import Samples, for_spec
 from hydra_node.training.engine.evaluate import accuracy
 from hydra_node.training.tasks.registry import load_task
-from tests.support.paths import SHARED_DATA
+from tests.support.data import mnist
 from tests.support.validator.audit_rounds import Audits
 from tests.support.validator.simulated_trainers import VirtualSwarm, VirtualTimeAdversary
 from tests.support.validator.training_round import Posted, identities, wallet_of
 
-MNIST = SHARED_DATA
 EVERYTHING = "HYDRA_CHEATS" in os.environ
 SWARM = b"swarm-of-job-7"
 MEMBERS = sorted(identities(8), key=lambda member: str(member.peer_id))
@@ -46,10 +44,8 @@ pytestmark = pytest.mark.timeout(1200)
 def job() -> tuple[TrainingSpec, Samples, Samples]:
     """The spec, what is trained on, and what the model is tried on."""
     if EVERYTHING:
-        images = gzip.decompress((MNIST / "mnist-t10k-images-idx3-ubyte.gz").read_bytes())
-        labels = gzip.decompress((MNIST / "mnist-t10k-labels-idx1-ubyte.gz").read_bytes())
-        features = np.frombuffer(images, np.uint8, offset=16).reshape(-1, 28, 28) / np.float32(255)
-        targets = np.frombuffer(labels, np.uint8, offset=8)
+        images, targets = mnist()
+        features = images / np.float32(255)
         spec = digits_spec("mnist", seed=3, steps=240, global_batch=256, round_steps=12, audit_rate=0.1)
         changes = {"shape": (28, 28), "model": MlpSpec(family="mlp", hidden=(32,)), "shares": "equal"}
     else:

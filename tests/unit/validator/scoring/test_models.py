@@ -34,10 +34,12 @@ def test_instruction_sets_threads_and_batch_sizes_change_nothing(folder: Path) -
 
 
 @pytest.mark.slow
-def test_a_ray_cluster_changes_nothing(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_ray_cluster_changes_nothing(folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ray = pytest.importorskip("ray", reason="ray is not installed")
     here = [score_random_campaign(folder, seed) for seed in (0, 1)]
     monkeypatch.setattr(pieces, "PIECE", 20)
+    (tmp_path / "tokenizers.py").write_text("raise RuntimeError('a worker imported from the current directory')")
+    monkeypatch.chdir(tmp_path)
     try:
         with pieces.using("local"):
             assert [score_random_campaign(folder, seed) for seed in (0, 1)] == here

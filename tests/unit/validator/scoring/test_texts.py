@@ -13,9 +13,8 @@ from hydra_node.campaigns.capacity import Capacity
 from hydra_node.campaigns.policy import ItemSchema
 from hydra_node.datasets.items import Item
 from hydra_validator.scoring.score import Submission, score_campaign
-from tests.support.paths import SHARED_DATA
+from tests.support.data import require_data
 
-TWEETS = SHARED_DATA / "hate_offensive_tweets.csv.gz"
 WIDTH = 1024
 SCHEMA = ItemSchema(modality="text", dtype="u1", shape=(WIDTH,), scale=255, classes=3)
 
@@ -26,9 +25,7 @@ def item(text: str, label: int) -> Item:
 
 @pytest.fixture(scope="module")
 def tweets() -> list[tuple[str, int]]:
-    if not TWEETS.exists():
-        pytest.skip("no labelled tweets in ../shared/data")
-    with gzip.open(TWEETS, "rt", encoding="utf-8") as file:
+    with gzip.open(require_data("hate_offensive_tweets.csv.gz"), "rt", encoding="utf-8") as file:
         found = [(row["tweet"], int(row["class"])) for row in csv.DictReader(file)]
     return [found[i] for i in np.random.default_rng(1).permutation(len(found))[:1200]]
 
