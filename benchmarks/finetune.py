@@ -21,7 +21,6 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import asdict, replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,12 +30,11 @@ from rich.console import Console
 from benchmarks.support import result
 from benchmarks.support.plain_finetune import PlainModel
 from hydra_node import allocator
+from hydra_node.chain.amounts import WEI_PER_HYDRA as HYDRA
 from hydra_node.console import session
 from hydra_node.demo import finetune_job, workspace
 from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
-from hydra_node.demo.finetune import progress
 from hydra_node.demo.finetune_job import JobData
-from hydra_node.demo.participants import HYDRA
 from hydra_node.demo.screen import Screen
 from hydra_node.errors import HydraError
 from hydra_node.training.tasks.registry import load_task
@@ -59,7 +57,8 @@ class Report:
         self.path, self.details = path, details
         self.rows: list[result.Row] = []
         self.checks: dict[str, bool] = {}
-        self.note = Screen(Console(stderr=True)).stage
+        self.screen = Screen(Console(stderr=True, force_terminal=False))
+        self.note = self.screen.stage
 
     def add(self, contender: str, **figures: float) -> None:
         self.rows += [result.row("finetune", contender, k, UNITS.get(k, ""), [v]) for k, v in figures.items()]
@@ -71,12 +70,11 @@ class Report:
 
 
 async def run_job(folder: Path, options: Sequence[str], minutes: float, report: Report) -> JobData:
-    listener = partial(progress, report.note)
-    async with Cluster.start(folder, [*HONEST, CHEAT], VALIDATORS, listener, cleanup=True) as cluster:
+    async with Cluster.start(folder, [*HONEST, CHEAT], VALIDATORS, report.screen.event, cleanup=True) as cluster:
         cluster.stall_seconds = max(cluster.stall_seconds, 60 * minutes)
         schedule, options = await finetune_job.fit_job(cluster, options, 60 * minutes * WORK_SHARE, PASSES)
         report.note(str(schedule))
-        if SPONSOR in cluster.supervisor.participants:
+        if SPONSOR in cluster.participants:
             # A job on little data would end before the killed trainer is back.
             speed = (await cluster.event(SPONSOR, "plan"))["samples_per_s"] * (len(HONEST) - 1)
             limit = f"--cpu-limit={min(1, max(0.05, schedule.steps * schedule.batch / speed / RESTART_SECONDS)):.2f}"
@@ -87,7 +85,7 @@ async def run_job(folder: Path, options: Sequence[str], minutes: float, report: 
         report.note("killing and restarting a trainer")
         await cluster.kill_and_restart(KILLED.name)
         outcome = await cluster.finish()
-        report.details["peak_memory_bytes"] = cluster.supervisor.peak_memory
+        report.details["peak_memory_bytes"] = cluster.peak_memory
         report.add("hydra", time=time.monotonic() - started)
         add_payments(outcome, cluster.peer(KILLED.name), report)
         return await finetune_job.export(cluster, outcome)
@@ -154,7 +152,6 @@ def main() -> int:
     allocator.retain_freed_memory()
     report = Report(arguments.json, model=arguments.model, data=Path(arguments.data).name)
     with workspace.locked(arguments.json) as folder:
-        workspace.clear(folder)
         report.checks["completed"] = False
         report.save()
         _, options = finetune_job.model_options(arguments.model, given, report.note, full=True)

@@ -42,7 +42,6 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -63,7 +62,6 @@ from hydra_node.console.dataset_source import offline_ipfs
 from hydra_node.console.node_options import StoreOptions
 from hydra_node.demo import workspace
 from hydra_node.demo.cluster import SPONSOR, Cluster, Node, Outcome
-from hydra_node.demo.finetune import progress
 from hydra_node.demo.screen import Screen
 from hydra_node.errors import HydraError
 from hydra_node.jobs.final_checkpoint import final_checkpoint
@@ -88,7 +86,8 @@ LOW_PRIORITY = ("sh", "-c", '[ ! -w /proc/self/autogroup ] || echo 10 >/proc/sel
 HIVEMIND_ROUNDS = 3
 UNITS = {"loss": "nats", "bytes": "B", "download_bytes": "B", **dict.fromkeys(("time", *StepTime._fields), "s")}
 
-note = Screen(Console(stderr=True)).stage
+screen = Screen(Console(stderr=True, force_terminal=False))
+note = screen.stage
 
 
 class Report:
@@ -192,9 +191,10 @@ async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespac
 
     listen = f"{network.address(COUNT + 1)}:0"
     async with contextlib.AsyncExitStack() as stack:
-        starting = Cluster.start(folder, trainers, validators, partial(progress, note), cleanup=True, listen=listen)
+        starting = Cluster.start(folder, trainers, validators, screen.event, cleanup=True, listen=listen)
         cluster = await stack.enter_async_context(starting)
-        await stack.enter_async_context(forward_port(network, range(COUNT + 1), urlsplit(cluster.rpc_url).port or 80))
+        rpc_port = urlsplit(cluster.env["HYDRA_RPC"]).port or 80
+        await stack.enter_async_context(forward_port(network, range(COUNT + 1), rpc_port))
         options = await job_options(cluster, report.case, arguments)
         opened = time.time()
         await cluster.open_job("--reward", "100 HYDRA", *options)
@@ -338,7 +338,6 @@ def main() -> None:
     if not arguments.others:
         report.details["absent"]["hivemind"] = "pass an interpreter that has it with --others"
     with workspace.locked(arguments.json) as root:
-        workspace.clear(root)
         for case in arguments.case:
             report.case, folder = case, root / case
             folder.mkdir()

@@ -31,13 +31,13 @@ from benchmarks.support.devices import MEAN_SESSION_SECONDS, MEGABIT, Device, sa
 from benchmarks.support.virtual_dht import World
 from benchmarks.support.virtual_swarm import Job, StalledError, Swarm
 from hydra_node.collective.options import Options
-from hydra_node.demo.participants import TERMS
 
 FULL = (256, 1_000, 10_000)
 EVERY_STEP = Job()
 LOCAL_STEPS = Job(samples=500 * EVERY_STEP.samples, codec="int4")
 JOBS = {"every step": EVERY_STEP, "every 500 steps": LOCAL_STEPS}
 VALIDATORS = 3
+AUDIT_RATE = 0.1
 LOOKUPS = 100
 WARMUP = 2
 """Steps in which the leader learns the speeds of the links."""
@@ -208,7 +208,7 @@ def chain_rows() -> list[result.Row]:
 def audited(members: int) -> float:
     """Return the expected vectors per step that an auditor fetches under the demo's terms: the result, plus the
     contributions sampled for gradient or aggregation checks (docs/explanation/audit.md)."""
-    return 1 + members * (1 - (1 - TERMS.audit_rate) ** 2)
+    return 1 + members * (1 - (1 - AUDIT_RATE) ** 2)
 
 
 def limit_rows(seed: int) -> list[result.Row]:

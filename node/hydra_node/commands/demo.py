@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -14,8 +14,6 @@ from hydra_node.console.options import InvalidOptionError
 from hydra_node.console.output import Output
 
 DEFAULT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
-TIMEOUT_SCALE = 3.0
-"""Multiplier for the demo's timeouts, to allow for slow or busy machines."""
 
 
 def demo(
@@ -26,10 +24,6 @@ def demo(
     out: Annotated[Path, typer.Option("--out", help="Report file. Logs are written to NAME.files next to it.")] = Path(
         "build/demo-report.json"
     ),
-    without: Annotated[
-        list[str],
-        typer.Option("--without", help="Omit a participant, a role or contract:NAME, so that checks fail. Repeatable."),
-    ] = [],
     *,
     output: Output,
 ) -> None:
@@ -42,24 +36,16 @@ def demo(
     """
     from rich.console import Console
 
-    from hydra_node.demo import workspace
-    from hydra_node.demo.runner import Demo, DemoOptions
+    from hydra_node.demo import digits, workspace
     from hydra_node.demo.screen import Screen, print_report
     from hydra_node.devnet import chains
-    from hydra_node.devnet.supervisor import Supervisor
 
-    options = DemoOptions(chain=chain, seed=seed, out=out, without=frozenset(without))
     if chains.parse_kind(chain) is None:
         chains.attach(chain)  # Fail on an unreachable chain before changing any files.
-    report: dict[str, Any] = {}
-
-    async def main() -> None:
-        with Screen(Console(stderr=output.as_json)) as screen:
-            supervisor = Supervisor(options.workspace / "logs", screen.event, timeout_scale=TIMEOUT_SCALE)
-            report.update(await Demo(options, supervisor, screen.stage).run())
-
-    with workspace.locked(out):
-        session.run(main())
+    with workspace.locked(out) as folder, Screen(Console(stderr=output.as_json)) as screen:
+        out.unlink(missing_ok=True)
+        report = session.run(digits.run(folder, chain, seed, screen))
+        out.write_text(json.dumps(report, indent=2) + "\n", encoding="utf-8")
     if output.as_json:
         sys.stdout.write(json.dumps(report) + "\n")
     else:
@@ -88,11 +74,11 @@ def demo_finetune(
     from hydra_node.demo import finetune, workspace
     from hydra_node.demo.screen import Screen
 
-    with workspace.locked(out) as folder:
-        if any(Path(path).resolve().is_relative_to(folder.resolve()) for path in (model, data)):
-            raise InvalidOptionError(f"an input is in {folder}, which each run clears", remedy="choose another --out")
-        workspace.clear(folder)
-        report = session.run(finetune.run(folder, model, data, context.args, Screen(Console(stderr=True)).stage))
+    folder = workspace.path_for(out)
+    if any(Path(path).resolve().is_relative_to(folder.resolve()) for path in (model, data) if path):
+        raise InvalidOptionError(f"an input is in {folder}, which each run clears", remedy="choose another --out")
+    with workspace.locked(out), Screen(Console(stderr=True)) as screen:
+        report = session.run(finetune.run(folder, model, data, context.args, screen))
     accounts = report["accounts"]
     output.table("outputs", ("unseen_input", "expected", "before", "after"), report["outputs"], "")
     pay = [(name, each.samples, each.owed, each.paid, each.slashed) for name, each in accounts.items()]

@@ -47,7 +47,7 @@ def up(
     folder = directory or default_devnet()
     public = _public_address(share) if share else ""
     peer, gateway = services.peer(folder), services.gateway(folder)
-    running = lifecycle.running_record(lifecycle.Devnet(folder))
+    running = lifecycle.running(folder)
     if public and (running.block_time if running else block_time) == 0:
         # Each block is at least a second later than its parent, so anybody could advance time with transactions.
         raise InvalidOptionError("a devnet with --block-time 0 cannot be shared", remedy="restart it with another")
@@ -60,7 +60,6 @@ def up(
         address = peer.up(f"{public.rpartition(':')[0]}:{listen.rpartition(':')[2]}")
     else:
         shared, address = gateway.address(), peer.address() or peer.up(listen)
-    assert status.rpc is not None
     network_file.write(folder, status.rpc, (address,))
     then = f"shared at {shared}; for a link, run: hydra-node invite" if shared else "try: hydra-node devnet status"
     text = f"chain {status.chain_id} at {status.rpc}, peer at {address}; {then}"
@@ -101,18 +100,22 @@ def status(directory: DirectoryOption = None, *, output: Output) -> None:
 
     Example: hydra-node devnet status
     """
+    from hydra_node.chain.rpc.client import Rpc
     from hydra_node.devnet import lifecycle, services
 
-    now = lifecycle.status(directory or default_devnet())
-    if not now.running:
+    folder = directory or default_devnet()
+    now = lifecycle.running(folder)
+    if now is None:
         output.event("status", "no devnet is running; start one: hydra-node devnet up", running=False)
         return
-    peer, shared = services.peer(now.directory).address(), services.gateway(now.directory).address()
+    peer, shared = services.peer(folder).address(), services.gateway(folder).address()
+    block = int(Rpc(now.rpc, chain_id=now.chain_id).request("eth_blockNumber"), 16)
+    contracts = lifecycle.contracts(folder)
     peers = [peer] if peer else []
-    lines = [f"{now.kind} chain {now.chain_id} at {now.rpc}, block {now.block}, process {now.pid}"]
+    lines = [f"{now.kind} chain {now.chain_id} at {now.rpc}, block {block}, process {now.pid}"]
     lines += [f"peer at {peer}" if peer else "the bootstrap peer is not running; start it: hydra-node devnet up"]
     lines += [f"shared at {shared}"] if shared else []
-    lines += [f"  {name} {address}" for name, address in (now.contracts or {}).items()]
+    lines += [f"  {name} {address}" for name, address in (contracts or {}).items()]
     output.event(
         "status",
         "\n".join(lines),
@@ -120,11 +123,11 @@ def status(directory: DirectoryOption = None, *, output: Output) -> None:
         chain=now.kind,
         rpc=now.rpc,
         chain_id=now.chain_id,
-        block=now.block,
+        block=block,
         pid=now.pid,
         peers=peers,
         shared=shared,
-        contracts=now.contracts,
+        contracts=contracts,
     )
 
 

@@ -56,7 +56,7 @@ class _Id(BaseModel):
 
 
 def find(folder: Path) -> list[NodeFolder]:
-    """Return the nodes one or two levels below `folder` (the CLI's and the demo's layouts), sorted by name."""
+    """Return the nodes one or two levels below `folder`, sorted by name."""
     keys = [*folder.glob(f"*/{_KEY_FILE}"), *folder.glob(f"*/*/{_KEY_FILE}")]
     paths = sorted(key.parent for key in keys)
     return [NodeFolder(str(path.relative_to(folder).parts[0]), path) for path in paths]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from statistics import mean
 from typing import Any
 
@@ -44,13 +45,16 @@ def _checks(report: Report) -> Sequence[NamedCheck]:
         ("every contract is deployed", _contracts),
         ("every participant runs in a separate process", _processes),
         *[
-            (f"contributor {name}: {_expectation(participant)}", _accepted(name))
+            (f"contributor {name}: {_expectation(participant)}", partial(_accepted, name))
             for name, participant in _of_kind(report, "contributor")
         ],
         ("accepted contributors are paid, fully rejected ones are not", _contributors_paid),
         ("the scoring round passed with two thirds of the committee's tickets", _scoring_round),
         *[
-            (f"validator {name}: a copied commitment cannot be revealed and earns no fee", _copied_commitment(name))
+            (
+                f"validator {name}: a copied commitment cannot be revealed and earns no fee",
+                partial(_copied_commitment, name),
+            )
             for name, participant in _of_kind(report, "validator")
             if participant["adversary"]
         ],
@@ -61,17 +65,23 @@ def _checks(report: Report) -> Sequence[NamedCheck]:
         ("members ended bit-identical", _identical),
         ("the learned policy sized the local batches", _learned_policy),
         *[
-            (f"trainer {name}: rejoined and resumed training after SIGKILL", _rejoined(name))
+            (f"trainer {name}: rejoined and resumed training after SIGKILL", partial(_rejoined, name))
             for name, participant in _of_kind(report, "trainer")
             if participant["fate"]
         ],
         *[
-            (f"trainer {name}: a throttled machine got a different local batch size", _local_batch_differs(name))
+            (
+                f"trainer {name}: a throttled machine got a different local batch size",
+                partial(_local_batch_differs, name),
+            )
             for name, participant in _of_kind(report, "trainer")
             if participant["cpu_limit"] < SLOW_MACHINE and not participant["adversary"]
         ],
         *[
-            (f"trainer {name}: forged gradients were detected, stake slashed, later work unpaid", _caught(name))
+            (
+                f"trainer {name}: forged gradients were detected, stake slashed, later work unpaid",
+                partial(_caught, name),
+            )
             for name, participant in _of_kind(report, "trainer")
             if participant["adversary"]
         ],
@@ -117,16 +127,13 @@ def _processes(report: Report) -> Result:
     return report["processes"] >= expected, f"{report['processes']} processes, at least {expected} expected"
 
 
-def _accepted(name: str) -> Callable[[Report], Result]:
-    def check(report: Report) -> Result:
-        facts, adversary = report["contributors"][name], report["cast"][name]["adversary"]
-        share = facts["accepted"] / facts["items"]
-        detail = f"{facts['accepted']} of {facts['items']} ({share:.1%})"
-        if not adversary:
-            return share >= HONEST_ACCEPTED, detail
-        return share <= (FLIPPED_ACCEPTED if adversary == "flipped-labels" else WORTHLESS_ACCEPTED), detail
-
-    return check
+def _accepted(name: str, report: Report) -> Result:
+    facts, adversary = report["contributors"][name], report["cast"][name]["adversary"]
+    share = facts["accepted"] / facts["items"]
+    detail = f"{facts['accepted']} of {facts['items']} ({share:.1%})"
+    if not adversary:
+        return share >= HONEST_ACCEPTED, detail
+    return share <= (FLIPPED_ACCEPTED if adversary == "flipped-labels" else WORTHLESS_ACCEPTED), detail
 
 
 def _contributors_paid(report: Report) -> Result:
@@ -141,13 +148,10 @@ def _scoring_round(report: Report) -> Result:
     return passed, f"decided by the {scoring['decided_by']}, {scoring['backing']} of {scoring['total']}"
 
 
-def _copied_commitment(name: str) -> Callable[[Report], Result]:
-    def check(report: Report) -> Result:
-        facts = report["validators"][name]
-        passed = facts["commits"] > 0 and facts["reveals"] == 0 and facts["paid_wei"] == 0
-        return passed, f"commits {facts['commits']}, reveals {facts['reveals']}, paid {format_hydra(facts['paid_wei'])}"
-
-    return check
+def _copied_commitment(name: str, report: Report) -> Result:
+    facts = report["validators"][name]
+    passed = facts["commits"] > 0 and facts["reveals"] == 0 and facts["paid_wei"] == 0
+    return passed, f"commits {facts['commits']}, reveals {facts['reveals']}, paid {format_hydra(facts['paid_wei'])}"
 
 
 def _validators_paid(report: Report) -> Result:
@@ -185,45 +189,35 @@ def _learned_policy(report: Report) -> Result:
     return policy == "rl", f"policy {policy}"
 
 
-def _rejoined(name: str) -> Callable[[Report], Result]:
-    def check(report: Report) -> Result:
-        facts = report["trainers"][name]
-        passed = facts["restarts"] >= 1 and facts["steps_after_restart"] > 0
-        return passed, f"{facts['restarts']} restarts, {facts['steps_after_restart']} steps after the last"
-
-    return check
+def _rejoined(name: str, report: Report) -> Result:
+    facts = report["trainers"][name]
+    passed = facts["restarts"] >= 1 and facts["steps_after_restart"] > 0
+    return passed, f"{facts['restarts']} restarts, {facts['steps_after_restart']} steps after the last"
 
 
-def _local_batch_differs(name: str) -> Callable[[Report], Result]:
+def _local_batch_differs(name: str, report: Report) -> Result:
     """Check that the local batch differs, not that it is smaller: a throttled trainer sleeps in proportion to its CPU
     time, so under CPU contention it is barely slower than the others, and has less variance."""
-
-    def check(report: Report) -> Result:
-        roles, trainers = report["cast"], report["trainers"]
-        unthrottled = [facts["shares"] for name, facts in trainers.items() if roles[name]["cpu_limit"] >= SLOW_MACHINE]
-        pairs = [
-            (share, mean(shares[step] for shares in unthrottled if step in shares))
-            for step, share in trainers[name]["shares"].items()
-            if any(step in shares for shares in unthrottled)
-        ]
-        difference = mean(abs(share - others) for share, others in pairs)
-        own, others = (mean(shares) for shares in zip(*pairs, strict=True))
-        return difference > EVEN_SPLIT_TOLERANCE, (
-            f"{own:.1f} samples per step, unthrottled {others:.1f}: mean difference {difference:.1f}, "
-            f"expected more than {EVEN_SPLIT_TOLERANCE}"
-        )
-
-    return check
+    roles, trainers = report["cast"], report["trainers"]
+    unthrottled = [facts["shares"] for name, facts in trainers.items() if roles[name]["cpu_limit"] >= SLOW_MACHINE]
+    pairs = [
+        (share, mean(shares[step] for shares in unthrottled if step in shares))
+        for step, share in trainers[name]["shares"].items()
+        if any(step in shares for shares in unthrottled)
+    ]
+    difference = mean(abs(share - others) for share, others in pairs)
+    own, others = (mean(shares) for shares in zip(*pairs, strict=True))
+    return difference > EVEN_SPLIT_TOLERANCE, (
+        f"{own:.1f} samples per step, unthrottled {others:.1f}: mean difference {difference:.1f}, "
+        f"expected more than {EVEN_SPLIT_TOLERANCE}"
+    )
 
 
-def _caught(name: str) -> Callable[[Report], Result]:
-    def check(report: Report) -> Result:
-        facts = report["trainers"][name]
-        passed = facts["banned"] and facts["slashed_wei"] > 0 and facts["samples_verified"] < facts["samples"]
-        detail = f"banned {facts['banned']}, slashed {format_hydra(facts['slashed_wei'])}, "
-        return passed, detail + f"{facts['samples_verified']} of {facts['samples']} samples paid"
-
-    return check
+def _caught(name: str, report: Report) -> Result:
+    facts = report["trainers"][name]
+    passed = facts["banned"] and facts["slashed_wei"] > 0 and facts["samples_verified"] < facts["samples"]
+    detail = f"banned {facts['banned']}, slashed {format_hydra(facts['slashed_wei'])}, "
+    return passed, detail + f"{facts['samples_verified']} of {facts['samples']} samples paid"
 
 
 def _no_honest_trainer_accused(report: Report) -> Result:

@@ -1,4 +1,4 @@
-"""Run one paid job through the command line on a private devnet, with one process per participant.
+"""The runner of both demos: a private devnet on which every participant runs the command line in its own process.
 
 Example:
     async with Cluster.start(folder, [Node("a"), Node("b")], [Node("validator")]) as cluster:
@@ -9,40 +9,39 @@ Example:
 import asyncio
 import contextlib
 import shutil
-import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 
+from hydra_node.chain.amounts import WEI_PER_HYDRA
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.deploy import Funds, deploy, fund
+from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
+from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.files import private_directory, write_private
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.demo import facts
-from hydra_node.demo.participants import HYDRA
-from hydra_node.demo.runner import ETHER, NODE, PARAMETERS, VALIDATOR, create_wallet, start_chain
-from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError, Supervisor
+from hydra_node.devnet import brownie, chains, network_file
+from hydra_node.devnet.supervisor import Listener, Supervisor
 from hydra_node.host import read_api_address
 from hydra_node.processes import python_command
 from hydra_node.storage.kubo.client import IpfsClient
 
-T = TypeVar("T")
-Listener = Callable[[str, Event], None]
-
+NODE, VALIDATOR = "hydra_node", "hydra_validator"
 SPONSOR = "sponsor"
-FUNDS = Funds(ether=10 * ETHER, tokens=1_000_000 * HYDRA)
-STAKE = ("--stake", "1000 HYDRA", "--yes")
-POLL_SECONDS = 0.1
+FUNDS = Funds(ether=10 * 10**18, tokens=1_000_000 * WEI_PER_HYDRA)
+STAKE = "1000 HYDRA"
+PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=4)
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A trainer or validator, with additional arguments and environment variables, and a command that wraps it."""
+    """A participant, with additional arguments and environment variables, and a command that wraps it."""
 
     name: str
     arguments: tuple[str, ...] = ()
@@ -73,31 +72,23 @@ class Outcome:
     accounts: dict[str, Account]
 
 
-class Cluster:
+class Cluster(Supervisor):
     """A chain, a bootstrap peer, a sponsor, trainers and validators. Create one with `start`.
 
-    Every wait raises ParticipantFailedError if an honest process fails, or if no process reports anything new for
-    `stall_seconds`. `cluster[name]` has a participant's events and process.
+    Attributes:
+        addresses: The funded wallets, by participant.
+        env: The variables that connect a participant to this network instead of the user's.
     """
 
     client: ChainClient
     ipfs: IpfsClient
-    rpc_url: str
 
     def __init__(self, folder: Path, trainers: Sequence[Node], validators: Sequence[Node], listener: Listener) -> None:
         self.folder, self.trainers, self.validators = folder.absolute(), trainers, validators
-        self.supervisor = Supervisor(self.folder / "logs", self._on_event)
-        self.stall_seconds = 600.0
-        self._listener = listener
-        self._addresses: dict[str, str] = {}
-        # The empty values override the user's own configuration.
-        self._network = {"HYDRA_BOOTSTRAP": "", "HYDRA_LISTEN": "", "HYDRA_UPLOAD_LIMIT": ""}
-        self._may_fail: set[str] = set()
-        self._seen: set[str] = set()
-        self._progress_at = time.monotonic()
-
-    def __getitem__(self, name: str) -> Participant:
-        return self.supervisor.participants[name]
+        super().__init__(self.folder / "logs", listener)
+        self.addresses: dict[str, str] = {}
+        unset = ("HYDRA_RPC", "HYDRA_BOOTSTRAP", "HYDRA_LISTEN", "HYDRA_UPLOAD_LIMIT", "HYDRA_IPFS_API")
+        self.env = {**dict.fromkeys(unset, ""), "HYDRA_DEPLOYMENT": str(self.folder / "deployment.json")}
 
     @classmethod
     @contextlib.asynccontextmanager
@@ -108,134 +99,119 @@ class Cluster:
         validators: Sequence[Node],
         listener: Listener = lambda *_: None,
         *,
-        cleanup: bool = False,
+        others: Sequence[str] = (),
+        chain: str = "embedded",
         listen: str = "",
+        cleanup: bool = False,
     ) -> AsyncIterator[Self]:
         """Start the network and fund the participants. All processes are stopped on exit.
 
         Args:
             folder: An empty directory. It receives `logs` and one data directory per participant, by name.
-            trainers: Started by `open_job`.
-            validators: Started by `open_job`.
+            trainers: Started by `start_trainers`.
+            validators: Started by `start_validators`.
             listener: Called with the participant's name for every JSON event.
-            cleanup: Whether to delete the large directories of trainers and validators on exit.
+            others: Names of further participants that need a wallet.
+            chain: A key of `chains.PROGRAMS`, or the URL of a running chain with developer accounts.
             listen: HOST:PORT of the bootstrap peer; loopback by default.
+            cleanup: Whether to delete the large directories of trainers and validators on exit.
         """
         self = cls(folder, trainers, validators, listener)
+        workers = [node.name for node in (*trainers, *validators)]
         async with contextlib.AsyncExitStack() as stack:
-            for node in (*trainers, *validators) if cleanup else ():
-                stack.callback(shutil.rmtree, self.folder / node.name, ignore_errors=True)
-            await stack.enter_async_context(self.supervisor.running())
-            await self._spawn(
-                Node("serve", env={"HYDRA_LISTEN": listen, "HYDRA_RPC": ""}),
-                NODE,
-                "node",
-                "start",
-                "--foreground",
-                "--locked",
-            )
-            chain = await start_chain(self.supervisor, "embedded", self.folder / "chain")
-            await asyncio.to_thread(self._deploy, Rpc(chain.rpc_url), Wallet.from_key(chain.deployer_key()))
-            peer, self.rpc_url = await self.event("serve", "serving"), chain.rpc_url
-            self._network |= {"HYDRA_RPC": chain.rpc_url, "HYDRA_BOOTSTRAP": peer["address"]}
-            api = read_api_address(Path(peer["data_dir"]))
+            if cleanup:
+                for name in workers:
+                    stack.callback(shutil.rmtree, self.folder / name, ignore_errors=True)
+            await stack.enter_async_context(self.running())
+            bootstrap = Node("serve", env={"HYDRA_LISTEN": listen})
+            await self.spawn(bootstrap, NODE, "node", "start", "--foreground", "--locked")
+            rpc_url = await self._start_chain(chain)
+            await asyncio.to_thread(self._deploy, chain, rpc_url, [SPONSOR, *workers, *others])
+            peer = await self.event("serve", "serving")
+            self.env |= {"HYDRA_RPC": rpc_url, "HYDRA_BOOTSTRAP": peer["address"]}
+            network_file.write(self.folder, rpc_url, (peer["address"],))
+            api = read_api_address(self.folder / "serve")
             await stack.enter_async_context(facts.archiving(self.client.history, api))
             with IpfsClient(api) as self.ipfs:
                 yield self
 
-    async def command(self, *arguments: str) -> Participant:
-        """Run a `hydra-node` command to completion as the sponsor, before `open_job` or after `finish`."""
-        sponsor = await self._spawn(Node(SPONSOR), NODE, *arguments)
-        await self.until(lambda: not sponsor.running, " ".join(arguments[:2]))
-        await sponsor.wait_exit(self.stall_seconds)
-        return sponsor
-
-    async def open_job(self, *arguments: str) -> None:
-        """Run `job create` with `arguments`, start the validators and trainers, and wait until the job is open."""
-        for node in self.validators:
-            await self._spawn(node, VALIDATOR, "run", *STAKE)
-        for node in self.validators:
-            await self.event(node.name, "staked")
-        # The draw counts only earlier stake.
-        await self._spawn(Node(SPONSOR), NODE, "job", "create", *arguments, "--yes")
-        for node in self.trainers:
-            await self._spawn(node, NODE, "stake-and-train", *STAKE)
-        await self.event(SPONSOR, "job_created")
-
-    async def kill_and_restart(self, name: str) -> None:
-        """Kill a participant with SIGKILL and run the same command again."""
-        self._may_fail.add(name)
-        await self.supervisor.kill(name)
-        await self.supervisor.restart(name)
-        self._may_fail.remove(name)
-
-    async def finish(self) -> Outcome:
-        """Wait until the job is settled and the honest trainers have claimed, then read the outcome from the chain."""
-        await self.event(SPONSOR, "job_settled")
-        sources = facts.Sources(self.client, self.client.history, self.ipfs, {})
-        await asyncio.to_thread(sources.history.refresh)
-        job = sources.job(Kind.TRAINING)
-        steps = facts.step_records(await asyncio.to_thread(facts.posted_segments, sources, job))
-        names = [SPONSOR, *(node.name for node in self.trainers if node.honest)]
-        await self.until(lambda: not any(self[name].running for name in names), "the claims and the refund")
-        return await asyncio.to_thread(self._outcome, sources, job, list(steps.values()))
-
-    async def event(self, name: str, kind: str) -> Event:
-        """Wait until a participant has emitted an event of this kind, and return the latest."""
-        return await self.until(lambda: self[name].last(kind), f"{kind} from {name}")
-
-    async def until(self, condition: Callable[[], T | None], what: str) -> T:
-        """Wait until `condition` returns a true value, and return it. `what` names it in errors."""
-        self._progress_at = time.monotonic()
-        while True:
-            for each in self.supervisor.participants.values():
-                if each.exit_status and each.name not in self._may_fail:
-                    raise each.failure(f"exited with status {each.exit_status}")
-            if result := condition():
-                return result
-            if time.monotonic() - self._progress_at > self.stall_seconds:
-                latest = {name: each.events[-1:] for name, each in self.supervisor.participants.items()}
-                raise ParticipantFailedError(
-                    f"no progress for {self.stall_seconds:.0f} s while waiting for {what}; latest events: {latest}",
-                    remedy=f"see {self.supervisor.log_dir}",
-                )
-            await asyncio.sleep(POLL_SECONDS)
-
-    def peer(self, name: str) -> str:
-        """Return the peer ID by which step records name a trainer, or "" for other participants."""
-        return str((self[name].last("trainer_started") or {}).get("peer", ""))
-
-    def _on_event(self, name: str, event: Event) -> None:
-        # Retry loops repeat their events, which is not progress.
-        if (key := f"{name} {event}") not in self._seen:
-            self._seen.add(key)
-            self._progress_at = time.monotonic()
-        self._listener(name, event)
-
-    def _deploy(self, rpc: Rpc, wallet: Wallet) -> None:
-        names = [SPONSOR, *(node.name for node in (*self.trainers, *self.validators))]
-        self._addresses = {name: create_wallet(self.folder / name) for name in names}
-        sender = Sender(rpc, wallet, self.folder / "deployer")
-        self.client = ChainClient(rpc, deploy(rpc, sender, self.folder / "deployment.json", PARAMETERS))
-        fund(sender, self.client.deployment, dict.fromkeys(self._addresses.values(), FUNDS))
-
-    async def _spawn(self, node: Node, module: str, *arguments: str) -> Participant:
+    async def spawn(self, node: Node, module: str, *arguments: str) -> None:
+        """Start `python -m MODULE ARGUMENTS --json` on this network, with the node's wallet and data directory."""
         if not node.honest:
-            self._may_fail.add(node.name)
+            self.may_fail.add(node.name)
         home = self.folder / node.name
-        env = {
+        own = {
             "HYDRA_HOME": str(home),
             "HYDRA_DATA_DIR": str(home),
             "HYDRA_WALLET": node.name,
             "HYDRA_KEYSTORE": str(home / "keystore"),
             "HYDRA_PASSWORD_FILE": str(home / "password"),
-            "HYDRA_DEPLOYMENT": str(self.folder / "deployment.json"),
         }
-        command = [*node.wrapper, *python_command("-m", module, *arguments, *node.arguments, "--json")]
-        return await self.supervisor.start(node.name, command, {**env, **self._network, **node.env})
+        command = python_command("-m", module, *arguments, *node.arguments, "--json")
+        await self.launch(node.name, [*node.wrapper, *command], {**own, **self.env, **node.env})
 
-    def _outcome(self, sources: facts.Sources, job: int, steps: list[StepRecord]) -> Outcome:
+    async def command(self, *arguments: str) -> None:
+        """Run a `hydra-node` command to completion as the sponsor, while it has no job open."""
+        await self.spawn(Node(SPONSOR), NODE, *arguments)
+        await self.exits(SPONSOR)
+
+    async def start_validators(self, stake: str) -> None:
+        """Start the validators and wait until they have staked, because a job's draw counts only earlier stake."""
+        for node in self.validators:
+            await self.spawn(node, VALIDATOR, "run", "--stake", stake, "--yes")
+        for node in self.validators:
+            await self.event(node.name, "staked")
+
+    async def start_trainers(self, stake: str) -> None:
+        """Start the trainers, which join the next job."""
+        for node in self.trainers:
+            await self.spawn(node, NODE, "stake-and-train", "--stake", stake, "--yes")
+
+    async def open_job(self, *arguments: str) -> None:
+        """Run `job create` with `arguments`, start the validators and trainers, and wait until the job is open."""
+        await self.start_validators(STAKE)
+        await self.spawn(Node(SPONSOR), NODE, "job", "create", *arguments, "--yes")
+        await self.start_trainers(STAKE)
+        await self.event(SPONSOR, "job_created")
+
+    async def finish(self) -> Outcome:
+        """Wait until the job is settled and the honest trainers have claimed, then read the outcome from the chain."""
+        await self.event(SPONSOR, "job_settled")
+        await self.exits(SPONSOR, *(node.name for node in self.trainers if node.honest))
+        return await asyncio.to_thread(self._outcome)
+
+    def peer(self, name: str) -> str:
+        """Return the peer ID by which step records name a trainer, or "" for other participants."""
+        return str((self[name].last("trainer_started") or {}).get("peer", ""))
+
+    async def _start_chain(self, chain: str) -> str:
+        """Start the chain, unless it is given by its URL, and return its URL."""
+        if chains.parse_kind(chain) is None:
+            return chain
+        command = chains.command(chains.ChainSpec(chain, data=private_directory(self.folder / "chain")))
+        await self.launch("chain", command.arguments)
+        await self.until(lambda: chains.probe_chain_id(command.rpc_url), "the chain's first response")
+        return command.rpc_url
+
+    def _deploy(self, chain: str, rpc_url: str, names: Sequence[str]) -> None:
+        """Deploy the contracts, and create and fund a wallet for each name."""
+        rpc, path = Rpc(rpc_url), self.folder / "deployment.json"
+        deployer = Wallet.from_key(chains.attach(rpc_url).deployer_key())
+        sender = Sender(rpc, deployer, self.folder / "deployer")
+        if chain == "ganache":
+            brownie.deploy(rpc_url, path, PARAMETERS, self.folder)
+        else:
+            deploy(rpc, sender, path, PARAMETERS)
+        self.client = ChainClient(rpc, Deployment.load(path))
+        self.client.deployment.check(rpc)
+        self.addresses = {name: _create_wallet(self.folder / name) for name in names}
+        fund(sender, self.client.deployment, dict.fromkeys(self.addresses.values(), FUNDS))
+
+    def _outcome(self) -> Outcome:
+        sources = facts.Sources(self.client, self.client.history, self.ipfs, {})
         sources.history.refresh()
+        job = sources.job(Kind.TRAINING)
+        steps = list(facts.step_records(facts.posted_segments(sources, job)).values())
         terms = self.client.training.terms(job)
         if len(steps) != terms.steps:
             raise facts.MissingDataError(f"job {job} ended with the records of {len(steps)} of {terms.steps} steps")
@@ -244,7 +220,15 @@ class Cluster:
             samples.update(dict(zip(step.contributors, step.samples, strict=True)))
         accounts = {}
         for node in (*self.trainers, *self.validators):
-            address, count = self._addresses[node.name], samples[self.peer(node.name)]
+            address, count = self.addresses[node.name], samples[self.peer(node.name)]
             slashed = sum(sources.slashed(role, address) for role in Role)
             accounts[node.name] = Account(count, count * terms.rate_per_sample, sources.paid(address), slashed)
         return Outcome(job, steps, accounts)
+
+
+def _create_wallet(home: Path) -> str:
+    """Create the directory `home` with a wallet named after it and its password file. Return the address."""
+    home.mkdir()
+    password = f"password of {home.name}"
+    write_private(home / "password", password.encode())
+    return WalletStore(home / "keystore", kdf=Kdf.LIGHT).new(home.name, password).address

@@ -6,7 +6,6 @@ import itertools
 import json
 import textwrap
 from collections.abc import Iterator, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,11 +14,10 @@ import transformers
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import with_role
 from hydra_node.demo import finetune_job
-from hydra_node.demo.cluster import SPONSOR, Cluster, Node
+from hydra_node.demo.cluster import Cluster, Node
 from hydra_node.demo.facts import MissingDataError
 from hydra_node.demo.finetune_job import JobData
-from hydra_node.devnet.supervisor import Event
-from hydra_node.jobs.planning.options import Note
+from hydra_node.demo.screen import Screen
 
 TRAINING_SECONDS = 30
 OPENINGS = ("", "hello, ", "please help, ", "quick question: ", "good morning, ")
@@ -43,7 +41,7 @@ UNSEEN = {
 """Test sentences that follow none of the templates."""
 
 
-async def run(folder: Path, model: str, data: str, given: Sequence[str], note: Note) -> dict[str, Any]:
+async def run(folder: Path, model: str, data: str, given: Sequence[str], screen: Screen) -> dict[str, Any]:
     """Run the job with two trainers and a validator.
 
     Args:
@@ -51,23 +49,23 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], note: N
         model: A hub name or a folder.
         data: The value of `job create --data`, or "" for generated support requests.
         given: Further `job create` options.
-        note: Receives progress messages.
+        screen: Shows the progress.
 
     Returns:
         `outputs` (input, expected, before, after), the export's `metrics`, and the trainers' `accounts`.
     """
-    kind, options = finetune_job.model_options(model, given, note, full=False)
+    kind, options = finetune_job.model_options(model, given, screen.stage, full=False)
     if kind == "vision" and not data:
         raise MissingDataError(f"{model} needs images", remedy="pass a folder with one subfolder per class as the data")
     source = data or _write_requests(folder / "requests.csv", as_prompts=kind == "decoder")
     trainers = [Node("trainer-a"), Node("trainer-b")]
-    note("starting a private chain and measuring this machine's speed")
-    async with Cluster.start(folder, trainers, [Node("validator")], partial(progress, note), cleanup=True) as cluster:
+    screen.stage("starting a private chain and measuring this machine's speed")
+    async with Cluster.start(folder, trainers, [Node("validator")], screen.event, cleanup=True) as cluster:
         schedule, options = await finetune_job.fit_job(cluster, ["--data", source, *options], TRAINING_SECONDS)
-        note(f"opening a job with {schedule.steps} steps of {schedule.batch} samples")
+        screen.stage(f"opening a job with {schedule.steps} steps of {schedule.batch} samples")
         await cluster.open_job("--post-seconds", "5", "--round-steps", str(min(schedule.steps, 100)), *options)
         outcome = await cluster.finish()
-        note("exporting and evaluating the model")
+        screen.stage("exporting and evaluating the model")
         used = await finetune_job.export(cluster, outcome)
     task = used.spec.model.model_dump()["task"].replace("causal-lm", "text-generation")
     examples = list(itertools.islice(_examples(used) if data else UNSEEN.items(), 3 if kind == "decoder" else 6))
@@ -78,15 +76,6 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], note: N
         "metrics": json.loads((folder / "model" / "metrics.json").read_bytes()),
         "accounts": {node.name: outcome.accounts[node.name] for node in trainers},
     }
-
-
-def progress(note: Note, name: str, event: Event) -> None:
-    """Pass the events that show a job's progress to `note`."""
-    kind = event.get("event", "")
-    if kind == "step" and name == "trainer-a" and event["step"] % 5 == 0:
-        note(f"step {event['step']}: loss {event['loss'] or '-'}, {event['contributors']} trainers")
-    elif kind in {"job_created", "joined", "trained", "audited", "claimed"} or (name, kind) == (SPONSOR, "note"):
-        note(f"{name}: {event.get('message', kind.replace('_', ' '))}")
 
 
 def _write_requests(path: Path, *, as_prompts: bool) -> str:

@@ -1,13 +1,15 @@
 """The demo's report, computed in a separate process from only the chain and the block store.
 
-    python -m hydra_node.demo.report --rpc URL --deployment FILE --participants FILE --test FILE --out FILE ...
+    python -m hydra_node.demo.report FOLDER
+
+FOLDER is the demo's workspace, with the network's addresses, the participants and the sponsor's test set. The report is
+printed as one JSON event.
 
 Sections that cannot be computed are listed in `missing`, and the checks that depend on them fail.
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import json
 import sys
@@ -18,56 +20,49 @@ from pathlib import Path
 from typing import Any
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.demo import accounting, facts
 from hydra_node.demo.checks import evaluate
 from hydra_node.demo.facts import MissingDataError, Sources
+from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
+from hydra_node.jobs.job import Job, load
 from hydra_node.storage.ipld.cid import Cid
+from hydra_node.storage.kubo.client import IpfsClient
+from hydra_node.training.engine.baseline import train_single
+from hydra_node.training.engine.evaluate import accuracy, read_checkpoint
 
 MAX_CHECKPOINT = 1 << 30
 
 
-def main() -> None:
-    asyncio.run(_run(_arguments()))
+async def main(folder: Path) -> None:
+    """Join the network of the demo in `folder`, and print its report."""
+    network = network_file.read(folder)
+    if network is None:
+        raise MissingDataError(f"no demo is running in {folder}")
+    deployment = Deployment.load(folder / "deployment.json")
+    client = ChainClient(Rpc(network.rpc, chain_id=deployment.chain_id), deployment)
+    async with Host.start(folder / "report", bootstrap=network.bootstrap) as host:
+        report = await asyncio.to_thread(compute, folder, client, host.ipfs)
+    sys.stdout.write(json.dumps({"event": "report", "report": report}, default=str) + "\n")
 
 
-async def _run(arguments: argparse.Namespace) -> None:
-    async with Host.start(arguments.data_dir, bootstrap=arguments.bootstrap) as host:
-        report = await asyncio.to_thread(compute, arguments, host)
-    partial = arguments.out.with_suffix(".partial")
-    partial.write_text(json.dumps(report, indent=2, default=str) + "\n", encoding="utf-8")
-    partial.replace(arguments.out)
-
-
-def compute(arguments: argparse.Namespace, host: Host) -> dict[str, Any]:
-    deployment = Deployment.load(arguments.deployment)
-    rpc = Rpc(arguments.rpc, chain_id=deployment.chain_id)
-    client = ChainClient(rpc, deployment)
+def compute(folder: Path, client: ChainClient, ipfs: IpfsClient) -> dict[str, Any]:
+    """Return the report: what the demo recorded in `run.json`, the facts, and the checks on them. Blocking."""
+    report: dict[str, Any] = json.loads((folder / "run.json").read_bytes())
+    report |= {"missing": {}, "seconds": {}}
     history = client.history
-    participants = json.loads(arguments.participants.read_text(encoding="utf-8"))
-    report: dict[str, Any] = {
-        "wall_s": 0.0,
-        "processes": arguments.processes,
-        "peak_memory_bytes": arguments.peak_memory,
-        "cast": participants,
-        "missing": {},
-        "seconds": {},
-    }
-    builder = _ReportBuilder(
-        report, Sources(client, history, host.ipfs, participants), arguments.test, arguments.baseline
-    )
-    builder.add("chain", lambda: facts.chain_facts(rpc, deployment.addresses, client.events.head()))
+    builder = _ReportBuilder(report, Sources(client, history, ipfs, report["cast"]), folder / "test.npz")
+    builder.add("chain", lambda: facts.chain_facts(client.rpc, client.deployment.addresses, client.events.head()))
     try:
         history.refresh()
     except HydraError as error:
         report["missing"]["events"] = str(error)
     builder.add_all()
-    report["wall_s"] = round(time.time() - arguments.started, 1)
+    report["wall_s"] = round(time.time() - report.pop("started"), 1)
     report["checks"] = [asdict(check) for check in evaluate(report)]
     return report
 
@@ -75,11 +70,10 @@ def compute(arguments: argparse.Namespace, host: Host) -> dict[str, Any]:
 class _ReportBuilder:
     """Builds the report section by section, recording failures in `missing`."""
 
-    def __init__(self, report: dict[str, Any], sources: Sources, test: Path, baseline: Path) -> None:
+    def __init__(self, report: dict[str, Any], sources: Sources, test: Path) -> None:
         self._report = report
         self._sources = sources
         self._test = test
-        self._baseline = baseline
 
     def add(self, name: str, section: Callable[[], Any]) -> None:
         began = time.monotonic()
@@ -109,60 +103,32 @@ class _ReportBuilder:
         return accounting.to_report(by_name, held, client.token.total_supply(), events)
 
     def _training(self) -> dict[str, Any]:
-        from hydra_node.training.config.spec import parse_published
-
         sources = self._sources
-        job = sources.job(Kind.TRAINING)
-        opened = opening(sources.history, job).terms
-        document = sources.ipfs.cat(Cid.parse(opened.spec_cid), 1 << 20)
-        spec = parse_published(document, opened.spec_hash)
+        job_id = sources.job(Kind.TRAINING)
+        job = load(sources.client, sources.ipfs, job_id)
+        spec = job.spec
         self.add("dataset", lambda: facts.dataset_facts(sources, spec.dataset))
-        segments = facts.posted_segments(sources, job)
+        segments = facts.posted_segments(sources, job_id)
         steps = facts.step_records(segments)
         self.add("trainers", lambda: facts.trainer_facts(sources, steps))
         finals = facts.final_checkpoints(sources, segments)
         model = {**facts.step_continuity(steps, spec.steps), "final_digests": finals}
-        self.add("model", lambda: {**model, **self._accuracy(spec, finals)})
-        terms = sources.client.training.terms(job)
-        return {"job": job, "rate_per_sample_wei": terms.rate_per_sample, "spec": spec.model_dump(mode="json")}
+        self.add("model", lambda: {**model, **self._accuracy(job, finals)})
+        terms = sources.client.training.terms(job_id)
+        return {"job": job_id, "rate_per_sample_wei": terms.rate_per_sample, "spec": spec.model_dump(mode="json")}
 
-    def _accuracy(self, spec: Any, finals: dict[str, str]) -> dict[str, float]:
-        """Return the test accuracy of the swarm's model and of the single-process baseline."""
-        from hydra_node.training.engine.evaluate import accuracy, read_checkpoint
-        from hydra_node.training.tasks.registry import load_task
-
+    def _accuracy(self, job: Job, finals: dict[str, str]) -> dict[str, float]:
+        """Return the test accuracy of the swarm's model, and of the same job trained in this process alone."""
         if not finals:
             raise MissingDataError("no trainer posted a model after the last step")
         ipfs = self._sources.ipfs
         checkpoint = ipfs.cat(Cid.parse(next(iter(finals.values()))), MAX_CHECKPOINT)
-        test = facts.test_samples(ipfs, spec, self._test)
-        try:
-            baseline = json.loads(self._baseline.read_text(encoding="utf-8"))
-        except OSError as error:
-            raise MissingDataError(f"the single-process baseline has no result: {error}") from error
-        task = load_task(spec)
-        return {"test_accuracy": accuracy(task, read_checkpoint(task, checkpoint), test), **baseline}
-
-
-def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="hydra-node-report")
-    parser.add_argument("--rpc", required=True)
-    parser.add_argument("--deployment", type=Path, required=True)
-    parser.add_argument("--bootstrap", action="append", default=[])
-    parser.add_argument("--data-dir", type=Path, required=True)
-    parser.add_argument("--participants", type=Path, required=True)
-    parser.add_argument("--test", type=Path, required=True)
-    parser.add_argument("--baseline", type=Path, required=True)
-    parser.add_argument("--processes", type=int, required=True)
-    parser.add_argument("--peak-memory", type=int, default=0)
-    parser.add_argument("--started", type=float, required=True)
-    parser.add_argument("--out", type=Path, required=True)
-    return parser.parse_args()
+        test = facts.test_samples(ipfs, job.spec, self._test)
+        return {
+            "test_accuracy": accuracy(job.task, read_checkpoint(job.task, checkpoint), test),
+            "single_process_accuracy": train_single(job.task, job.samples, test).test_accuracy,
+        }
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except HydraError as error:
-        sys.stderr.write(f"report: {error}\n")
-        sys.exit(2)
+    asyncio.run(main(Path(sys.argv[1])))

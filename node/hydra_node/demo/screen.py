@@ -1,7 +1,8 @@
-"""Terminal output of the demo: a live participant table, then a summary of the report."""
+"""Terminal output of the demos: their progress, and a summary of the digits demo's report."""
 
 from __future__ import annotations
 
+import sys
 import time
 from pathlib import Path
 from typing import Any, Self
@@ -15,20 +16,25 @@ from rich.text import Text
 from hydra_node.chain.amounts import format_hydra, pluralize
 from hydra_node.demo.participants import PARTICIPANTS
 from hydra_node.devnet.supervisor import Event
+from hydra_node.processes import python_command
 
 _SHOWN = ("step", "loss", "share", "accepted", "items", "submission", "campaign", "job", "round", "verified", "total")
+_ROLES = {role.name: ", ".join(filter(None, (role.kind, role.adversary, role.fate))) for role in PARTICIPANTS}
+_MILESTONES = {"job_created", "joined", "trained", "audited", "claimed"}
+_STEPS_PER_LINE = 10
 SUMMARY_COLUMNS = 100
 _MAX_FAILURES = 4
 """Failed checks that are listed, so that the summary and the next prompt fit in 24 lines."""
 
 
 class Screen:
-    """Progress display: a live table on a terminal, otherwise one line per stage."""
+    """Progress display: one line per stage, above a live table on a terminal or between milestones elsewhere."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
         self._started = time.monotonic()
         self._stage = ""
+        self._next_step = 0
         self._latest: dict[str, str] = {}
         self._live = Live(console=console, refresh_per_second=4, transient=True) if console.is_terminal else None
 
@@ -42,26 +48,40 @@ class Screen:
             self._live.stop()
 
     def stage(self, text: str) -> None:
+        """Announce what happens next."""
         self._stage = text
-        line = Text(f"{time.monotonic() - self._started:6.1f} s  {text}")
-        (self._live.console if self._live is not None else self._console).print(line, soft_wrap=True)
+        self._print(text)
         self._refresh()
 
     def event(self, name: str, event: Event) -> None:
-        self._latest[name] = summarize_event(event)
-        self._refresh()
+        """Show a participant's event."""
+        kind, summary = event.get("event"), summarize_event(event)
+        self._latest[name] = summary
+        if (name, kind) == ("sponsor", "note"):
+            self._print(f"{name}: {event.get('message', summary)}")
+        elif self._live is not None:
+            self._refresh()
+        elif kind in _MILESTONES:
+            self._print(f"{name}: {event.get('message', summary)}")
+        elif kind == "step" and event["step"] >= self._next_step:
+            self._next_step = event["step"] + _STEPS_PER_LINE
+            self._print(f"{name}: {summary}")
+
+    def _print(self, text: str) -> None:
+        self._console.print(Text(f"{time.monotonic() - self._started:6.1f} s  {text}"), soft_wrap=True)
 
     def _refresh(self) -> None:
         if self._live is None:
             return
         table = Table("participant", "role", "latest", expand=True, box=None, pad_edge=False)
-        kinds = {
-            role.name: ", ".join(filter(None, (role.kind, role.adversary, role.fate))) for role in PARTICIPANTS.everyone
-        }
-        for name, kind in kinds.items():
-            if name in self._latest:
-                table.add_row(name, kind, escape(self._latest[name]))
+        for name, latest in self._latest.items():
+            table.add_row(name, _ROLES.get(name, ""), escape(latest))
         self._live.update(Group(Text(self._stage, style="bold"), table))
+
+
+def program_name() -> str:
+    """Return the command that started this program, which is not on PATH unless its virtualenv is activated."""
+    return " ".join(python_command("-m", "hydra_node")) if Path(sys.argv[0]).name == "__main__.py" else sys.argv[0]
 
 
 def print_report(console: Console, report: dict[str, Any], path: Path) -> None:

@@ -36,7 +36,7 @@ def path_for(report: Path) -> Path:
 
 @contextmanager
 def locked(report: Path) -> Iterator[Path]:
-    """Create and lock the workspace of `report`, without deleting anything.
+    """Lock the workspace of `report`, and delete what the previous run left in it.
 
     Raises InvalidReportPathError, ForeignDirectoryError, DemoRunningError.
     """
@@ -56,6 +56,7 @@ def locked(report: Path) -> Iterator[Path]:
             f"cannot create {folder}: {error.strerror}", remedy="choose a writable path with --out"
         ) from None
     try:
+        _clear(folder)
         yield folder
     finally:
         lock.release()
@@ -63,7 +64,7 @@ def locked(report: Path) -> Iterator[Path]:
         (folder / MARKER).touch()
 
 
-def clear(folder: Path) -> None:
+def _clear(folder: Path) -> None:
     """Delete everything in a locked workspace except the marker."""
     for path in folder.iterdir():
         if path.is_dir() and not path.is_symlink():

@@ -23,8 +23,8 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Self
-from urllib.parse import urlsplit
+from typing import Self
+from urllib.parse import urlsplit, urlunsplit
 
 import psutil
 
@@ -162,26 +162,24 @@ def launch(spec: ChainSpec, log: Path, *, timeout: float = START_SECONDS) -> Loc
 
 def attach(url: str) -> LocalChain:
     """Connect to the chain running at `url`. Raises ChainFailedError."""
-    return LocalChain(url, wait_ready(url, timeout=_REQUEST_SECONDS))
-
-
-def wait_ready(url: str, *, timeout: float) -> int:
-    """Wait until an endpoint responds and return its chain ID. Raises ChainFailedError."""
-    deadline = time.monotonic() + timeout
-    while (chain_id := probe_chain_id(url)) is None:
-        if time.monotonic() > deadline:
-            raise ChainFailedError(
-                f"no chain responded at {url} within {timeout:.0f} s", remedy="start one, or check the URL"
-            )
-        time.sleep(_POLL_SECONDS)
-    return chain_id
+    chain_id = probe_chain_id(url)
+    if chain_id is None:
+        raise ChainFailedError(f"no chain responded at {url}", remedy="start one, or check the URL")
+    return LocalChain(url, chain_id)
 
 
 def probe_chain_id(url: str) -> int | None:
     """Return the chain ID at `url`, or None if there is no valid response."""
-    with contextlib.suppress(OSError, ValueError, TypeError):
-        return int(rpc_call(url, "eth_chainId"), 16)
-    return None
+    request = {"jsonrpc": "2.0", "id": 1, "method": "eth_chainId", "params": []}
+    parts = urlsplit(url)
+    path = urlunsplit(("", "", parts.path or "/", parts.query, ""))
+    connect = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
+    try:
+        with contextlib.closing(connect(parts.hostname or "", parts.port, timeout=_REQUEST_SECONDS)) as connection:
+            connection.request("POST", path, json.dumps(request), {"Content-Type": "application/json"})
+            return int(json.loads(connection.getresponse().read(1 << 16))["result"], 16)
+    except (OSError, ValueError, KeyError, TypeError, http.client.HTTPException):
+        return None
 
 
 def free_port() -> int:
@@ -232,22 +230,6 @@ def _wait_until_ready(chain: LocalChain, log: Path, timeout: float) -> None:
         if time.monotonic() > deadline:
             raise ChainFailedError(f"the chain did not respond within {timeout:.0f} s", remedy=_last_line(log))
         time.sleep(_POLL_SECONDS)
-
-
-def rpc_call(url: str, method: str) -> Any:
-    """Call a JSON-RPC method without parameters. Raises OSError, or ValueError on an invalid response."""
-    parts = urlsplit(url)
-    connect = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
-    connection = connect(parts.hostname or "", parts.port, timeout=_REQUEST_SECONDS)
-    try:
-        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": []})
-        path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-        connection.request("POST", path, body, {"Content-Type": "application/json"})
-        return json.loads(connection.getresponse().read(1 << 16))["result"]
-    except (KeyError, TypeError, http.client.HTTPException) as error:
-        raise ValueError("invalid JSON-RPC response") from error
-    finally:
-        connection.close()
 
 
 def _embedded(spec: ChainSpec, port: str) -> Iterator[str]:

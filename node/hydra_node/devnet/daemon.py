@@ -8,9 +8,12 @@ import signal
 import sys
 import time
 from pathlib import Path
+from typing import Self
 
 import psutil
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from hydra_node.chain.files import write_private
 from hydra_node.errors import HydraError
 
 if sys.platform == "win32":
@@ -24,6 +27,44 @@ _POLL_SECONDS = 0.05
 
 class ProcessStuckError(HydraError):
     """A process did not exit after being killed."""
+
+
+class DevnetCorruptError(HydraError):
+    """A devnet's process record or mnemonic is unreadable."""
+
+
+class Daemon(BaseModel):
+    """The record by which later commands find a background process. Subclasses add what it serves."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    pid: int = Field(ge=1)
+    started: str
+
+    @classmethod
+    def find(cls, path: Path) -> Self | None:
+        """Return the record in `path` if its process is still running. Raises DevnetCorruptError."""
+        try:
+            record = cls.model_validate_json(path.read_bytes())
+        except FileNotFoundError:
+            return None
+        except (ValidationError, OSError) as error:
+            raise DevnetCorruptError(
+                f"cannot read {path}", remedy="stop its process manually if it is running, then delete the file"
+            ) from error
+        return record if started_at(record.pid) == record.started else None
+
+    @classmethod
+    def stop(cls, path: Path) -> bool:
+        """Stop the process recorded in `path` and delete the file. Return whether it ran. Raises ProcessStuckError."""
+        record = cls.find(path)
+        if record is not None:
+            _terminate(record.pid, record.started)
+        path.unlink(missing_ok=True)
+        return record is not None
+
+    def save(self, path: Path) -> None:
+        write_private(path, self.model_dump_json(indent=2).encode())
 
 
 def started_at(pid: int) -> str | None:
@@ -41,7 +82,7 @@ def started_at(pid: int) -> str | None:
     return None
 
 
-def terminate_process(pid: int, started: str) -> None:
+def _terminate(pid: int, started: str) -> None:
     """Terminate a process, and kill it after STOP_SECONDS. Raises ProcessStuckError."""
     for number in (signal.SIGTERM, KILL):
         with contextlib.suppress(ProcessLookupError):

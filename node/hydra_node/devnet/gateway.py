@@ -129,8 +129,9 @@ class Gateway:
 
 
 async def _serve(directory: Path, address: str) -> None:
-    url = lifecycle.status(directory).rpc
-    assert url is not None
+    chain = lifecycle.running(directory)
+    assert chain is not None
+    url = chain.rpc
     # A connection that the chain has closed in the meantime would fail a transaction, which clients cannot retry.
     connector = aiohttp.TCPConnector(force_close=True)
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(TIMEOUT)) as session:

@@ -9,10 +9,9 @@ import subprocess
 import time
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from hydra_node.chain.files import write_private
-from hydra_node.devnet.daemon import started_at, terminate_process
+from hydra_node.devnet.daemon import Daemon, started_at
 from hydra_node.errors import HydraError
 from hydra_node.processes import python_command
 
@@ -22,6 +21,11 @@ _POLL_SECONDS = 0.1
 
 class ServiceFailedError(HydraError):
     """A devnet's daemon failed to start."""
+
+
+class _Record(Daemon):
+    address: str
+    listen: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,8 +38,9 @@ class Service:
 
     def up(self, listen: str) -> str:
         """Serve on `listen` and return the address. Port 0 prefers the previous port. Raises ServiceFailedError."""
-        if (record := self._running()) and record.get("listen") == listen:
-            return str(record["address"])
+        record = _Record.find(self._file("json"))
+        if record and record.listen == listen:
+            return record.address
         self.down()
         # The port file outlives the process, because other nodes have saved its address.
         previous = self._file("port")
@@ -48,38 +53,30 @@ class Service:
 
     def down(self) -> bool:
         """Stop the daemon. Return False if it was not running."""
-        if record := self._running():
-            terminate_process(int(record["pid"]), str(record["started"]))
-        self._file("json").unlink(missing_ok=True)
-        return record is not None
+        return _Record.stop(self._file("json"))
 
     def address(self) -> str | None:
         """Return the daemon's address, or None if it is not running."""
-        return str(record["address"]) if (record := self._running()) else None
+        record = _Record.find(self._file("json"))
+        return record.address if record else None
 
     def _file(self, suffix: str) -> Path:
         return self.directory / f"{self.name}.{suffix}"
-
-    def _running(self) -> dict[str, Any] | None:
-        try:
-            record: dict[str, Any] = json.loads(self._file("json").read_bytes())
-        except FileNotFoundError:
-            return None
-        return record if started_at(int(record["pid"])) == record["started"] else None
 
     def _start(self, wanted: str, listen: str) -> str:
         with self._file("log").open("wb") as output:
             process = subprocess.Popen(  # noqa: S603  this package's own command, no shell
                 python_command("-m", *self.arguments, "--listen", listen),
-                env=isolated_env(self.directory),
+                # The empty values keep the daemon out of this machine's default network.
+                env={**os.environ, "HYDRA_HOME": str(self.directory), "HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
                 start_new_session=True,
             )
         address = self._wait_until_serving(process)
-        record = {"pid": process.pid, "started": started_at(process.pid), "address": address, "listen": wanted}
-        write_private(self._file("json"), json.dumps(record).encode())
+        record = _Record(pid=process.pid, started=started_at(process.pid) or "", address=address, listen=wanted)
+        record.save(self._file("json"))
         write_private(self._file("port"), re.findall(r"(?:/tcp/|:)(\d+)", address)[-1].encode())
         return address
 
@@ -103,8 +100,3 @@ def peer(directory: Path) -> Service:
 def gateway(directory: Path) -> Service:
     """Return the gateway of the devnet in `directory`. Its address is a URL."""
     return Service(directory, "gateway", ("hydra_node.devnet.gateway", str(directory)))
-
-
-def isolated_env(directory: Path) -> dict[str, str]:
-    """Return an environment in which a peer does not join this machine's default network."""
-    return {**os.environ, "HYDRA_HOME": str(directory), "HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""}

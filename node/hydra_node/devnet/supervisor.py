@@ -18,237 +18,210 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import psutil
 
 from hydra_node.devnet.daemon import KILL
 from hydra_node.errors import HydraError
 
+T = TypeVar("T")
 Event = Mapping[str, Any]
+Listener = Callable[[str, Event], None]
+
 MAX_LINE_BYTES = 1 << 20
 STOP_SECONDS = 8.0
+_POLL_SECONDS = 0.1
 _REAP_SECONDS = 1.0
 _TAIL_LINES = 5
 
 
 class ParticipantFailedError(HydraError):
-    """A participant exited unexpectedly or timed out."""
+    """A participant exited unexpectedly, or all of them stopped making progress."""
 
 
 @dataclass(slots=True)
 class Participant:
-    """A supervised process with its command, emitted events and start count."""
+    """A supervised process, and the events that it has emitted, also before a restart."""
 
     name: str
-    command: tuple[str, ...]
+    command: Sequence[str]
     log: Path
     env: Mapping[str, str]
-    timeout_scale: float = 1.0
-    process: asyncio.subprocess.Process | None = None
     events: list[Event] = field(default_factory=list)
-    starts: int = 0
-    auto_restart: bool = False
-    """Whether the process is restarted on exit. Waiters keep waiting across restarts."""
-    _changed: asyncio.Condition = field(default_factory=asyncio.Condition)
-    _reader: asyncio.Task[None] | None = None
+    process: asyncio.subprocess.Process = field(init=False)
+    reader: asyncio.Task[None] = field(init=False)
 
     @property
     def running(self) -> bool:
-        return self.process is not None and self.process.returncode is None
-
-    @property
-    def exit_status(self) -> int | None:
-        return None if self.process is None else self.process.returncode
+        """Whether the process is alive, or some of its events are still unread."""
+        return self.process.returncode is None or not self.reader.done()
 
     def last(self, kind: str) -> Event | None:
         """Return the latest event of the given kind."""
         return next((event for event in reversed(self.events) if event.get("event") == kind), None)
 
-    async def wait_for(self, predicate: Callable[[Event], bool], what: str, timeout: float) -> Event:
-        """Return the first matching event, past or future. Raises ParticipantFailedError on timeout or exit."""
-        seen = 0
-        try:
-            async with asyncio.timeout(timeout * self.timeout_scale):
-                while True:
-                    async with self._changed:
-                        for event in self.events[seen:]:
-                            if predicate(event):
-                                return event
-                        seen = len(self.events)
-                        if (self._reader is None or self._reader.done()) and not self.auto_restart:
-                            raise self.failure(f"exited with status {self.exit_status} before {what}")
-                        await self._changed.wait()
-        except TimeoutError as error:
-            raise self.failure(f"timed out waiting for {what} after {timeout * self.timeout_scale:.0f} s") from error
-
-    async def wait_exit(self, timeout: float) -> int:
-        """Wait for the process to exit and return its status. Raises ParticipantFailedError on timeout."""
-        assert self.process is not None
-        try:
-            async with asyncio.timeout(timeout * self.timeout_scale), self._changed:
-                while True:
-                    await self._changed.wait_for(lambda: self._reader is None or self._reader.done())
-                    if not self.auto_restart:
-                        return await self.process.wait()
-                    await self._changed.wait()
-        except TimeoutError as error:
-            raise self.failure(f"is still running after {timeout * self.timeout_scale:.0f} s") from error
-
-    def _append_event(self, event: Event) -> None:
-        with self.log.with_suffix(".jsonl").open("a", encoding="utf-8") as events:
-            events.write(json.dumps({"at": round(time.time(), 3), **event}) + "\n")
-
     def failure(self, what: str) -> ParticipantFailedError:
-        """Return an error that names this participant and quotes the end of its log."""
-        tail = _tail(self.log)
-        return ParticipantFailedError(f"{self.name} {what}", remedy=f"see {self.log}" + (f": {tail}" if tail else ""))
+        """Return an error that says how this participant exited before `what`, and quotes the end of its log."""
+        lines = self.log.read_text(encoding="utf-8", errors="replace").splitlines()
+        tail = [line.strip()[:500] for line in lines if line.strip()][-_TAIL_LINES:]
+        return ParticipantFailedError(
+            f"{self.name} exited with status {self.process.returncode} before {what}",
+            remedy=" | ".join([f"see {self.log}", *tail]),
+        )
 
-    async def read(self, stream: asyncio.StreamReader, listener: Callable[[str, Event], None]) -> None:
-        """Record each JSON line as an event, in memory and on disk, until EOF."""
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the process group, unless the process has exited."""
+        if self.process.returncode is not None:
+            return
+        with contextlib.suppress(ProcessLookupError):
+            if sys.platform == "win32":
+                self.process.send_signal(number)
+            else:
+                os.killpg(self.process.pid, number)
+
+    async def stop(self) -> None:
+        """Terminate the process, kill it after STOP_SECONDS, and kill whatever it has left behind."""
+        self.send_signal(signal.SIGTERM)
         try:
-            while line := await stream.readline():
-                try:
-                    event = json.loads(line)
-                except ValueError:
-                    continue
-                if isinstance(event, dict):
-                    self._append_event(event)
-                    async with self._changed:
-                        self.events.append(event)
-                        self._changed.notify_all()
-                    listener(self.name, event)
-        finally:
-            async with self._changed:
-                self._changed.notify_all()
-
-
-def _tail(log: Path) -> str:
-    with contextlib.suppress(OSError):
-        lines = [line.strip() for line in log.read_text(encoding="utf-8", errors="replace").splitlines()]
-        return " | ".join([line[:500] for line in lines if line][-_TAIL_LINES:])
-    return ""
+            await asyncio.wait_for(self.process.wait(), STOP_SECONDS)
+        except TimeoutError:
+            self.send_signal(KILL)
+            await self.process.wait()
+        await asyncio.to_thread(_kill_session, self.process.pid)
+        await asyncio.wait([self.reader])
 
 
 class Supervisor:
-    """Starts, restarts and stops participants. `timeout_scale` multiplies wait timeouts, for loaded machines."""
+    """Starts participants and waits for their events. `supervisor[name]` is a participant.
 
-    def __init__(
-        self,
-        log_dir: Path,
-        listener: Callable[[str, Event], None] = lambda _name, _event: None,
-        *,
-        timeout_scale: float = 1.0,
-    ) -> None:
+    Waits have no deadline, because machines differ in speed. They raise ParticipantFailedError if a participant fails,
+    or if none reports anything new for `stall_seconds`.
+
+    Args:
+        log_dir: Receives each participant's stderr as NAME.log and its events as NAME.jsonl.
+        listener: Called with the participant's name for every event.
+
+    Attributes:
+        may_fail: Names of the participants whose exit is no failure, such as cheats.
+        peak_memory: The most memory in bytes that this process and the participants have used together.
+    """
+
+    def __init__(self, log_dir: Path, listener: Listener = lambda _name, _event: None) -> None:
         self.log_dir = log_dir
-        self.timeout_scale = timeout_scale
         self.participants: dict[str, Participant] = {}
+        self.may_fail: set[str] = set()
+        self.stall_seconds = 600.0
         self.peak_memory = 0
         self._listener = listener
+        self._seen: set[str] = set()
+        self._progress_at = 0.0
+
+    def __getitem__(self, name: str) -> Participant:
+        return self.participants[name]
 
     @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[Supervisor]:
+    async def running(self) -> AsyncIterator[None]:
         """Track peak memory within the context, and stop all participants on exit."""
         self.log_dir.mkdir(parents=True, exist_ok=True)
         memory = asyncio.create_task(self._watch_memory())
         try:
-            yield self
+            yield
         finally:
             memory.cancel()
-            await asyncio.gather(memory, return_exceptions=True)
-            await self.stop_all()
+            await asyncio.gather(*(participant.stop() for participant in self.participants.values()))
 
-    async def start(self, name: str, command: Sequence[str], env: Mapping[str, str] | None = None) -> Participant:
-        """Start `command` (arguments, no shell) as participant `name`."""
-        log = self.log_dir / f"{name}.log"
-        participant = Participant(name, tuple(command), log, dict(env or {}), self.timeout_scale)
+    async def launch(self, name: str, command: Sequence[str], env: Mapping[str, str] | None = None) -> Participant:
+        """Start `command` (arguments, no shell) as participant `name`, with additional environment variables."""
+        participant = Participant(name, command, self.log_dir / f"{name}.log", env or {})
+        await self._run(participant)
         self.participants[name] = participant
-        await self._launch(participant)
         return participant
 
-    async def restart(self, name: str) -> Participant:
-        """Restart an exited participant with the same command line."""
-        participant = self.participants[name]
-        assert not participant.running
-        await self._launch(participant)
-        return participant
+    async def kill_and_restart(self, name: str) -> None:
+        """Kill a participant with SIGKILL, if it is still running, and run the same command again.
 
-    async def keep_alive(self, name: str, done: Callable[[Participant], bool]) -> None:
-        """Restart a participant whenever it exits, like a service manager, until `done` returns True."""
-        participant = self.participants[name]
-        participant.auto_restart = True
-        try:
-            while True:
-                assert participant.process is not None and participant._reader is not None
-                await asyncio.wait([participant._reader])
-                await participant.process.wait()
-                if done(participant):
-                    return
-                await self._launch(participant)
-        finally:
-            async with participant._changed:
-                participant.auto_restart = False
-                participant._changed.notify_all()
+        A concurrent wait takes the exit for a failure, unless the participant may fail.
+        """
+        self[name].send_signal(KILL)
+        await self[name].stop()
+        await self._run(self[name])
 
-    async def kill(self, name: str, signal_number: int = KILL) -> None:
-        """Send `signal_number` to the process group. For KILL, also wait for the process to exit."""
-        participant = self.participants[name]
-        _signal_group(participant, signal_number)
-        self._listener(name, {"event": f"sent {signal.Signals(signal_number).name}"})
-        if signal_number == KILL and participant.process is not None:
-            await participant.process.wait()
+    async def until(self, condition: Callable[[], T | None], what: str) -> T:
+        """Wait until `condition` returns a true value, and return it. `what` names it in errors."""
+        self._progress_at = time.monotonic()
+        while True:
+            for name, participant in self.participants.items():
+                if participant.process.returncode and name not in self.may_fail:
+                    raise participant.failure(what)
+            result = condition()
+            if result:
+                return result
+            if time.monotonic() - self._progress_at > self.stall_seconds:
+                latest = {name: participant.events[-1:] for name, participant in self.participants.items()}
+                raise ParticipantFailedError(
+                    f"no progress for {self.stall_seconds:.0f} s while waiting for {what}; latest events: {latest}",
+                    remedy=f"see {self.log_dir}",
+                )
+            await asyncio.sleep(_POLL_SECONDS)
 
-    async def stop(self, *names: str) -> None:
-        """Terminate these participants concurrently, and kill any still running after STOP_SECONDS."""
-        chosen = [self.participants[name] for name in names]
-        for participant in chosen:
-            _signal_group(participant, signal.SIGTERM)
-        await asyncio.gather(*(self._reap(participant) for participant in chosen))
+    async def event(self, name: str, kind: str) -> Event:
+        """Wait until a participant has emitted an event of this kind, and return the latest."""
+        participant, what = self[name], f"{kind} from {name}"
 
-    async def stop_all(self) -> None:
-        await self.stop(*self.participants)
+        def emitted() -> Event | None:
+            event = participant.last(kind)
+            if event is None and not participant.running and name not in self.may_fail:
+                raise participant.failure(what)
+            return event
 
-    async def _launch(self, participant: Participant) -> None:
-        # A demo must not publish to the user's own Kubo daemon.
-        environment = {**os.environ, "HYDRA_IPFS_API": "", **_RESOURCE_LIMITS, **participant.env}
+        return await self.until(emitted, what)
+
+    async def exits(self, *names: str) -> None:
+        """Wait until these participants have exited."""
+        await self.until(lambda: not any(self[name].running for name in names), f"the end of {', '.join(names)}")
+
+    async def _run(self, participant: Participant) -> None:
         with participant.log.open("ab") as log:
             participant.process = await asyncio.create_subprocess_exec(
                 *participant.command,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=log,
-                env=environment,
+                env={**os.environ, **_RESOURCE_LIMITS, **participant.env},
                 start_new_session=True,
                 preexec_fn=_PARENT_DEATH_HOOK,
                 limit=MAX_LINE_BYTES,
             )
-        participant.starts += 1
-        assert participant.process.stdout is not None
-        participant._reader = asyncio.create_task(participant.read(participant.process.stdout, self._listener))
+        participant.reader = asyncio.create_task(self._read(participant))
 
-    async def _reap(self, participant: Participant) -> None:
-        process = participant.process
-        if process is None:
-            return
-        try:
-            async with asyncio.timeout(STOP_SECONDS):
-                await process.wait()
-        except TimeoutError:
-            _signal_group(participant, KILL)
-            await process.wait()
-        await asyncio.to_thread(_kill_session, process.pid)
-        if participant._reader is not None:
-            await asyncio.gather(participant._reader, return_exceptions=True)
+    async def _read(self, participant: Participant) -> None:
+        assert participant.process.stdout is not None
+        async for line in participant.process.stdout:
+            try:
+                event = json.loads(line)
+            except ValueError:
+                continue  # chains print plain text
+            if isinstance(event, dict):
+                self._record(participant, event)
+
+    def _record(self, participant: Participant, event: Event) -> None:
+        participant.events.append(event)
+        with participant.log.with_suffix(".jsonl").open("a", encoding="utf-8") as file:
+            file.write(json.dumps({"at": round(time.time(), 3), **event}) + "\n")
+        # Retry loops repeat their events, which is not progress.
+        key = f"{participant.name} {event}"
+        if key not in self._seen:
+            self._seen.add(key)
+            self._progress_at = time.monotonic()
+        self._listener(participant.name, event)
 
     async def _watch_memory(self) -> None:
         while True:
-            total = await asyncio.to_thread(self._memory_now)
+            pids = [participant.process.pid for participant in self.participants.values() if participant.running]
+            total = await asyncio.to_thread(_proportional_memory, [os.getpid(), *pids])
             self.peak_memory = max(self.peak_memory, total)
             await asyncio.sleep(2)
-
-    def _memory_now(self) -> int:
-        pids = [p.process.pid for p in self.participants.values() if p.running and p.process is not None]
-        return sum(proportional_memory(pid) for pid in [os.getpid(), *pids])
 
 
 # Many processes share few cores, so per-process thread pools would only contend. The malloc settings return freed
@@ -273,24 +246,13 @@ def _parent_death_hook() -> Callable[[], None] | None:
 _PARENT_DEATH_HOOK = _parent_death_hook()
 
 
-def proportional_memory(pid: int) -> int:
-    """Return the proportional set size (PSS) of a process in bytes, or 0 if it is unavailable."""
-    with contextlib.suppress(OSError, ValueError):
-        for line in Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii").splitlines():
-            if line.startswith("Pss:"):
-                return int(line.split()[1]) * 1024
-    return 0
-
-
-def _signal_group(participant: Participant, signal_number: int) -> None:
-    process = participant.process
-    if process is None or process.returncode is not None:
-        return
-    with contextlib.suppress(ProcessLookupError):
-        if sys.platform == "win32":
-            process.send_signal(signal_number)
-        else:
-            os.killpg(process.pid, signal_number)
+def _proportional_memory(pids: Sequence[int]) -> int:
+    """Return the sum of the processes' proportional set sizes (PSS) in bytes, which only Linux reports."""
+    total = 0
+    for pid in pids:
+        with contextlib.suppress(psutil.Error):  # it has just exited
+            total += getattr(psutil.Process(pid).memory_full_info(), "pss", 0)
+    return total
 
 
 def _kill_session(leader: int) -> None:

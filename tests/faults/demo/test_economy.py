@@ -12,46 +12,43 @@ import contextlib
 import os
 import random
 import signal
-import sys
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
+from rich.console import Console
 
 from benchmarks.networks import NamespacesUnavailableError, Switch
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.demo import runner as demos
-from hydra_node.demo import workspace
-from hydra_node.demo.participants import HYDRA, PARTICIPANTS, SPONSOR, Participants, Role
-from hydra_node.demo.participants import TERMS as DEMO_TERMS
-from hydra_node.demo.runner import Demo, DemoOptions, Network
-from hydra_node.devnet.supervisor import Participant, Supervisor
+from hydra_node.demo import cluster as clusters
+from hydra_node.demo import digits
+from hydra_node.demo.cluster import NODE, SPONSOR, Cluster, Node
+from hydra_node.demo.participants import PARTICIPANTS, Role, of_kind
+from hydra_node.demo.screen import Screen
+from hydra_node.devnet.supervisor import Participant
 from hydra_node.storage.blockstore.store import BlockStore
 from tests.support.chain.fault_proxy import FaultProxy, Plan
+from tests.support.paths import ROOT
 from tests.support.seeds import SEED
 
 MINUTES = float(os.environ.get("HYDRA_MINUTES", "0"))
-CHAOS_PARTICIPANTS = Participants(
-    contributors=(*PARTICIPANTS.contributors, Role("honest-c", "contributor", 10 * HYDRA)),
-    trainers=(*PARTICIPANTS.trainers, *(Role(name, "trainer", 200 * HYDRA) for name in ("fifth", "sixth"))),
+ROLES = (
+    *(replace(role, fate="") for role in PARTICIPANTS),  # fault injection already kills participants
+    Role("honest-c", "contributor"),
+    Role("fifth", "trainer"),
+    Role("sixth", "trainer"),
 )
-FAULT_TARGETS = [role.name for role in CHAOS_PARTICIPANTS.everyone if role != SPONSOR]
-TIMEOUT_SCALE = 10.0
+FAULT_TARGETS = [role.name for role in ROLES if role.name != SPONSOR]
 MAX_SKEW_SECONDS = 300
 """Nodes tolerate twice this skew, see docs/explanation/p2p.md."""
-LONG = 600
-TERMS = replace(
-    DEMO_TERMS,
-    commit_seconds=LONG,
-    reveal_seconds=LONG,
-    post_seconds=15,
-)
+CAMPAIGN_TERMS = (*digits.CAMPAIGN_TERMS, "--commit-seconds=600", "--reveal-seconds=600")
 """Long enough for repeated restarts. `TimeWarp` ends the windows early."""
+JOB_TERMS = (*digits.JOB_TERMS, "--post-seconds=15")
 PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=30)
 """A copied commitment can complete a quorum, so the grace period must outlast a partition or a restart."""
 BLOCK_SECONDS = 1
@@ -59,7 +56,7 @@ INTERRUPTED = 130
 RPC_FAULTS = 0.01
 """The fraction of requests that get a fault."""
 REQUIRED_CHECKS = (
-    *(f"contributor {role.name}" for role in CHAOS_PARTICIPANTS.contributors),
+    *(f"contributor {role.name}" for role in of_kind(ROLES, "contributor")),
     "accounts balance",
     "equals its verified samples times the rate",
     "committed once",
@@ -73,105 +70,89 @@ REQUIRED_CHECKS = (
 pytestmark = [pytest.mark.timeout(60 * MINUTES + 1200), pytest.mark.stress]
 
 
-class ChaosSupervisor(Supervisor):
-    """Gives each participant its own machine. Half have a clock skew of up to `MAX_SKEW_SECONDS`.
-
-    Without a `network` they all share loopback and cannot be partitioned.
-    """
-
-    def __init__(self, log_dir: Path, network: Switch | None) -> None:
-        super().__init__(log_dir, timeout_scale=TIMEOUT_SCALE)
-        self.network = network
-
-    async def start(self, name: str, command: Sequence[str], env: Mapping[str, str] | None = None) -> Participant:
-        rng = random.Random(f"{SEED} {name}")
-        if command[1] == "-m" and name in FAULT_TARGETS and rng.random() < 0.5:
-            skew = str(rng.randint(-MAX_SKEW_SECONDS, MAX_SKEW_SECONDS))
-            command = [command[0], "-m", "tests.support.clock_skew", skew, *command[2:]]
-        if self.network is not None:
-            host = machine(name)
-            command = [*(self.network.within(host) if host else ()), *command]
-            env = {**(env or {}), "HYDRA_LISTEN": f"{self.network.address(host)}:0"}
-        return await super().start(name, command, env)
-
-
 def machine(name: str) -> int:
     """Return a participant's host. Processes exempt from faults run on host 0."""
     return FAULT_TARGETS.index(name) + 1 if name in FAULT_TARGETS else 0
 
 
-@dataclass
-class ChaosDemo(Demo):
-    """A demo with fault injection, whose participants reach the chain through a faulty proxy."""
+class ChaosCluster(Cluster):
+    """Gives each participant its own machine, injects faults, and restarts participants that exit early.
+
+    Half of the machines have a clock skew of up to `MAX_SKEW_SECONDS`. Without a `switch` they all share loopback and
+    cannot be partitioned.
+    """
 
     switch: Switch | None = None
-    proxy: FaultProxy = field(init=False)
-    chain: Rpc = field(init=False)
-    injected: Counter[str] = field(default_factory=Counter)
-    tasks: list[asyncio.Task[None]] = field(default_factory=list)
+    chain: Rpc
 
-    async def _network(self) -> Network:
-        network = await super()._network()
-        self.chain = Rpc(network.rpc_url)
-        host = "127.0.0.1" if self.switch is None else self.switch.address(0)
-        self.proxy = FaultProxy(network.rpc_url, Plan(self.options.seed, RPC_FAULTS), host)
-        self.proxy.__enter__()
-        network.rpc_url = self.proxy.url
-        self.tasks.append(asyncio.create_task(self._inject_faults()))
-        return network
+    async def spawn(self, node: Node, module: str, *arguments: str) -> None:
+        rng = random.Random(f"{SEED} {node.name}")
+        if node.name in FAULT_TARGETS and rng.random() < 0.5:
+            skew = str(rng.randint(-MAX_SKEW_SECONDS, MAX_SKEW_SECONDS))
+            module, arguments = "tests.support.clock_skew", (skew, module, *arguments)
+            search_path = os.pathsep.join([str(ROOT), *filter(None, [os.environ.get("PYTHONPATH")])])
+            node = replace(node, env={**node.env, "PYTHONPATH": search_path})
+        if self.switch is not None:
+            host = machine(node.name)
+            env = {**node.env, "HYDRA_LISTEN": f"{self.switch.address(host)}:0"}
+            node = replace(node, env=env, wrapper=self.switch.within(host) if host else ())
+        await super().spawn(node, module, *arguments)
 
-    async def _start(self, role: Role, module: str, *arguments: str) -> Participant:
-        participant = await super()._start(role, module, *arguments)
-        if role != SPONSOR:
-            self.tasks.append(asyncio.create_task(self.supervisor.keep_alive(role.name, is_done)))
-        return participant
+    @contextlib.asynccontextmanager
+    async def faults(self, seed: int) -> AsyncIterator[None]:
+        """Inject faults and restart participants within the context."""
+        self.may_fail.update(FAULT_TARGETS)
+        tasks = [asyncio.create_task(self._keep_alive(name)) for name in FAULT_TARGETS]
+        tasks.append(asyncio.create_task(self._inject_faults(seed)))
+        try:
+            yield
+        finally:
+            for task in tasks:
+                task.cancel()
+            for result in await asyncio.gather(*tasks, return_exceptions=True):
+                if isinstance(result, Exception):
+                    raise result
 
-    async def _kill_and_restart(self, role: Role) -> None:
-        """Do nothing: fault injection already kills participants."""
+    async def claim(self) -> None:
+        """Claim by command, since a participant restarted after its job waits for the next one."""
+        names = [role.name for role in of_kind(ROLES, "contributor", "trainer") if role.name in self.participants]
+        await asyncio.gather(*(self[name].stop() for name in names))
+        for name in names:
+            await self.spawn(Node(name), NODE, "claim")
+        await self.exits(*names)
 
-    async def _claims(self) -> None:
-        """Stop the faults and claim by command, since a participant restarted after its job waits for the next one."""
-        await self.stop_faults()
-        roles = self._enabled((*self._participants.contributors, *self._participants.trainers))
-        await self.supervisor.stop(*(role.name for role in roles if role.name in self.supervisor.participants))
-        claims = [await self._claim(role) for role in roles]
-        await asyncio.gather(*(self._wait_or_stop(claim) for claim in claims))
-        await super()._claims()
-
-    async def _claim(self, role: Role) -> Participant:
-        command = [sys.executable, "-m", demos.NODE, "claim", *self._network_arguments(), *self._wallet(role), "--json"]
-        return await self.supervisor.start(f"{role.name}-claim", command)
-
-    async def stop_faults(self) -> None:
-        """Stop injecting faults and restarting participants."""
-        for task in self.tasks:
-            task.cancel()
-        for result in await asyncio.gather(*self.tasks, return_exceptions=True):
-            if isinstance(result, Exception):
-                raise result
-
-    async def _inject_faults(self) -> None:
-        rng = random.Random(self.options.seed)
-        faults = ("kill", "stop", "reorg", "corrupt", "fill", *(() if self.switch is None else ("partition",)))
+    async def _keep_alive(self, name: str) -> None:
         while True:
-            await asyncio.sleep(rng.uniform(0.5, 4))
-            running = [p for name, p in self.supervisor.participants.items() if name in FAULT_TARGETS and p.running]
-            if running:
-                what = rng.choice(faults)
-                await self._inject(what, rng.choice(running), rng)
-                self.injected[what] += 1
+            await asyncio.sleep(0.1)
+            if name in self.participants and not self[name].running:
+                if is_done(self[name]):
+                    return
+                await self.kill_and_restart(name)
+
+    async def _inject_faults(self, seed: int) -> None:
+        rng, injected = random.Random(seed), Counter[str]()
+        faults = ("kill", "stop", "reorg", "corrupt", "fill", *(() if self.switch is None else ("partition",)))
+        try:
+            while True:
+                await asyncio.sleep(rng.uniform(0.5, 4))
+                running = [p for name, p in self.participants.items() if name in FAULT_TARGETS and p.running]
+                if running:
+                    what = rng.choice(faults)
+                    await self._inject(what, rng.choice(running), rng)
+                    injected[what] += 1
+        finally:
+            print(f"seed {seed}: {dict(injected)}")
 
     async def _inject(self, what: str, participant: Participant, rng: random.Random) -> None:
-        assert participant.process is not None
-        store = self.options.workspace / participant.name / "data" / "store"
+        store = self.folder / participant.name / "store"
         if what == "kill":
-            await self.supervisor.kill(participant.name)
+            participant.send_signal(signal.SIGKILL)
         elif what == "stop":
-            await self.supervisor.kill(participant.name, signal.SIGSTOP)
+            participant.send_signal(signal.SIGSTOP)
             try:
                 await asyncio.sleep(rng.uniform(0.5, 4))
             finally:
-                await self.supervisor.kill(participant.name, signal.SIGCONT)
+                participant.send_signal(signal.SIGCONT)
         elif what == "partition":
             assert self.switch is not None
             self.switch.partition(machine(participant.name))
@@ -195,7 +176,7 @@ class ChaosDemo(Demo):
 
 def is_done(participant: Participant) -> bool:
     """Return whether the participant finished, was interrupted or was banned."""
-    return participant.exit_status in {0, INTERRUPTED} or participant.last("banned") is not None
+    return participant.process.returncode in {0, INTERRUPTED} or participant.last("banned") is not None
 
 
 def reorg_head(chain: Rpc) -> None:
@@ -218,24 +199,35 @@ def flip_bit(block: Path, rng: random.Random) -> None:
     block.write_bytes(data)
 
 
+async def run_demo(seed: int, folder: Path, switch: Switch | None) -> dict[str, Any]:
+    """Run the demo's stages under faults, with a faulty proxy before the chain, and return the report."""
+    started, screen = time.time(), Screen(Console(force_terminal=False))
+    trainers, validators = digits.nodes(ROLES, "trainer"), digits.nodes(ROLES, "validator")
+    contributors = [role.name for role in of_kind(ROLES, "contributor")]
+    host = "127.0.0.1" if switch is None else switch.address(0)
+    async with ChaosCluster.start(
+        folder, trainers, validators, others=contributors, chain="anvil", listen=f"{host}:0"
+    ) as cluster:
+        cluster.switch, cluster.chain = switch, Rpc(cluster.env["HYDRA_RPC"])
+        with FaultProxy(cluster.env["HYDRA_RPC"], Plan(seed, RPC_FAULTS), host) as proxy:
+            cluster.env["HYDRA_RPC"] = proxy.url
+            async with cluster.faults(seed):
+                dataset = await digits.collect_data(cluster, ROLES, seed, screen)
+                await digits.train(cluster, ROLES, dataset, seed, screen)
+            await cluster.claim()
+            print(f"requests {proxy.seen}")
+            return await digits.compute_report(cluster, ROLES, started)
+
+
 async def run_once(seed: int, folder: Path, switch: Switch | None) -> None:
     """Run the demo once and assert the required checks."""
-    options = DemoOptions(chain="anvil", seed=seed, out=folder / f"report-{seed}.json", participants=CHAOS_PARTICIPANTS)
-    machines = ChaosSupervisor(options.workspace / "logs", switch)
-    demo = ChaosDemo(options, machines, lambda stage: print(f"  {stage}", flush=True), switch=switch)
-    with workspace.locked(options.out):
-        try:
-            report: dict[str, Any] = await demo.run()
-        finally:
-            await demo.stop_faults()
-    demo.proxy.__exit__()
-    print(f"seed {seed}: {dict(demo.injected)}, requests {demo.proxy.seen}")
+    report = await run_demo(seed, folder, switch)
     checks = [check for check in report["checks"] if any(name in check["name"] for name in REQUIRED_CHECKS)]
     assert len(checks) == len(REQUIRED_CHECKS)
     for check in report["checks"]:
         print("  ", "passed" if check["passed"] else "FAILED", check["name"], check["detail"])
     broken = [check for check in checks if not check["passed"]]
-    assert not broken, f"seed {seed}, {options.workspace}: {broken}, {demo.failures}"
+    assert not broken, f"seed {seed}, {folder}: {broken}"
 
 
 @contextlib.contextmanager
@@ -252,12 +244,13 @@ def network() -> Iterator[Switch | None]:
 
 
 async def test_tokens_and_samples_are_conserved_under_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(demos, "TERMS", TERMS)
-    monkeypatch.setattr(demos, "PARAMETERS", PARAMETERS)
+    monkeypatch.setattr(digits, "CAMPAIGN_TERMS", CAMPAIGN_TERMS)
+    monkeypatch.setattr(digits, "JOB_TERMS", JOB_TERMS)
+    monkeypatch.setattr(clusters, "PARAMETERS", PARAMETERS)
     end, seed = time.monotonic() + 60 * MINUTES, SEED
     with network() as switch:
         while True:
-            await run_once(seed, tmp_path, switch)
+            await run_once(seed, tmp_path / f"seed-{seed}", switch)
             seed += 1
             if time.monotonic() > end:
                 break

@@ -21,10 +21,11 @@ END_SECONDS = 60.0  # a participant may retry the stopped chain for 30 s
 
 
 def of_workspace(workspace: Path) -> list[int]:
-    """Return the processes whose command line mentions the workspace, and their descendants."""
+    """Return the processes whose command line or environment mentions the workspace."""
     found = []
-    for process in psutil.process_iter(["pid", "cmdline"]):
-        if process.pid != os.getpid() and any(str(workspace) in part for part in process.info["cmdline"] or []):
+    for process in psutil.process_iter(["pid", "cmdline", "environ"]):
+        parts = [*(process.info["cmdline"] or []), *(process.info["environ"] or {}).values()]
+        if process.pid != os.getpid() and any(str(workspace) in part for part in parts):
             found.append(process.pid)
     return found
 

@@ -29,9 +29,9 @@ from hydra_node.devnet.chains import (
     free_port,
     launch,
     parse_kind,
-    wait_ready,
 )
-from hydra_node.devnet.lifecycle import DevnetCorruptError, down, status, up
+from hydra_node.devnet.daemon import DevnetCorruptError
+from hydra_node.devnet.lifecycle import contracts, down, running, up
 from tests.support.chain.backends import BACKENDS
 from tests.support.chain.rpc import InterceptedRpc
 
@@ -119,7 +119,7 @@ def test_unknown_or_unreachable_chain_is_reported() -> None:
     with pytest.raises(UnknownChainError, match="embedded, ganache, anvil"):
         parse_kind("genache")
     with pytest.raises(ChainFailedError, match="no chain responded"):
-        wait_ready(f"http://127.0.0.1:{free_port()}", timeout=0)
+        attach(f"http://127.0.0.1:{free_port()}")
 
 
 def test_port_in_use_is_reported(tmp_path: Path) -> None:
@@ -137,7 +137,7 @@ def test_concurrent_devnets_get_distinct_ports(tmp_path: Path) -> None:
         with ThreadPoolExecutor() as pool:
             both = list(pool.map(up, folders))
         assert both[0].rpc != both[1].rpc
-        assert [status(folder).pid for folder in folders] == [each.pid for each in both]
+        assert [running(folder).pid for folder in folders] == [each.pid for each in both]
     finally:
         for folder in folders:
             down(folder)
@@ -152,21 +152,22 @@ def test_startup_failure_reports_the_cause(tmp_path: Path) -> None:
 @pytest.mark.parametrize("kind", BACKENDS)
 def test_devnet_keeps_its_contracts_across_restarts(kind: str, tmp_path: Path) -> None:
     directory = tmp_path / "devnet"
-    assert not status(directory).running
+    assert running(directory) is None
     try:
         first = up(directory, kind, port=0)
     except ChainNotInstalledError as error:
         pytest.skip(str(error))
     try:
-        assert first.running and first.contracts is not None
+        deployed = contracts(directory)
+        assert running(directory) == first and deployed is not None
         again = up(directory, kind, port=0)
-        assert (again.pid, again.contracts) == (first.pid, first.contracts)
+        assert (again.pid, contracts(directory)) == (first.pid, deployed)
         assert down(directory)
-        assert not status(directory).running
+        assert running(directory) is None
         assert not down(directory)
         back = up(directory, kind, port=0)
         assert back.pid != first.pid
-        assert back.contracts == first.contracts
+        assert contracts(directory) == deployed
     finally:
         down(directory)
 
@@ -174,7 +175,7 @@ def test_devnet_keeps_its_contracts_across_restarts(kind: str, tmp_path: Path) -
 def test_corrupt_record_is_reported(tmp_path: Path) -> None:
     (tmp_path / "chain.json").write_text("{")
     with pytest.raises(DevnetCorruptError, match=r"chain\.json"):
-        status(tmp_path)
+        running(tmp_path)
 
 
 def test_ganache_answers_gas_estimates_while_it_mines(tmp_path: Path) -> None:

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from hydra_node.demo import workspace
-from hydra_node.demo.runner import DemoOptions, UnknownComponentError
 
 
 def test_clear_deletes_only_the_previous_run(tmp_path: Path) -> None:
@@ -19,7 +18,6 @@ def test_clear_deletes_only_the_previous_run(tmp_path: Path) -> None:
         (folder / "logs" / "chain.log").write_text("old")
         (folder / "link").symlink_to(tmp_path / "demo")
     with workspace.locked(report) as folder:
-        workspace.clear(folder)
         assert [path.name for path in folder.iterdir()] == [workspace.MARKER]
     assert (tmp_path / "demo" / "thesis.txt").read_text() == "years of work"
 
@@ -39,21 +37,14 @@ def test_each_report_has_its_own_workspace(tmp_path: Path) -> None:
 
 def test_concurrent_demo_is_rejected(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
-    with (
-        workspace.locked(report),
-        pytest.raises(workspace.DemoRunningError, match="another demo"),
-        workspace.locked(report),
-    ):
-        pass
+    with workspace.locked(report) as folder:
+        (folder / "in use").touch()
+        with pytest.raises(workspace.DemoRunningError, match="another demo"), workspace.locked(report):
+            pass
+        assert (folder / "in use").exists()
 
 
 def test_report_path_must_not_be_a_directory(tmp_path: Path) -> None:
     with pytest.raises(workspace.InvalidReportPathError, match="is a directory"), workspace.locked(tmp_path):
         pass
     assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.parametrize("name", ["nonsense", "contract:Nope", ""])
-def test_unknown_component_is_rejected(name: str) -> None:
-    with pytest.raises(UnknownComponentError, match="unknown demo component"):
-        DemoOptions(without=frozenset({name}))

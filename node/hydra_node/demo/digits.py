@@ -1,0 +1,167 @@
+"""The digits demo: collect handwritten digits and train on them, while participants crash and cheat.
+
+The stages only start processes and wait for their events. The verdict comes from the report, which a separate process
+computes from the chain and the block store.
+"""
+
+import asyncio
+import json
+import time
+from collections.abc import Sequence
+from dataclasses import asdict
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from hydra_node.demo.cluster import NODE, SPONSOR, Cluster, Node
+from hydra_node.demo.participants import PARTICIPANTS, Role, of_kind
+from hydra_node.demo.scenario import digits_scenario
+from hydra_node.demo.screen import Screen, program_name
+from hydra_node.devnet.supervisor import Event, Participant, ParticipantFailedError
+from hydra_node.devnet.time_warp import TimeWarp
+
+STEPS = 180
+CHEAT_FROM_STEP = 40
+VALIDATOR_STAKE = "300 HYDRA"
+TRAINER_STAKE = "120 HYDRA"
+LICENSE = "--licence=CC0-1.0"
+CAMPAIGN_TERMS = (
+    "--title=handwritten digits",
+    "--classes=10",
+    "--scale=16",
+    "--reward=1000 HYDRA",
+    "--bond=2 HYDRA",
+    "--validator-fee=30 HYDRA",
+    "--commit-seconds=90",  # of chain time, which `TimeWarp` advances once everyone has acted
+    "--reveal-seconds=30",
+    "--window=120",
+)
+JOB_TERMS = (
+    f"--steps={STEPS}",
+    "--batch=512",
+    "--round-steps=30",
+    "--reward=2000 HYDRA",
+    "--rate=0.01 HYDRA",
+    "--min-stake=100 HYDRA",
+    "--validator-fee=90 HYDRA",
+    "--audit-rate=0.1",  # higher than deterrence requires, so that the cheat is caught within this short job
+    "--post-seconds=4",
+    "--window=120",
+)
+
+
+async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, Any]:
+    """Run the demo and return its report, even if a stage fails.
+
+    Args:
+        folder: An empty directory for the logs and the participants' files.
+        chain: As for `Cluster.start`.
+        seed: Determines the data split and the initial weights.
+        screen: Shows the progress.
+    """
+    started = time.time()
+    trainers, validators = nodes(PARTICIPANTS, "trainer"), nodes(PARTICIPANTS, "validator")
+    contributors = [role.name for role in of_kind(PARTICIPANTS, "contributor")]
+    screen.stage("the chain starts and the contracts are deployed")
+    async with Cluster.start(folder, trainers, validators, screen.event, others=contributors, chain=chain) as cluster:
+        screen.stage(f"to watch it in the browser, from another terminal: {program_name()} dashboard --demo {folder}")
+        try:
+            dataset = await collect_data(cluster, PARTICIPANTS, seed, screen)
+            await train(cluster, PARTICIPANTS, dataset, seed, screen)
+            screen.stage("participants claim their rewards")
+            await cluster.exits(*contributors, *(node.name for node in trainers))
+        except ParticipantFailedError as error:
+            screen.stage(f"stage failed: {error}")
+            cluster.may_fail.update(cluster.participants)
+        screen.stage("another process trains the single-process baseline and computes the report")
+        return await compute_report(cluster, PARTICIPANTS, started)
+
+
+def nodes(roles: Sequence[Role], kind: str) -> list[Node]:
+    """Return the trainers or the validators, with the options that make them slow or dishonest."""
+    found = []
+    for role in of_kind(roles, kind):
+        arguments = []
+        if role.cpu_limit < 1:
+            arguments += ["--cpu-limit", f"{role.cpu_limit:.4f}"]
+        if role.adversary:
+            attack = f"{role.adversary}@{CHEAT_FROM_STEP}" if kind == "trainer" else role.adversary
+            arguments += ["--adversary", attack]
+        found.append(Node(role.name, tuple(arguments)))
+    return found
+
+
+async def collect_data(cluster: Cluster, roles: Sequence[Role], seed: int, screen: Screen) -> str:
+    """Run the campaign, and return the CID of the accepted dataset."""
+    data, reference = digits_scenario(seed), cluster.folder / SPONSOR / "reference.npz"
+    data.reference.save(reference)
+    data.test.save(cluster.folder / "test.npz")
+
+    screen.stage("validators stake; the sponsor opens a campaign for labeled digits")
+    await cluster.start_validators(VALIDATOR_STAKE)
+    create = ("campaign", "create", f"--reference={reference}", LICENSE, *CAMPAIGN_TERMS, "--yes")
+    await cluster.spawn(Node(SPONSOR), NODE, *create)
+    campaign = (await cluster.event(SPONSOR, "campaign_created"))["campaign"]
+
+    screen.stage("honest and dishonest contributors commit to their data")
+    contributors = of_kind(roles, "contributor")
+    copiers = [role.name for role in contributors if role.adversary == "copies"]
+    originals = [role.name for role in contributors if role.name not in copiers]
+    for group in (originals, copiers):  # of two equal items, the earlier one is paid
+        for name in group:
+            file = cluster.folder / name / "data.npz"
+            data.contributors[name].save(file)
+            submit = ("data", "submit", f"--campaign={campaign}", f"--file={file}", LICENSE, "--yes")
+            await cluster.spawn(Node(name), NODE, *submit)
+        for name in group:
+            await cluster.until(partial(_commitment, cluster[name]), f"the commitment of {name}")
+
+    screen.stage("trainers wait for work; contributors reveal; validators fetch, score, commit and reveal")
+    time_warp = asyncio.create_task(TimeWarp(cluster.client, len(contributors)).run())
+    try:
+        await cluster.start_trainers(TRAINER_STAKE)
+        dataset = await cluster.event(SPONSOR, "dataset")
+    finally:
+        time_warp.cancel()
+    await cluster.exits(SPONSOR)
+    return str(dataset["cid"])
+
+
+def _commitment(contributor: Participant) -> Event | None:
+    return contributor.last("committed") or contributor.last("resumed")  # the latter after a restart
+
+
+async def train(cluster: Cluster, roles: Sequence[Role], dataset: str, seed: int, screen: Screen) -> None:
+    """Run the training job until it is settled, killing and restarting a trainer halfway."""
+    screen.stage("the accepted data became a dataset; the sponsor opens a training job on it")
+    job = (f"--dataset={dataset}", f"--seed={seed}", f"--min-trainers={len(cluster.trainers)}", *JOB_TERMS)
+    await cluster.spawn(Node(SPONSOR), NODE, "job", "create", *job, "--yes")
+    await cluster.event(SPONSOR, "job_created")
+
+    screen.stage("trainers train by All-Reduce, peer to peer")
+    victims = [cluster[role.name] for role in roles if role.fate]
+
+    def is_halfway() -> bool:
+        latest = [victim.last("step") for victim in victims]
+        return all(event and event["step"] >= STEPS // 2 for event in latest)
+
+    await cluster.until(is_halfway, "the midpoint")
+    for victim in victims:
+        screen.stage(f"trainer {victim.name} is killed with SIGKILL and restarted while the others continue")
+        await cluster.kill_and_restart(victim.name)
+    await cluster.event(SPONSOR, "job_settled")
+    await cluster.exits(SPONSOR)
+
+
+async def compute_report(cluster: Cluster, roles: Sequence[Role], started: float) -> dict[str, Any]:
+    """Have another process compute the report. `started` is the demo's start, in Unix time."""
+    known = {
+        "started": started,
+        "processes": len(cluster.participants) + 1,
+        "peak_memory_bytes": cluster.peak_memory,
+        "cast": {role.name: {**asdict(role), "address": cluster.addresses[role.name]} for role in roles},
+    }
+    (cluster.folder / "run.json").write_text(json.dumps(known), encoding="utf-8")
+    await cluster.spawn(Node("report"), "hydra_node.demo.report", str(cluster.folder))
+    report: dict[str, Any] = (await cluster.event("report", "report"))["report"]
+    return report
