@@ -1,5 +1,6 @@
 """Configuration shared by all tests except those of the contracts, which run under brownie."""
 
+import gc
 import os
 
 import pytest
@@ -10,3 +11,9 @@ for variable in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"):
 
 pytest.register_assert_rewrite("tests.support")
 pytest_plugins = ["pytester", "tests.support.tiers"]
+
+
+def pytest_collection_finish() -> None:
+    """Spare the garbage collector from rescanning torch and every other imported module throughout the run."""
+    gc.collect()
+    gc.freeze()

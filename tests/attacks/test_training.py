@@ -50,6 +50,7 @@ async def test_a_false_state_is_slashed_and_an_honest_trainer_resumes(world: Wor
         assert gain == -STAKE and await job.profit("sponsor") == -96 * RATE - FEE - 2 * 10**18
 
 
+@pytest.mark.smoke
 async def test_dead_evidence_and_false_gradients_cost_only_their_authors(world: World, outcome: Any) -> None:
     validators = {"val": (), "other": (), "mallory": ("--stake", "150 HYDRA", "--adversary", "dead-evidence")}
     async with audited_job(world, validators, "ann", "eve") as job:

@@ -187,7 +187,5 @@ def test_gas_of_the_preceding_tests_is_as_documented_and_below_the_ceilings(worl
         ceilings = {action: round(used * 11 // 10 + 5000, -4) for action, used in tracked.items()} | ceilings
         lines = [f"| {action} | {used:,} | {ceilings[action]:,} |\n" for action, used in sorted(tracked.items())]
         TABLE.write_text(head + rule + "".join(lines))
-    assert world.gas == pytest.approx(tracked, rel=0.01), (
-        "run the whole module; if gas changed: `make generate`"
-    )
+    assert world.gas == pytest.approx(tracked, rel=0.01), "run the whole module; if gas changed: `make generate`"
     assert {action: used for action, used in world.gas.items() if used > ceilings[action]} == {}

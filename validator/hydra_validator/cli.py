@@ -79,6 +79,10 @@ def run(
     client = node.client()
     if adversary:
         session.require_devnet(client, "--adversary")
+    if ray:
+        from hydra_validator.scoring import pieces
+
+        pieces.connect(ray)
     wei = confirm_stake(client, Role.VALIDATOR, stake, output)
     # scikit-learn takes seconds to import, so wallet and chain errors are reported first.
     from hydra_validator.committee.agent import JobAgent

@@ -102,6 +102,7 @@ async def contribute(scene: Scene) -> int:
         return (await submitter.outcome(await submitter.submit(prepared))).amount
 
 
+@pytest.mark.smoke
 def test_claim_with_a_browser_wallet_and_see_examples(scene: Scene) -> None:
     client, wallet = scene.world.client("visitor"), browser_wallet(scene.world, "visitor")
     reward = scene.background.run(contribute(scene), 300)

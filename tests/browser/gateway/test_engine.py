@@ -69,6 +69,7 @@ def assert_matches_torch(engine, exported, samples):
         assert found.loss == pytest.approx(expected.loss, rel=1e-5)
 
 
+@pytest.mark.smoke
 def test_mlp_with_dropout_matches_torch(engine, mlp):
     assert_matches_torch(engine, *mlp[:2])
 

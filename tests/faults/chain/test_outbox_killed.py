@@ -47,6 +47,7 @@ def chain(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
         yield started
 
 
+@pytest.mark.smoke
 @pytest.mark.timeout(1200)
 def test_every_payment_is_made_once(chain: LocalChain, tmp_path: Path) -> None:
     """Run random crash and fault schedules. Reproduce one with HYDRA_SEED=seed HYDRA_SCHEDULES=1."""

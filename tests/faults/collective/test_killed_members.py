@@ -32,6 +32,7 @@ async def test_killed_member_rejoins_without_restarting_training(swarm: Swarm) -
     await kill_one(swarm, leader=False)
 
 
+@pytest.mark.smoke
 async def test_killed_leader_is_replaced_and_rejoins(swarm: Swarm) -> None:
     await kill_one(swarm, leader=True)
 

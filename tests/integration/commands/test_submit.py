@@ -64,6 +64,7 @@ def test_interrupt_before_reveal_exits_promptly_and_resumes(
     assert [(item["submission"], item["state"], item["items"]) for item in listed] == [(submission, "revealed", 50)]
 
 
+@pytest.mark.smoke
 def test_node_reveals_for_a_killed_command(home: Path, hydra: Command, campaign: str, tmp_path: Path) -> None:
     data = save(tmp_path / "killed.npz", 300, 350)
     with started(home, "data", "submit", "--campaign", campaign, "--file", data) as contributor:

@@ -47,6 +47,7 @@ def call(method: str, *params: object) -> dict[str, object]:
     return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
 
 
+@pytest.mark.smoke
 def test_unsafe_methods_are_refused_alone_and_in_batches(link: JoinLink) -> None:
     for method in UNSAFE:
         assert requests.post(link.rpc, json=call(method)).json()["error"]["code"] == -32601

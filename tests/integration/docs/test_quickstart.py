@@ -15,7 +15,7 @@ from tests.support.commands import PASSWORD, run_in
 from tests.support.paths import ROOT
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_quickstart_starts_the_dashboard(tmp_path: Path) -> None:
     page = (ROOT / "docs/tutorials/quickstart.md").read_text(encoding="utf-8")
     first = re.search(r"```bash\n(.*?)```", page, re.DOTALL)

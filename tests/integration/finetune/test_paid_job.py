@@ -24,7 +24,7 @@ def python(*arguments: str) -> str:
     return subprocess.check_output([sys.executable, *arguments], text=True)
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
     require_model(DEFAULT_MODEL)
     size = ("--steps=24", "--batch=16", "--validation-split=0.1", "--lr=3e-3", "--post-seconds=3")

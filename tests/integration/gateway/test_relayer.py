@@ -100,6 +100,7 @@ async def test_budget_holds_against_concurrent_requests_and_restarts(scene: Scen
         assert not any(map(scene.host.store.has, cids))
 
 
+@pytest.mark.smoke
 async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
     async with Relayer(scene.host, scene.client, AMPLE, [scene.campaign + 1]).running() as relayer:
         with pytest.raises(RelayRefusedError, match="not accepting"):

@@ -68,6 +68,7 @@ async def test_sharded_photo_folder_on_another_daemon_becomes_a_dataset(kubo: Ku
         assert len(await asyncio.to_thread(lambda: list(sharded.open_dataset(reader.ipfs, dataset)))) == 80
 
 
+@pytest.mark.smoke
 async def test_only_public_content_is_published_and_user_pins_stay(kubo: Kubo, tmp_path: Path) -> None:
     users = added(kubo, tmp_path / "file")
     async with Host.start(tmp_path / "bridge", ipfs_api=kubo.api) as host:

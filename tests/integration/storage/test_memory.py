@@ -25,7 +25,7 @@ PROGRAM = """
 """
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_a_large_file_is_stored_and_written_in_64_megabytes(tmp_path):
     with (tmp_path / "file").open("wb") as file:

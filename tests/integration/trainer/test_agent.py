@@ -94,6 +94,7 @@ async def test_trainers_agree_are_paid_and_match_single_process_training(tmp_pat
         assert not any(tags.read(world.store(A), pin)[0] for pin in world.store(A).pins()), "evidence was not deleted"
 
 
+@pytest.mark.smoke
 async def test_killed_trainer_rejoins_and_posts_its_backlog(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         # Slow enough for the killed trainer to rejoin before the job ends.

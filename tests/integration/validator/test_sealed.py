@@ -40,6 +40,7 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path)
 
 
+@pytest.mark.smoke
 async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(world: World) -> None:
     world.fund("sponsor", "honest", "stranger", "validator-a", "validator-b")
     files = digits_files(world.folder)
