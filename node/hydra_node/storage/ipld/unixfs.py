@@ -45,7 +45,6 @@ class Entry:
     """A stored file or directory: `size` bytes of content, `total_size` bytes of blocks."""
 
     cid: Cid
-    kind: Kind
     size: int
     total_size: int
 
@@ -128,7 +127,7 @@ class FileWriter:
             block, codec, version = dagpb.encode((), message.SerializeToString()), Codec.DAG_PB, self._version
         cid = Cid.of(codec, block, version)
         self._put(cid, block)
-        self._push(0, Entry(cid, Kind.FILE, len(chunk), len(block)))
+        self._push(0, Entry(cid, len(chunk), len(block)))
 
     def _push(self, level: int, entry: Entry) -> None:
         if level == len(self._levels):
@@ -144,7 +143,7 @@ class FileWriter:
         message = _UnixFs(Type=Kind.FILE, filesize=size, blocksizes=[child.size for child in children])
         links = [Link(child.cid, "", child.total_size) for child in children]
         cid, total = _put_node(self._put, links, message.SerializeToString(), self._version)
-        self._push(level + 1, Entry(cid, Kind.FILE, size, total))
+        self._push(level + 1, Entry(cid, size, total))
 
 
 def import_file(stream: BinaryIO, put: Put) -> Cid:
@@ -170,7 +169,7 @@ def put_directory(children: Mapping[str, Entry], put: Put) -> Entry:
             f"directory has {len(links)} entries", expected=f"{MAX_DIRECTORY_BYTES} bytes of names", remedy="split it"
         )
     cid, total = _put_node(put, links, _UnixFs(Type=Kind.DIRECTORY).SerializeToString(), version=1)
-    return Entry(cid, Kind.DIRECTORY, 0, total)
+    return Entry(cid, 0, total)
 
 
 def _put_node(put: Put, links: Sequence[Link], data: bytes, version: int) -> tuple[Cid, int]:
