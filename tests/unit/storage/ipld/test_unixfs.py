@@ -59,7 +59,11 @@ def test_directories_get_kubos_cids(tmp_path):
     }
     for path, (cid, total) in expected.items():
         entry = filesystem.import_tree(path, blocks.__setitem__)
-        assert (str(entry.cid), entry.total_size, entry.kind) == (cid, total, Kind.DIRECTORY)
+        assert (str(entry.cid), entry.total_size, unixfs.read_node(entry.cid, blocks[entry.cid]).kind) == (
+            cid,
+            total,
+            Kind.DIRECTORY,
+        )
     root = Cid.parse(expected[nested][0])
     assert [link.name for link in unixfs.list_directory(root, blocks[root])] == ["B", "b", "sub"]
 
