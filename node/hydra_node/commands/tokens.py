@@ -32,6 +32,10 @@ class RewardsUnreadableError(HydraError):
     """Some reward documents are unavailable, so there may be more to claim."""
 
 
+class TotalUnknownError(HydraError):
+    """Staking succeeded, so the command must not be repeated, but the new total could not be read."""
+
+
 def stake(
     amount: AmountArgument, role: RoleOption = "trainer", *, signer: SignerOptions, output: InteractiveOutput
 ) -> None:
@@ -48,7 +52,13 @@ def stake(
     output.confirm(f"Stake {format_hydra(wei, 'exact')} as {role} from {client.address}?")
     with waiting_for("the chain"):
         actions.stake(client, chosen, wei)
-        staked = client.stakes.stake_of(chosen, client.address)
+        try:
+            staked = client.stakes.stake_of(chosen, client.address)
+        except HydraError as error:
+            raise TotalUnknownError(
+                f"{format_hydra(wei, 'exact')} was staked, but the total cannot be read ({error.what})",
+                remedy=f"do not stake again; see: {client.command('balance')}",
+            ) from error
     output.event("staked", f"{format_hydra(staked)} now staked as {role}", role=role, amount_wei=wei, stake_wei=staked)
 
 

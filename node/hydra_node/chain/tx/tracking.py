@@ -150,7 +150,7 @@ class Tracker:
 
     def _find_block_of(self, nonce: int) -> int | None:
         """Return the number of the block that used a nonce, or None if it is unused. Searches back from the head."""
-        used_at = self._rpc.w3.eth.block_number
+        used_at: int = self._rpc.w3.eth.block_number
         if self.transaction_count(used_at) <= nonce:
             return None
         distance = 1
