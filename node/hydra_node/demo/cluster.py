@@ -208,7 +208,7 @@ class Cluster(Supervisor):
         fund(sender, self.client.deployment, dict.fromkeys(self.addresses.values(), FUNDS))
 
     def _outcome(self) -> Outcome:
-        sources = facts.Sources(self.client, self.client.history, self.ipfs, {})
+        sources = facts.Sources(self.client, self.ipfs, {})
         sources.history.refresh()
         job = sources.job(Kind.TRAINING)
         steps = list(facts.step_records(facts.posted_segments(sources, job)).values())

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,11 +18,11 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.rpc.client import Rpc
 from hydra_node.collective.protocol import record as records
 from hydra_node.collective.protocol.record import StepRecord
 from hydra_node.datasets.dataset import load_manifest
 from hydra_node.errors import HydraError
+from hydra_node.jobs.job import load_spec
 from hydra_node.storage.errors import ContentNotFoundError
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
@@ -45,9 +45,12 @@ class Sources:
     """The report's data sources: contracts, events, block store and the list of participants."""
 
     client: ChainClient
-    history: EventStore
     ipfs: IpfsClient
     participants: ParticipantInfo
+
+    @property
+    def history(self) -> EventStore:
+        return self.client.history
 
     def name_of(self, address: str) -> str:
         """Return the participant's name, or the address if it is unknown."""
@@ -90,24 +93,11 @@ class Sources:
         return sum(e.amount for e in slashed if _same(e.operator, address))
 
 
-def chain_facts(rpc: Rpc, addresses: Mapping[str, str], last: int) -> dict[str, Any]:
-    """Return the transaction count, gas used by contract, and which contracts have code."""
-    names = {address.lower(): name for name, address in addresses.items()}
-    gas: Counter[str] = Counter()
-    count = 0
-    for number in range(last + 1):
-        block = rpc.request("eth_getBlockByNumber", hex(number), False)
-        for transaction in block["transactions"]:
-            receipt = rpc.request("eth_getTransactionReceipt", transaction)
-            target = receipt.get("to")
-            gas["creation" if target is None else names.get(target.lower(), "transfer")] += int(receipt["gasUsed"], 16)
-            count += 1
-    return {
-        "blocks": last,
-        "transactions": count,
-        "gas": dict(sorted(gas.items())),
-        "contracts": {name: _has_code(rpc, address) for name, address in addresses.items()},
-    }
+def chain_facts(sources: Sources) -> dict[str, Any]:
+    """Return whether each contract has code."""
+    rpc, addresses = sources.client.rpc, sources.client.deployment.addresses
+    codes = {name: rpc.request("eth_getCode", address, "latest") for name, address in addresses.items()}
+    return {"contracts": {name: code not in {"0x", ""} for name, code in codes.items()}}
 
 
 def scoring_facts(sources: Sources) -> dict[str, Any]:
@@ -158,9 +148,18 @@ def validator_facts(sources: Sources) -> dict[str, Any]:
     }
 
 
-def dataset_facts(sources: Sources, dataset: str) -> dict[str, Any]:
+def dataset_facts(sources: Sources) -> dict[str, Any]:
+    """Return the CID and the size of the dataset that the job trained on."""
+    dataset = training_facts(sources)["spec"]["dataset"]
     manifest = load_manifest(sources.ipfs, Cid.parse(dataset))
     return {"cid": dataset, "items": len(manifest), "submissions": len(manifest.entries)}
+
+
+def training_facts(sources: Sources) -> dict[str, Any]:
+    """Return the training job's ID, its pay per sample and its spec."""
+    job = sources.job(Kind.TRAINING)
+    spec, terms = load_spec(sources.client, sources.ipfs, job)
+    return {"job": job, "rate_per_sample_wei": terms.rate_per_sample, "spec": spec.model_dump(mode="json")}
 
 
 def claim_facts(sources: Sources) -> dict[str, Any]:
@@ -220,15 +219,15 @@ def step_records(segments: Mapping[str, Sequence[SegmentDocument]]) -> dict[int,
     return {step: record for step, record in parsed.items() if isinstance(record, StepRecord)}
 
 
-def trainer_facts(sources: Sources, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
+def trainer_facts(sources: Sources) -> dict[str, Any]:
     """Return each trainer's work, restarts, local batch sizes over time, payment and slashed stake."""
     job = sources.job(Kind.TRAINING)
+    steps = step_records(posted_segments(sources, job))
     settled = {entry["account"]: entry for entry in sources.latest_evidence(job)["trainers"]}
-    peers = {e.trainer.lower(): e.peer_key for e in sources.history.find(events.TrainerJoined)}
     facts = {}
     for name, address in sources.of_kind("trainer"):
         work = settled.get(address.lower(), {})
-        peer = str(work.get("peer", "")) if address.lower() in peers else ""
+        peer = str(work.get("peer", ""))
         facts[name] = {
             **_work_of(peer, steps),
             "samples_verified": int(work.get("samples_paid", 0)),
@@ -253,26 +252,17 @@ def _work_of(peer: str, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
         for step, record in sorted(steps.items())
         if peer in record.contributors
     }
-    restarts, last_rejoin = _count_rejoins([(step, peer in record.members) for step, record in sorted(steps.items())])
+    present = [step for step, record in sorted(steps.items()) if peer in record.members]
+    rejoins = [step for previous, step in itertools.pairwise(present) if step - 1 != previous and step - 1 in steps]
+    worked = [step for step, count in samples.items() if count]
     every = max(1, len(steps) // SHARE_POINTS)
     return {
-        "steps": sum(1 for count in samples.values() if count),
+        "steps": len(worked),
         "samples": sum(samples.values()),
-        "restarts": restarts,
-        "steps_after_restart": sum(1 for step, count in samples.items() if restarts and step >= last_rejoin and count),
+        "restarts": len(rejoins),
+        "steps_after_restart": sum(step >= rejoins[-1] for step in worked) if rejoins else 0,
         "shares": {str(step): count for step, count in samples.items() if step % every == 0},
     }
-
-
-def _count_rejoins(present: Iterable[tuple[int, bool]]) -> tuple[int, int]:
-    """Return how often a member rejoined the view, and the step of its last rejoin."""
-    rejoins, last_rejoin, was, gone = 0, 0, False, False
-    for step, is_member in present:
-        if is_member and gone:
-            rejoins, last_rejoin, gone = rejoins + 1, step, False
-        gone = gone or (was and not is_member)
-        was = is_member
-    return rejoins, last_rejoin
 
 
 def final_checkpoints(sources: Sources, segments: Mapping[str, Sequence[SegmentDocument]]) -> dict[str, str]:
@@ -290,10 +280,6 @@ def test_samples(ipfs: IpfsClient, spec: TrainingSpec, path: Path) -> Samples:
     scale = load_manifest(ipfs, Cid.parse(spec.dataset)).schema.scale
     with np.load(path) as arrays:
         return for_spec(spec, arrays["X"] / scale, arrays["y"])
-
-
-def _has_code(rpc: Rpc, address: str) -> bool:
-    return rpc.request("eth_getCode", address, "latest") not in {"0x", ""}
 
 
 def _same(one: object, other: object) -> bool:

@@ -16,6 +16,7 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,7 @@ from hydra_node.demo.facts import MissingDataError, Sources
 from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError
 from hydra_node.host import Host
-from hydra_node.jobs.job import Job, load
+from hydra_node.jobs.job import load
 from hydra_node.storage.ipld.cid import Cid
 from hydra_node.storage.kubo.client import IpfsClient
 from hydra_node.training.engine.baseline import train_single
@@ -53,81 +54,56 @@ async def main(folder: Path) -> None:
 def compute(folder: Path, client: ChainClient, ipfs: IpfsClient) -> dict[str, Any]:
     """Return the report: what the demo recorded in `run.json`, the facts, and the checks on them. Blocking."""
     report: dict[str, Any] = json.loads((folder / "run.json").read_bytes())
-    report |= {"missing": {}, "seconds": {}}
-    history = client.history
-    builder = _ReportBuilder(report, Sources(client, history, ipfs, report["cast"]), folder / "test.npz")
-    builder.add("chain", lambda: facts.chain_facts(client.rpc, client.deployment.addresses, client.events.head()))
-    try:
-        history.refresh()
-    except HydraError as error:
-        report["missing"]["events"] = str(error)
-    builder.add_all()
+    sources = Sources(client, ipfs, report["cast"])
+    sections: dict[str, Callable[[Sources], Any]] = {
+        "chain": facts.chain_facts,
+        "scoring": facts.scoring_facts,
+        "contributors": facts.contributor_facts,
+        "validators": facts.validator_facts,
+        "claims": facts.claim_facts,
+        "books": _books,
+        "dataset": facts.dataset_facts,
+        "training": facts.training_facts,
+        "trainers": facts.trainer_facts,
+        "model": partial(_model, folder / "test.npz"),
+    }
+    client.history.refresh()
+    report["missing"] = {}
+    for name, section in sections.items():
+        try:
+            report[name] = section(sources)
+        except (HydraError, LookupError, ValueError, TypeError, AttributeError) as error:
+            report["missing"][name] = f"{type(error).__name__}: {error}"
     report["wall_s"] = round(time.time() - report.pop("started"), 1)
     report["checks"] = [asdict(check) for check in evaluate(report)]
     return report
 
 
-class _ReportBuilder:
-    """Builds the report section by section, recording failures in `missing`."""
+def _books(sources: Sources) -> dict[str, Any]:
+    """Reconcile the accounts that follow from the events with the tokens that the contracts hold."""
+    client, events = sources.client, sources.history.all()
+    custodians = (client.escrow, client.stakes, client.submissions, client.settlements)
+    held = {contract.NAME: client.token.balance_of(contract.address) for contract in custodians}
+    held[accounting.ESCROW] += held.pop(client.settlements.NAME)
+    by_name = accounting.accounts(events, sources.name_of)
+    return accounting.to_report(by_name, held, client.token.total_supply(), events)
 
-    def __init__(self, report: dict[str, Any], sources: Sources, test: Path) -> None:
-        self._report = report
-        self._sources = sources
-        self._test = test
 
-    def add(self, name: str, section: Callable[[], Any]) -> None:
-        began = time.monotonic()
-        try:
-            self._report[name] = section()
-        except (HydraError, LookupError, ValueError, TypeError, AttributeError) as error:
-            self._report["missing"][name] = f"{type(error).__name__}: {error}"
-        self._report["seconds"][name] = round(time.monotonic() - began, 1)
-
-    def add_all(self) -> None:
-        sources = self._sources
-        self.add("scoring", lambda: facts.scoring_facts(sources))
-        self.add("contributors", lambda: facts.contributor_facts(sources))
-        self.add("validators", lambda: facts.validator_facts(sources))
-        self.add("claims", lambda: facts.claim_facts(sources))
-        self.add("books", self._accounting)
-        self.add("training", self._training)
-
-    def _accounting(self) -> dict[str, Any]:
-        sources = self._sources
-        events = sources.history.all()
-        client = sources.client
-        custodians = (client.escrow, client.stakes, client.submissions, client.settlements)
-        held = {contract.NAME: client.token.balance_of(contract.address) for contract in custodians}
-        held[accounting.ESCROW] += held.pop(client.settlements.NAME)
-        by_name = accounting.accounts(events, sources.name_of)
-        return accounting.to_report(by_name, held, client.token.total_supply(), events)
-
-    def _training(self) -> dict[str, Any]:
-        sources = self._sources
-        job_id = sources.job(Kind.TRAINING)
-        job = load(sources.client, sources.ipfs, job_id)
-        spec = job.spec
-        self.add("dataset", lambda: facts.dataset_facts(sources, spec.dataset))
-        segments = facts.posted_segments(sources, job_id)
-        steps = facts.step_records(segments)
-        self.add("trainers", lambda: facts.trainer_facts(sources, steps))
-        finals = facts.final_checkpoints(sources, segments)
-        model = {**facts.step_continuity(steps, spec.steps), "final_digests": finals}
-        self.add("model", lambda: {**model, **self._accuracy(job, finals)})
-        terms = sources.client.training.terms(job_id)
-        return {"job": job_id, "rate_per_sample_wei": terms.rate_per_sample, "spec": spec.model_dump(mode="json")}
-
-    def _accuracy(self, job: Job, finals: dict[str, str]) -> dict[str, float]:
-        """Return the test accuracy of the swarm's model, and of the same job trained in this process alone."""
-        if not finals:
-            raise MissingDataError("no trainer posted a model after the last step")
-        ipfs = self._sources.ipfs
-        checkpoint = ipfs.cat(Cid.parse(next(iter(finals.values()))), MAX_CHECKPOINT)
-        test = facts.test_samples(ipfs, job.spec, self._test)
-        return {
-            "test_accuracy": accuracy(job.task, read_checkpoint(job.task, checkpoint), test),
-            "single_process_accuracy": train_single(job.task, job.samples, test).test_accuracy,
-        }
+def _model(test_set: Path, sources: Sources) -> dict[str, Any]:
+    """Describe the run and its final model, and compare it with the same job trained in this process alone."""
+    job = load(sources.client, sources.ipfs, sources.job(Kind.TRAINING))
+    segments = facts.posted_segments(sources, job.job_id)
+    finals = facts.final_checkpoints(sources, segments)
+    if not finals:
+        raise MissingDataError("no trainer posted a model after the last step")
+    checkpoint = sources.ipfs.cat(Cid.parse(next(iter(finals.values()))), MAX_CHECKPOINT)
+    test = facts.test_samples(sources.ipfs, job.spec, test_set)
+    return {
+        **facts.step_continuity(facts.step_records(segments), job.spec.steps),
+        "final_digests": finals,
+        "test_accuracy": accuracy(job.task, read_checkpoint(job.task, checkpoint), test),
+        "single_process_accuracy": train_single(job.task, job.samples, test).test_accuracy,
+    }
 
 
 if __name__ == "__main__":

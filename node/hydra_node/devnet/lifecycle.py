@@ -11,20 +11,19 @@ import contextlib
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from filelock import FileLock, Timeout
 
+from hydra_node.chain.contracts import deploy
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.files import private_directory
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainFailedError, ChainSpec, LocalChain, PortTakenError, launch
 from hydra_node.devnet.daemon import Daemon, DevnetCorruptError, started_at
+from hydra_node.devnet.embedded.accounts import stored_mnemonic
 from hydra_node.errors import HydraError
-
-if TYPE_CHECKING:
-    from hydra_node.chain.contracts.deploy import Parameters
-    from hydra_node.chain.rpc.client import Rpc
-    from hydra_node.chain.tx.sender import Sender
 
 RECORD, LOG, DEPLOYMENT = "chain.json", "chain.log", "deployment.json"
 FUND_ETHER = 10**18
@@ -53,15 +52,7 @@ class ChainRecord(Daemon):
     block_time: int
 
 
-def up(
-    directory: Path,
-    kind: str = "embedded",
-    *,
-    block_time: int = 1,
-    chain_id: int = 1337,
-    port: int | None = None,
-    parameters: Parameters | None = None,
-) -> ChainRecord:
+def up(directory: Path, kind: str = "embedded", *, block_time: int = 1, port: int | None = None) -> ChainRecord:
     """Start the chain and deploy the contracts, skipping what is already done.
 
     `port` None keeps a running chain's port and otherwise prefers 8545; 0 picks a free port. On failure, a chain that
@@ -74,14 +65,15 @@ def up(
                 raise DevnetRunningError(
                     f"the devnet is already running at {record.rpc}", remedy="stop it first: hydra-node devnet down"
                 )
-            _deploy_if_missing(directory, record, parameters)
+            _deploy_if_missing(directory, record)
             return record
-        spec, log = ChainSpec(kind, block_time, chain_id, port or 0, directory / "data", mnemonic), directory / LOG
+        spec = ChainSpec(kind, block_time, port=port or 0, data=directory / "data", mnemonic=mnemonic)
+        log = directory / LOG
         chain = launch(spec, log) if port is not None else _launch_on_default_port(spec, log)
         try:
             record = _record(spec, chain)
             record.save(directory / RECORD)
-            _deploy_if_missing(directory, record, parameters)
+            _deploy_if_missing(directory, record)
         except BaseException:
             chain.stop()
             (directory / RECORD).unlink(missing_ok=True)
@@ -110,16 +102,14 @@ def contracts(directory: Path) -> dict[str, str] | None:
 
 def fund(directory: Path, account: str, tokens: int) -> None:
     """Send `tokens` wei of HYDRA, and ether for gas, from the deployer to `account`. Raises DevnetDownError."""
-    from hydra_node.chain.contracts.deploy import Funds
-    from hydra_node.chain.contracts.deploy import fund as send
-
     record = running(directory)
     if record is None:
         raise DevnetDownError(
             "no devnet is running here",
             remedy="if you joined a network, ask its operator for funds; to start your own: hydra-node devnet up",
         )
-    send(_deployer(directory, record), Deployment.load(directory / DEPLOYMENT), {account: Funds(FUND_ETHER, tokens)})
+    grants = {account: deploy.Funds(FUND_ETHER, tokens)}
+    deploy.fund(_deployer(directory, record), Deployment.load(directory / DEPLOYMENT), grants)
 
 
 def _launch_on_default_port(spec: ChainSpec, log: Path) -> LocalChain:
@@ -130,8 +120,6 @@ def _launch_on_default_port(spec: ChainSpec, log: Path) -> LocalChain:
 
 
 def _mnemonic(directory: Path) -> str:
-    from hydra_node.devnet.embedded.accounts import stored_mnemonic
-
     path = directory / "mnemonic"
     if (directory / "data").exists() and not path.exists():
         raise DevnetCorruptError(f"{path} is missing", remedy=f"stop the devnet and delete {directory}")
@@ -139,28 +127,18 @@ def _mnemonic(directory: Path) -> str:
 
 
 def _deployer(directory: Path, record: ChainRecord) -> Sender:
-    from hydra_node.chain.tx.sender import Sender
-    from hydra_node.chain.wallet.keystore import Wallet
-
     key = LocalChain(record.rpc, record.chain_id, mnemonic=_mnemonic(directory)).deployer_key()
-    return Sender(_rpc(record), Wallet.from_key(key), private_directory(directory / "deployer"))
+    rpc = Rpc(record.rpc, chain_id=record.chain_id)
+    return Sender(rpc, Wallet.from_key(key), private_directory(directory / "deployer"))
 
 
-def _deploy_if_missing(directory: Path, record: ChainRecord, parameters: Parameters | None) -> None:
-    from hydra_node.chain.contracts.deploy import deploy
-
-    rpc = _rpc(record)
+def _deploy_if_missing(directory: Path, record: ChainRecord) -> None:
+    rpc = Rpc(record.rpc, chain_id=record.chain_id)
     if (directory / DEPLOYMENT).exists():
         with contextlib.suppress(InvalidDeploymentError):
             Deployment.load(directory / DEPLOYMENT).check(rpc)
             return
-    deploy(rpc, _deployer(directory, record), directory / DEPLOYMENT, parameters)
-
-
-def _rpc(record: ChainRecord) -> Rpc:
-    from hydra_node.chain.rpc.client import Rpc
-
-    return Rpc(record.rpc, chain_id=record.chain_id)
+    deploy.deploy(rpc, _deployer(directory, record), directory / DEPLOYMENT)
 
 
 def _record(spec: ChainSpec, chain: LocalChain) -> ChainRecord:
