@@ -148,11 +148,11 @@ async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
 
 
 @contextlib.contextmanager
-def dashboard(world: World, bootstrap: str, *options: str, home: str = "visitor") -> Iterator[str]:
+def dashboard(world: World, bootstrap: str, *, home: str = "visitor") -> Iterator[str]:
     """Run `hydra-node dashboard` in a subprocess and yield its URL."""
     command = [
         *(sys.executable, "-m", "hydra_node", "dashboard", "--web", "127.0.0.1:0", "--json"),
-        *("--demo", str(world.folder), *options),
+        *("--demo", str(world.folder)),
     ]
     network_file.write(world.folder, world.chain.rpc_url, (bootstrap,))
     environment = {**os.environ, "HYDRA_HOME": str(world.folder / home), "HYDRA_PASSWORD": PASSWORD}

@@ -48,7 +48,6 @@ def dashboard(
     demo: Annotated[
         Path | None, typer.Option("--demo", help="Watch a running demo, given the directory that it prints.")
     ] = None,
-    unlock: Annotated[str, typer.Option(help="Wallet with which the page may cancel jobs and claim rewards.")] = "",
     *,
     node: DashboardOptions,
     output: Output,
@@ -78,15 +77,14 @@ def dashboard(
         node = replace(node, rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=list(running.bootstrap))
         nodes, keystores = demo, sorted(demo.glob("*/keystore"))
     client = node.reader()
-    signer = replace(node, wallet=unlock).client() if unlock else None
 
     async def main() -> None:
         async with (
             node.host(client) as host,
-            Watcher(client, host.ipfs, nodes, keystores, signer.address if signer else "") as watcher,
+            Watcher(client, host.ipfs, nodes, keystores) as watcher,
             contextlib.aclosing(Exporter(client, host.ipfs, host.directory / "export")) as exporter,
         ):
-            server = Dashboard(watcher, exporter, secret, signer=signer)
+            server = Dashboard(watcher, exporter, secret)
             async with server.running(address, port) as chosen:
                 shown = f"[{address}]" if ":" in address else address
                 url = f"http://{shown}:{chosen}/" + ("" if password else f"login?secret={secret}")

@@ -1,6 +1,6 @@
 """Dashboard authentication and cross-site protections.
 
-The dashboard shows earnings and can spend gas, so it requires a secret: a random token in the URL on loopback, a
+The dashboard shows earnings and downloads models, so it needs a secret: a random token in the URL on loopback, a
 password otherwise. Three checks block other sites: the Host header (DNS rebinding), the Origin header of state-changing
 requests (CSRF), and an HttpOnly, SameSite cookie. The Content Security Policy allows only the dashboard's own scripts.
 """
@@ -43,14 +43,9 @@ async def add_headers(_request: web.Request, response: web.StreamResponse) -> No
 
 
 class AccessControl:
-    """Authentication middleware. Logging in with `secret` starts a session that lasts until the process exits.
+    """Authentication middleware. Logging in with `secret` starts a session that lasts until the process exits."""
 
-    Browsers send a cookie to every port of a host, so another local user's server can obtain it. If the dashboard
-    `signs`, a login also hands the page a key, which it keeps in storage that is private to its origin.
-    """
-
-    def __init__(self, secret: str, *, signs: bool = False) -> None:
-        self._signing_key = secrets.token_urlsafe(32) if signs else ""
+    def __init__(self, secret: str) -> None:
         self._secret = secret.encode()
         self._session = secrets.token_urlsafe(32)
         self._next_attempt = 0.0
@@ -77,16 +72,9 @@ class AccessControl:
         """
         if not await self._matches(given):
             raise web.HTTPSeeOther("/login?wrong")
-        response = web.HTTPSeeOther(f"/?key={self._signing_key}" if self._signing_key else "/")
+        response = web.HTTPSeeOther("/")
         response.set_cookie(_cookie_name(request), self._session, httponly=True, samesite="Lax", path="/")
         raise response
-
-    async def require_signing_key(self, request: web.Request) -> None:
-        """Raise HTTPForbidden unless the request comes from a page that has logged in, or bears the secret."""
-        given = request.headers.get("X-Signing-Key", "").encode(errors="replace")
-        has_key = self._signing_key and hmac.compare_digest(given, self._signing_key.encode())
-        if not (has_key or await self._bears_secret(request)):
-            raise web.HTTPForbidden(text="Log in again with the URL printed by hydra-node dashboard.")
 
     async def _bears_secret(self, request: web.Request) -> bool:
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")

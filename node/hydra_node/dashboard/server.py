@@ -15,7 +15,6 @@ import msgspec
 from aiohttp import hdrs, web
 
 from hydra_node.campaigns.documents import read_document
-from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.dashboard import proposals
 from hydra_node.dashboard.access_control import AccessControl, add_headers
 from hydra_node.dashboard.exports import Exporter
@@ -41,13 +40,12 @@ class InvalidRequestError(HydraError):
 
 
 class Dashboard:
-    """The dashboard web application. If there is a `signer`, the page can cancel, refund and claim with it."""
+    """The dashboard web application."""
 
-    def __init__(self, watcher: Watcher, exporter: Exporter, secret: str, *, signer: ChainClient | None = None) -> None:
+    def __init__(self, watcher: Watcher, exporter: Exporter, secret: str) -> None:
         self._exporter = exporter
-        self._signer = signer
         self._watcher = watcher
-        self._access = AccessControl(secret, signs=signer is not None)
+        self._access = AccessControl(secret)
         self._files = _static_files()
         self._streams = 0
 
@@ -177,7 +175,7 @@ class Dashboard:
     # Browser wallet endpoints
 
     async def _propose_for_job(self, request: web.Request) -> web.StreamResponse:
-        """Return a job's transaction and its description, or with `?send` have the unlocked wallet send it."""
+        """Return a job's transaction and its description, for a browser wallet to sign."""
         number, action = int(request.match_info["job"]), request.match_info["action"]
         client, account = self._watcher.client, _account(request, required=True)
         if action == "claim":
@@ -185,15 +183,7 @@ class Dashboard:
         else:
             propose = proposals.cancel if action == "cancel" else proposals.refund
             proposal = await asyncio.to_thread(propose, client, account, number)
-        signer = self._signer if self._signer and self._signer.address == account else None
-        if "send" not in request.query:
-            simulated = await asyncio.to_thread(proposals.simulate, client, proposal)
-            return web.json_response(simulated | {"unlocked": signer is not None})
-        if signer is None:
-            raise InvalidRequestError(f"the dashboard cannot sign for {account}", remedy="start it with --unlock")
-        await self._access.require_signing_key(request)
-        await asyncio.to_thread(signer.send, proposal.call)
-        return web.json_response({})
+        return web.json_response(await asyncio.to_thread(proposals.simulate, client, proposal))
 
     async def _claim(self, job: int, account: str) -> proposals.Proposal:
         client, tree = self._watcher.client, self._watcher.rewards(job)

@@ -28,8 +28,7 @@ class Snapshot:
     """Chain and node state at chain time `now`.
 
     `wallets` maps local addresses to wallet names; `account` is the browser wallet's address. On a cache miss,
-    `document` and `rewards` return None and start a background fetch; `load` is `DocumentCache.load`. `unlocked` is the
-    address for which the dashboard itself signs.
+    `document` and `rewards` return None and start a background fetch; `load` is `DocumentCache.load`.
     """
 
     chain_id: int
@@ -41,7 +40,6 @@ class Snapshot:
     load: Callable[..., Loaded[Any]]
     wallets: Mapping[str, str] = field(default_factory=dict)
     account: str = ""
-    unlocked: str = ""
     balances: Mapping[str, Balances] = field(default_factory=dict)
     nodes: Sequence[RunningNode] = ()
     progress: Sequence[Progress] = ()
@@ -54,4 +52,4 @@ class Snapshot:
         return account == self.account or account in self.wallets
 
     def can_sign(self, account: str) -> bool:
-        return account in {self.account, self.unlocked}
+        return account == self.account

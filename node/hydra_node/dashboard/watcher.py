@@ -30,10 +30,7 @@ NODE_POLL_INTERVAL = 4.0
 class Watcher:
     """A source of snapshots. `folder` contains the local nodes and `keystores` the local wallets."""
 
-    def __init__(
-        self, client: ChainClient, ipfs: IpfsClient, folder: Path, keystores: Sequence[Path], unlocked: str = ""
-    ) -> None:
-        self._unlocked = unlocked
+    def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path, keystores: Sequence[Path]) -> None:
         # Unavailable documents of other jobs must not delay the job that is being viewed.
         self._details = DocumentCache(ipfs)
         self.client = client
@@ -71,7 +68,7 @@ class Watcher:
             progress = await asyncio.to_thread(self._progress.read, self._folders)
             await asyncio.to_thread(self._refresh)
             wallets = await asyncio.to_thread(self._wallets)
-            accounts = [*wallets][:MAX_ACCOUNTS] + [each for each in (account, self._unlocked) if each]
+            accounts = [*wallets][:MAX_ACCOUNTS] + ([account] if account else [])
             return Snapshot(
                 chain_id=self.client.rpc.chain_id,
                 now=await asyncio.to_thread(chain_time, self.client.rpc),
@@ -80,7 +77,6 @@ class Watcher:
                 document=self._documents.get,
                 rewards=self.rewards,
                 load=self._details.load,
-                unlocked=self._unlocked,
                 wallets=wallets,
                 account=account,
                 balances={each: await asyncio.to_thread(self._get_balances, each) for each in accounts},

@@ -69,25 +69,23 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     background.close()
 
 
-def sign(page: Page, title: str, button: str = "Open the wallet") -> None:
+def sign(page: Page, title: str) -> None:
     """Wait for the transaction dialog, then sign with the wallet."""
     expect(page.locator("#dialog-title")).to_have_text(title, timeout=TIMEOUT_MS)
-    page.get_by_role("button", name=button, exact=True).click()
+    page.get_by_role("button", name="Open the wallet", exact=True).click()
 
 
-def connected(scene: Scene, wallet: BrowserWallet) -> Page:
-    """Open the dashboard with `wallet` connected."""
-    page = scene.open()
+def connect(page: Page, wallet: BrowserWallet) -> None:
+    """Install `wallet` in the page and connect it to the dashboard."""
     page.on("dialog", lambda _: pytest.fail("a script in a name was run"))
     page.expose_function("askTheTest", wallet.answer)
     page.add_init_script(ANNOUNCE)
     page.reload()
     page.get_by_role("button", name="Connect wallet").click()
-    return page
 
 
-def finish(page: Page, title: str, button: str = "Open the wallet") -> None:
-    sign(page, title, button)
+def finish(page: Page, title: str) -> None:
+    sign(page, title)
     expect(page.locator("#dialog-title")).to_have_text("Done", timeout=TIMEOUT_MS)
     page.get_by_role("button", name="Close").click()
 
@@ -106,7 +104,8 @@ async def contribute(scene: Scene) -> int:
 def test_claim_with_a_browser_wallet_and_see_examples(scene: Scene) -> None:
     client, wallet = scene.world.client("visitor"), browser_wallet(scene.world, "visitor")
     reward = scene.background.run(contribute(scene), 300)
-    page = connected(scene, wallet)
+    page = scene.open()
+    connect(page, wallet)
     page.get_by_role("link", name="Money", exact=True).click()
     page.get_by_role("button", name="Claim").click()
     finish(page, "Claim your reward")

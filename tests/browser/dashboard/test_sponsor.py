@@ -17,8 +17,17 @@ from hydra_node.chain.contracts import actions
 from hydra_node.host import Host
 from hydra_node.training.config.presets import digits_spec
 from hydra_node.training.engine.evaluate import load_exported
-from tests.browser.dashboard.test_dashboard import TIMEOUT_MS, finish
-from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, dashboard, require_browser
+from tests.browser.dashboard.test_dashboard import TIMEOUT_MS, connect, finish
+from tests.support.browser import (
+    AXE,
+    FLAGS,
+    SCREENSHOTS,
+    Background,
+    accessibility_issues,
+    browser_wallet,
+    dashboard,
+    require_browser,
+)
 from tests.support.training import trainers
 from tests.support.validator.audited_job import publish_dataset
 from tests.support.validator.validators import HYDRA, World, digits_files, running_world
@@ -77,7 +86,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
             world.fund("sponsor", "validator")
             with (
                 background.entered(training(world)) as host,
-                dashboard(world, str(host.address), "--unlock", "sponsor", home="sponsor") as url,
+                dashboard(world, str(host.address), home="sponsor") as url,
                 sync_playwright() as playwright,
             ):
                 yield Scene(world, url, playwright.chromium.launch(executable_path=chromium, args=FLAGS))
@@ -116,14 +125,10 @@ def test_cancel_a_job_that_nobody_joined(scene: Scene, width: int) -> None:
     terms = TrainingTerms(1, trainers.STAKE, 10, 10, 5, 2)
     job = actions.open_job(client, JobTerms(bytes(32), "<img src=x onerror=alert(1)>", *OFFER), terms)
     before, page = client.token.balance_of(client.address), scene.open(width, job)
-    origin = scene.url.partition("/login")[0]
-    with_cookie_only = f"{origin}/jobs/{job}/cancel?send&account={client.address}"
-    assert page.request.post(with_cookie_only, headers={"Origin": origin}).status == 403
+    connect(page, browser_wallet(scene.world, "sponsor"))
     page.get_by_role("button", name="Cancel …").click()
     expect(page.locator("#dialog-body")).to_contain_text("You get back 200 HYDRA", timeout=TIMEOUT_MS)
     page.screenshot(path=SCREENSHOTS / f"cancel-{width}.png")
-    finish(page, f"Cancel job {job}", "Send")
+    finish(page, f"Cancel job {job}")
     expect(page.locator("#job-transactions")).to_contain_text("The sponsor canceled", timeout=TIMEOUT_MS)
     assert client.token.balance_of(client.address) == before + 200 * HYDRA
-    other = f"{origin}/jobs/1/cancel?send&account={trainers.wallet(trainers.A).address}"
-    assert "cannot sign" in page.request.post(other, headers={"Origin": origin}).text()

@@ -18,36 +18,25 @@ from hydra_node.jobs import export
 from hydra_node.jobs.final_checkpoint import NoModelError
 from tests.unit.dashboard.test_pages import snapshot
 
-OWNER, STRANGER = "0x" + "1" * 40, "0x" + "2" * 40
+OWNER = "0x" + "1" * 40
 
 
 @pytest.fixture
-def signer() -> MagicMock:
-    return MagicMock(address=OWNER)
-
-
-@pytest.fixture
-async def http(signer: MagicMock, tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
+async def http(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
     watcher = MagicMock(poll=AsyncMock(return_value=snapshot()))
     async with (
         aclosing(Exporter(MagicMock(), MagicMock(), tmp_path / "export")) as exporter,
-        Dashboard(watcher, exporter, "secret", signer=signer).running("127.0.0.1", 0) as port,
+        Dashboard(watcher, exporter, "secret").running("127.0.0.1", 0) as port,
     ):
         url = f"http://127.0.0.1:{port}"
         async with aiohttp.ClientSession(url, headers={"Authorization": "Bearer secret", "Origin": url}) as session:
             yield session
 
 
-async def test_only_the_unlocked_wallet_signs_and_only_when_confirmed(
-    http: aiohttp.ClientSession, signer: MagicMock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(proposals, "simulate", lambda *_: {})
-    assert await (await http.post(f"/jobs/1/cancel?account={OWNER}")).json() == {"unlocked": True}
-    assert "cannot sign" in await (await http.post(f"/jobs/1/cancel?send&account={STRANGER}")).text()
-    assert not (await http.post(f"/jobs/1/transfer?send&account={OWNER}")).ok
-    signer.send.assert_not_called()
-    assert (await http.post(f"/jobs/1/cancel?send&account={OWNER}")).ok
-    signer.send.assert_called_once()
+async def test_only_known_actions_are_proposed(http: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(proposals, "simulate", lambda _client, proposal: {"title": proposal.title})
+    assert await (await http.post(f"/jobs/1/cancel?account={OWNER}")).json() == {"title": "Cancel job 1"}
+    assert not (await http.post(f"/jobs/1/transfer?account={OWNER}")).ok
 
 
 async def test_a_failed_export_is_explained_and_can_be_repeated(

@@ -86,7 +86,7 @@ function summary(page) {
     h("p", { class: "lead" }, page.title ?? "No peer has provided the description yet."),
     facts(["sponsor", account(sponsor.name, sponsor.account)], page.ended ? ["ended because", page.phase === "settled" ? "" : page.ended] : ["deadline", when(page.work_end)]),
   ];
-  const hint = page.action && !page.can_sign && nothing("To cancel as the sponsor, connect its wallet or start the dashboard with --unlock WALLET.");
+  const hint = page.action && !page.can_sign && nothing(`To cancel as the sponsor, connect its wallet or run: hydra-node job cancel ${number}`);
   const foot = [actions.length > 0 && h("p", { class: "buttons" }, actions), hint];
   if (!progress) return [head, h("dl", { class: "numbers" }, tile("submissions", count(page.count)), spent), foot];
   const { steps, verified, posted } = progress;

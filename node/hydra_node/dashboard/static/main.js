@@ -9,7 +9,7 @@ import { connect, explain, reconnect, wallet, wallets } from "./wallet.js";
 
 const views = [...document.querySelectorAll(".page")];
 const status = at("status");
-const NO_WALLET = "This browser has no Ethereum wallet. Install one as an extension, or start the dashboard with --unlock WALLET.";
+const NO_WALLET = "This browser has no Ethereum wallet. Install one as an extension, or use hydra-node claim and hydra-node job cancel.";
 let events;
 let viewed = { job: "", submission: "" };
 

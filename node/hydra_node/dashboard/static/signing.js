@@ -7,18 +7,12 @@ import { explain, send, waitForReceipt } from "./wallet.js";
 const dialog = at("dialog");
 let go = () => {};
 
-const signingKey = new URLSearchParams(location.search).get("key");
-if (signingKey) {
-  localStorage.setItem("signing-key", signingKey);
-  history.replaceState(null, "", `/${location.hash}`);
-}
-
 at("dialog-go").addEventListener("click", () => go());
 at("dialog-close").addEventListener("click", () => dialog.close());
 
 /** POST to the server. Errors carry its user-facing message. */
 export async function post(path) {
-  const response = await fetch(path, { method: "POST", headers: { "X-Signing-Key": localStorage.getItem("signing-key") ?? "" } });
+  const response = await fetch(path, { method: "POST" });
   if (!response.ok) throw new Error(await response.text());
   return response.json();
 }
@@ -55,17 +49,17 @@ async function sign(path) {
       ["contract call", h("code", {}, proposal.contract)],
     ),
   ];
-  open(proposal.title, body, proposal.unlocked ? "Send" : "Open the wallet", () => execute(proposal, path));
+  open(proposal.title, body, "Open the wallet", () => execute(proposal));
 }
 
-async function execute(proposal, path) {
+async function execute(proposal) {
   const status = at("dialog-status");
   at("dialog-go").disabled = true;
   try {
     status.textContent = "Confirm in your wallet …";
-    const hash = !proposal.unlocked && (await send(proposal));
+    const hash = await send(proposal);
     status.textContent = "Waiting for the next block …";
-    await (hash ? waitForReceipt(hash) : post(`${path}&send`));
+    await waitForReceipt(hash);
   } catch (error) {
     status.textContent = explain(error);
     at("dialog-go").disabled = false;
