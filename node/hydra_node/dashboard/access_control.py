@@ -59,7 +59,7 @@ class AccessControl:
         foreign = origin is not None and origin.partition("://")[2] != request.headers[hdrs.HOST]
         if foreign or (request.method != hdrs.METH_GET and origin is None):
             raise web.HTTPForbidden(text="Cross-origin request rejected.")
-        if not request.path.startswith(PUBLIC_PATHS) and not await self._is_authenticated(request):
+        if not request.path.startswith(PUBLIC_PATHS) and not self._is_authenticated(request):
             if request.path == "/":
                 raise web.HTTPSeeOther("/login")
             raise web.HTTPUnauthorized(text="Not logged in. Open the URL printed by hydra-node dashboard.")
@@ -76,13 +76,7 @@ class AccessControl:
         response.set_cookie(_cookie_name(request), self._session, httponly=True, samesite="Lax", path="/")
         raise response
 
-    async def _bears_secret(self, request: web.Request) -> bool:
-        scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
-        return scheme.lower() == "bearer" and await self._matches(token)
-
-    async def _is_authenticated(self, request: web.Request) -> bool:
-        if await self._bears_secret(request):
-            return True
+    def _is_authenticated(self, request: web.Request) -> bool:
         return hmac.compare_digest(request.cookies.get(_cookie_name(request), "").encode(), self._session.encode())
 
     async def _matches(self, given: str) -> bool:

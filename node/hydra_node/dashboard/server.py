@@ -18,7 +18,6 @@ from hydra_node.campaigns.documents import read_document
 from hydra_node.dashboard import proposals
 from hydra_node.dashboard.access_control import AccessControl, add_headers
 from hydra_node.dashboard.exports import Exporter
-from hydra_node.dashboard.metrics import CONTENT_TYPE, render_metrics
 from hydra_node.dashboard.pages import PAGES, examples, job
 from hydra_node.dashboard.snapshot import Snapshot
 from hydra_node.dashboard.watcher import Watcher
@@ -76,7 +75,6 @@ class Dashboard:
                 web.post("/login", self._login),
                 web.get("/static/{name:.+}", self._static),
                 web.get("/events", self._events),
-                web.get("/metrics", self._metrics),
                 web.post("/jobs/{job:[0-9]{1,18}}/{action:cancel|refund|claim}", self._propose_for_job),
                 web.post("/jobs/{job:[0-9]{1,18}}/model", self._export),
                 web.get("/jobs/{job:[0-9]{1,18}}/model.zip", self._download),
@@ -149,10 +147,6 @@ class Dashboard:
             pages["job"] = (found := job.page(snapshot, number)) and found | {"export": self._exporter.status(number)}
             pages["examples"] = examples.page(snapshot, submission)
         return {name: msgspec.json.encode(page) for name, page in pages.items()}
-
-    async def _metrics(self, _request: web.Request) -> web.StreamResponse:
-        body = await asyncio.to_thread(render_metrics, await self._watcher.poll())
-        return web.Response(body=body, headers={hdrs.CONTENT_TYPE: CONTENT_TYPE})
 
     # Models and examples
 

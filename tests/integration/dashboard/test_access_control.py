@@ -14,6 +14,7 @@ from hydra_node.dashboard import access_control, server
 from hydra_node.errors import HydraError
 
 SECRET = "the secret of a test"
+LOGIN = f"/login?secret={SECRET.replace(' ', '%20')}"
 Response = tuple[int, dict[str, str], str]
 Fetch = Callable[..., Any]
 
@@ -52,7 +53,7 @@ async def fetch(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fetch]:
 
 async def session(fetch: Fetch) -> dict[str, str]:
     """Log in and return the session cookie header."""
-    status, headers, _ = await fetch("GET", f"/login?secret={SECRET.replace(' ', '%20')}")
+    status, headers, _ = await fetch("GET", LOGIN)
     assert (status, headers["Location"]) == (303, "/")
     assert "HttpOnly" in headers["Set-Cookie"] and "SameSite=Lax" in headers["Set-Cookie"]
     return {"Cookie": headers["Set-Cookie"].partition(";")[0]}
@@ -68,18 +69,12 @@ async def test_login_requires_the_secret(fetch: Fetch) -> None:
     assert status == 200 and "<title>Hydra</title>" in page
 
 
-async def test_bearer_token_authentication(fetch: Fetch) -> None:
-    assert (await fetch("GET", "/metrics", {"Authorization": "Bearer a guess"}))[0] == 401
-    _, _, text = await fetch("GET", "/metrics", {"Authorization": f"Bearer {SECRET}"})
-    assert text == "the chain was asked"
-
-
 async def test_disconnecting_does_not_bypass_the_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access_control, "FAILED_LOGIN_DELAY", 3600)
     async with server.Dashboard(NoChain(), None, SECRET).running("127.0.0.1", 0) as port, asyncio.timeout(30):
-        correct = partial(raw, port, "GET", "/metrics", {"Authorization": f"Bearer {SECRET}"})
+        correct = partial(raw, port, "GET", LOGIN, {})
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer guess\r\n\r\n")
+        writer.write(b"GET /login?secret=guess HTTP/1.1\r\nHost: localhost\r\n\r\n")
         while (await asyncio.to_thread(correct))[0] != 429:
             pass
         writer.write_eof()

@@ -29,7 +29,9 @@ async def http(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
         Dashboard(watcher, exporter, "secret").running("127.0.0.1", 0) as port,
     ):
         url = f"http://127.0.0.1:{port}"
-        async with aiohttp.ClientSession(url, headers={"Authorization": "Bearer secret", "Origin": url}) as session:
+        cookies = aiohttp.CookieJar(unsafe=True)  # the default jar ignores cookies from IP addresses
+        async with aiohttp.ClientSession(url, headers={"Origin": url}, cookie_jar=cookies) as session:
+            await (await session.get("/login?secret=secret")).read()
             yield session
 
 

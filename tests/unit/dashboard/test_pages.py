@@ -28,8 +28,7 @@ from hydra_node.chain.enums import Kind, Review, Role, Stage, State, SubmissionS
 from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.dashboard.metrics import render_metrics
-from hydra_node.dashboard.nodes import NodeFolder, RunningNode
+from hydra_node.dashboard.nodes import NodeFolder
 from hydra_node.dashboard.pages import PAGES, activity, money, overview, swarm
 from hydra_node.dashboard.pages.phases import phase_of
 from hydra_node.dashboard.progress import Progress, ProgressReader, Step, downsample
@@ -166,19 +165,6 @@ def test_local_batches_use_on_chain_trainer_names() -> None:
     steps = (Step(1, shares={peer: 90, other: 38}), Step(2, shares={peer: 128}))
     shares = swarm.page(snapshot(joined, progress=[Progress("tom", 3, steps)]))["shares"]
     assert {each["name"]: each["samples"] for each in shares["peers"]} == {"ada": [90, 128], f"…{other[-6:]}": [38, 0]}
-
-
-def test_prometheus_metrics() -> None:
-    seen = snapshot(
-        nodes=[RunningNode("tom", "12D3", (("12D4", "/ip4/10.0.0.2/tcp/1"),), 10, 20)],
-        progress=[Progress("tom", 3, (Step(3, accuracy=0.75), Step(4, loss=0.5, samples_per_s=900)))],
-    )
-    lines = render_metrics(seen).decode().splitlines()
-    assert 'hydra_node_sent_bytes_total{node="tom"} 20.0' in lines
-    assert 'hydra_training_loss{job="3",node="tom"} 0.5' in lines
-    assert 'hydra_training_accuracy{job="3",node="tom"} 0.75' in lines
-    assert 'hydra_jobs{kind="campaign",state="active"} 1.0' in lines
-    assert 'hydra_account_stake{role="trainer",wallet="ada"} 100.0' in lines
 
 
 def test_progress_reader_handles_appends_and_partial_lines(tmp_path: Path) -> None:
