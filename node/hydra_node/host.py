@@ -27,7 +27,7 @@ from hydra_node.storage.blockstore.maintenance import Maintenance
 from hydra_node.storage.blockstore.store import BlockStore
 from hydra_node.storage.kubo.bridge import KuboBridge, TimedFetch
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.storage.kubo.server import ConnectedPeer, KuboRpcServer, Traffic
+from hydra_node.storage.kubo.server import KuboRpcServer, Traffic
 
 API_FILE = "api"
 """Owner-only file in the data directory that holds the Kubo RPC URL, with its secret, while the host runs."""
@@ -128,8 +128,6 @@ class Host:
                     fetch,
                     fetch_leaves=fetch_leaves,
                     secret=secrets.token_hex(16),
-                    peer_id=identity.peer_id,
-                    peers=lambda: _connected(node),
                     traffic=lambda: Traffic(exchange.received, exchange.uploads.sent),
                 )
             )
@@ -217,7 +215,3 @@ def parse_listen(text: str) -> tuple[str, int]:
             f"invalid listen address {text!r}", expected="IP:PORT such as 127.0.0.1:4001"
         ) from error
     return host, 0 if port == "0" else parse_port(port)
-
-
-def _connected(node: PeerNode) -> list[ConnectedPeer]:
-    return [ConnectedPeer(str(peer), address) for peer, address in node.connected()]

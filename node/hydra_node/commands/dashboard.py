@@ -17,7 +17,7 @@ import typer
 
 from hydra_node.console import session
 from hydra_node.console.node_options import NodeOptions
-from hydra_node.console.options import home, reject_conflicts
+from hydra_node.console.options import reject_conflicts
 from hydra_node.console.output import Output
 from hydra_node.errors import HydraError
 
@@ -68,22 +68,23 @@ def dashboard(
     address, port = parse_listen(web)
     password = read_web_password(address, web_password_file)
     secret = password or secrets.token_urlsafe(24)
-    nodes, keystores = home() / "nodes", [node.keystore_folder]
+    keystores = [node.keystore_folder]
     if demo is not None:
         reject_conflicts(context, "--demo", "rpc", "deployment", "keystore", "bootstrap")
         running = network_file.read(demo)
         if running is None:
             raise session.NoNetworkError(f"no demo is running in {demo}", remedy="start one: hydra-node demo")
         node = replace(node, rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=list(running.bootstrap))
-        nodes, keystores = demo, sorted(demo.glob("*/keystore"))
+        keystores = sorted(demo.glob("*/keystore"))
     client = node.reader()
 
     async def main() -> None:
-        async with (
-            node.host(client) as host,
-            Watcher(client, host.ipfs, nodes, keystores) as watcher,
-            contextlib.aclosing(Exporter(client, host.ipfs, host.directory / "export")) as exporter,
-        ):
+        async with contextlib.AsyncExitStack() as stack:
+            host = await stack.enter_async_context(node.host(client))
+            watcher = Watcher(client, host.ipfs, keystores)
+            stack.callback(watcher.close)
+            exporter = Exporter(client, host.ipfs, host.directory / "export")
+            stack.push_async_callback(exporter.aclose)
             server = Dashboard(watcher, exporter, secret)
             async with server.running(address, port) as chosen:
                 shown = f"[{address}]" if ":" in address else address

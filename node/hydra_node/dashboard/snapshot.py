@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -10,8 +10,6 @@ from hydra_node.campaigns.documents import Loaded
 from hydra_node.chain.contracts.projection import Projection
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards.tree import RewardTree
-from hydra_node.dashboard.nodes import RunningNode
-from hydra_node.dashboard.progress import Progress
 from hydra_node.storage.ipld.dag import Node
 
 
@@ -25,7 +23,7 @@ class Balances:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Chain and node state at chain time `now`.
+    """The chain's state at chain time `now`.
 
     `wallets` maps local addresses to wallet names; `account` is the browser wallet's address. On a cache miss,
     `document` and `rewards` return None and start a background fetch; `load` is `DocumentCache.load`.
@@ -41,8 +39,6 @@ class Snapshot:
     wallets: Mapping[str, str] = field(default_factory=dict)
     account: str = ""
     balances: Mapping[str, Balances] = field(default_factory=dict)
-    nodes: Sequence[RunningNode] = ()
-    progress: Sequence[Progress] = ()
 
     def name(self, account: str) -> str:
         """Return an account's local wallet name, or its abbreviated address."""

@@ -1,15 +1,10 @@
-"""Cached polling of the chain, the block store and local nodes."""
+"""Cached polling of the chain and the block store."""
 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Sequence
 from pathlib import Path
-from types import TracebackType
-from typing import Self
-
-import aiohttp
 
 from hydra_node.campaigns.documents import DocumentCache
 from hydra_node.chain.contracts.client import ChainClient
@@ -17,55 +12,36 @@ from hydra_node.chain.contracts.projection import Projection, project_events
 from hydra_node.chain.rewards.tree import InvalidRewardsError, RewardTree
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.keystore import WalletStore
-from hydra_node.dashboard import nodes
-from hydra_node.dashboard.progress import ProgressReader
 from hydra_node.dashboard.snapshot import Balances, Snapshot
 from hydra_node.storage.kubo.client import IpfsClient
 
 MAX_ACCOUNTS = 20
 """Maximum number of local wallets whose balances are queried."""
-NODE_POLL_INTERVAL = 4.0
 
 
 class Watcher:
-    """A source of snapshots. `folder` contains the local nodes and `keystores` the local wallets."""
+    """A source of snapshots. `keystores` contain the local wallets."""
 
-    def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path, keystores: Sequence[Path]) -> None:
+    def __init__(self, client: ChainClient, ipfs: IpfsClient, keystores: Sequence[Path]) -> None:
         # Unavailable documents of other jobs must not delay the job that is being viewed.
         self._details = DocumentCache(ipfs)
         self.client = client
         self._documents = DocumentCache(ipfs)
-        self._folder = folder
         self._keystores = [WalletStore(keystore) for keystore in keystores]
-        self._folders: list[nodes.NodeFolder] = []
-        self._running: list[nodes.RunningNode] = []
-        self._next_poll = 0.0
-        self._progress = ProgressReader()
         self._lock = asyncio.Lock()
         self._head: tuple[int, bytes] | None = None
         self._projection = Projection()
         self._trees: dict[tuple[int, bytes], RewardTree] = {}
         self._balances: dict[str, Balances] = {}
 
-    async def __aenter__(self) -> Self:
-        self._session = aiohttp.ClientSession()
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def close(self) -> None:
+        """Stop fetching documents."""
         self._documents.close()
         self._details.close()
-        await self._session.close()
 
     async def poll(self, account: str = "") -> Snapshot:
         """Return the current state for the browser wallet `account`. Chain client errors propagate."""
         async with self._lock:
-            if time.monotonic() >= self._next_poll:
-                self._folders = await asyncio.to_thread(nodes.find, self._folder)
-                self._running = await nodes.query_all(self._session, self._folders)
-                self._next_poll = time.monotonic() + NODE_POLL_INTERVAL
-            progress = await asyncio.to_thread(self._progress.read, self._folders)
             await asyncio.to_thread(self._refresh)
             wallets = await asyncio.to_thread(self._wallets)
             accounts = [*wallets][:MAX_ACCOUNTS] + ([account] if account else [])
@@ -80,8 +56,6 @@ class Watcher:
                 wallets=wallets,
                 account=account,
                 balances={each: await asyncio.to_thread(self._get_balances, each) for each in accounts},
-                nodes=self._running,
-                progress=progress,
             )
 
     def rewards(self, job: int) -> RewardTree | None:

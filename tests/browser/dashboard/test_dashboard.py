@@ -30,7 +30,7 @@ from tests.support.validator.validators import HYDRA, World, quiet, running_worl
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 TIMEOUT_MS = 90_000
-PAGES = ("overview", "swarm", "training", "data", "money")
+PAGES = ("overview", "training", "data", "money")
 
 
 @dataclass
@@ -155,7 +155,7 @@ def test_keyboard_navigation(scene: Scene) -> None:
     page.locator("#happened li").first.wait_for()
     page.keyboard.press("Tab")
     expect(page.get_by_role("link", name="Skip to content")).to_be_focused()
-    for _ in range(6):
+    for _ in range(5):
         page.keyboard.press("Tab")
     page.keyboard.press("Enter")
     expect(page.get_by_role("heading", name="Money", exact=True)).to_be_visible()

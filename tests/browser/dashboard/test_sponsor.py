@@ -103,7 +103,6 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     expect(page.locator("#job-audits")).to_contain_text("recomputed and correct")
     expect(page.locator("#job-curves canvas")).to_have_count(2)
     expect(page.locator("#job-curves")).not_to_contain_text("unsettled")
-    expect(page.locator("#job-local")).to_be_empty()
     page.screenshot(path=SCREENSHOTS / f"job-top-{width}.png")
     if width > 360:  # the archive is then ready for the phone
         page.get_by_role("button", name="Evaluate and prepare").click()

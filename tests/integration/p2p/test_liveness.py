@@ -31,7 +31,7 @@ async def test_restart_replaces_old_port_in_peerstore() -> None:
         for _ in range(3):
             async with peer(node, identity=identity) as other:
                 await other.request(node.peer_id, "echo/1", b"x")
-                assert node.connected() == [(other.peer_id, str(other.address))]
+                assert node.peers == (other.peer_id,)
                 assert node._peerstore.get(other.peer_id) == (other.address,)
 
 

@@ -31,7 +31,7 @@ from hydra_node.storage.ipld import filesystem, unixfs
 from hydra_node.storage.ipld.cid import Cid, Codec
 from hydra_node.storage.ipld.unixfs import CHUNK_BYTES, Kind
 from hydra_node.storage.kubo.client import IpfsClient
-from hydra_node.storage.kubo.server import ConnectedPeer, KuboRpcServer
+from hydra_node.storage.kubo.server import KuboRpcServer
 from tests.support.storage.server import serving
 
 
@@ -42,7 +42,7 @@ def store(tmp_path):
 
 @pytest.fixture
 def server(store):
-    with serving(store, peer_id="12D3KooWme", peers=lambda: [ConnectedPeer("12D3KooWother", "/ip4/1.2.3.4")]) as server:
+    with serving(store) as server:
         yield server
 
 
@@ -342,8 +342,6 @@ def test_corrupt_block_is_repaired_from_a_peer(tmp_path, store):
 
 def test_ipfshttpclient_is_compatible(kubo, tmp_path):
     assert kubo.version()["Version"].startswith("0.8.0")
-    assert kubo.id()["ID"] == "12D3KooWme"
-    assert kubo.swarm.peers().as_json() == {"Peers": [{"Addr": "/ip4/1.2.3.4", "Peer": "12D3KooWother"}]}
     assert kubo.add_bytes(b"alpha") == "bafkreieo2p3k22c3swpk24bckghbv53m3alpr2hmptg5uhwuaghi6ird7a"
     assert kubo.cat("bafkreieo2p3k22c3swpk24bckghbv53m3alpr2hmptg5uhwuaghi6ird7a") == b"alpha"
 
@@ -505,7 +503,7 @@ def test_idle_connections_do_not_block_the_server(server, client):
         left = []
         for _ in range(MAX_CONNECTIONS + 50):
             left.append(stack.enter_context(socket.create_connection(("127.0.0.1", server.port), timeout=10)))
-            left[-1].sendall(b"POST /api/v0/id HTTP/1.1\r\nHost: ")
+            left[-1].sendall(b"POST /api/v0/version HTTP/1.1\r\nHost: ")
         for _ in range(2):  # the first may be accepted together with some idle connections
             with IpfsClient(server.api, timeout=20) as newcomer:
                 assert newcomer.cat(cid) == b"still here"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import json
 from dataclasses import replace
-from pathlib import Path
 from string import Formatter
 from typing import Any
 
@@ -19,7 +18,6 @@ from hydra_node.chain.bindings.events import (
     JobOpened,
     RecordPosted,
     Slashed,
-    TrainerJoined,
 )
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Result, TrainingTerms
 from hydra_node.chain.contracts import phases
@@ -28,10 +26,8 @@ from hydra_node.chain.enums import Kind, Review, Role, Stage, State, SubmissionS
 from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards.tree import Reward, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.dashboard.nodes import NodeFolder
-from hydra_node.dashboard.pages import PAGES, activity, money, overview, swarm
+from hydra_node.dashboard.pages import PAGES, activity, money, overview
 from hydra_node.dashboard.pages.phases import phase_of
-from hydra_node.dashboard.progress import Progress, ProgressReader, Step, downsample
 from hydra_node.dashboard.snapshot import Balances, Snapshot
 from tests.support.events import FakeHistory, make_event
 
@@ -125,13 +121,6 @@ def test_activity_templates_match_the_contracts() -> None:
         assert used <= {field.name for field in dataclasses.fields(kind)}, kind
 
 
-def test_accuracy_is_read_under_the_trainers_key(tmp_path: Path) -> None:
-    path = tmp_path / "training" / "job-3" / "metrics.jsonl"
-    path.parent.mkdir(parents=True)
-    path.write_text('{"step": 1}\n{"step": 2, "validation_accuracy": 0.75}\n')
-    assert [step.accuracy for step in ProgressReader().read([NodeFolder("tom", tmp_path)])[0].steps] == [None, 0.75]
-
-
 def test_pages_serialize_amounts_as_strings() -> None:
     # JavaScript numbers lose precision above 2^53, so amounts must be strings.
     for name, page in PAGES.items():
@@ -155,30 +144,3 @@ def test_activity_is_newest_first() -> None:
         "The jury reviewed round 1 of campaign 1: upheld",
         "0xbbbb…bbbb opened campaign 1 with 500 HYDRA",
     ]
-
-
-def test_local_batches_use_on_chain_trainer_names() -> None:
-    from hydra_node.p2p.identity import Identity, public_key_of
-
-    peer, other = (str(Identity.from_seed(bytes([seed]) * 32).peer_id) for seed in (1, 2))
-    joined = make_event(TrainerJoined, job_id=3, trainer=ADA, peer_key=public_key_of(peer))
-    steps = (Step(1, shares={peer: 90, other: 38}), Step(2, shares={peer: 128}))
-    shares = swarm.page(snapshot(joined, progress=[Progress("tom", 3, steps)]))["shares"]
-    assert {each["name"]: each["samples"] for each in shares["peers"]} == {"ada": [90, 128], f"…{other[-6:]}": [38, 0]}
-
-
-def test_progress_reader_handles_appends_and_partial_lines(tmp_path: Path) -> None:
-    path = tmp_path / "training" / "job-3" / "metrics.jsonl"
-    path.parent.mkdir(parents=True)
-    path.write_text('{"step": 1, "loss": 2.5, "new": true}\n{"step": 2, "lo')
-    reader, node = ProgressReader(), [NodeFolder("tom", tmp_path)]
-    assert [step.step for step in reader.read(node)[0].steps] == [1]
-    with path.open("a") as file:
-        file.write('ss": 2.0}\n')
-    assert [step.loss for step in reader.read(node)[0].steps] == [2.5, 2.0]
-
-
-def test_downsample_keeps_the_latest_step() -> None:
-    kept = downsample([Step(number) for number in range(1, 1001)], 240)
-    assert len(kept) == 200 and kept[-1].step == 1000
-    assert downsample([], 240) == ()

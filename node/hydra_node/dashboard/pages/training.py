@@ -13,7 +13,6 @@ from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.events.base import JobEvent
 from hydra_node.curves import SCALE, Curves, StepMetrics
 from hydra_node.dashboard.pages.phases import phase_of
-from hydra_node.dashboard.progress import Progress
 from hydra_node.dashboard.snapshot import Snapshot
 from hydra_node.jobs.attestations import Attestations
 from hydra_node.settlements import SettlementDocument
@@ -63,7 +62,6 @@ def details(snapshot: Snapshot, number: int) -> dict[str, Any]:
         "progress": _progress(snapshot, number, posts, settled, attested),
         # Without the result, it is unknown which posts are still needed.
         "curves": _curves(snapshot, final.curves, posts if loaded.value or loaded.error else [], settled, terms.steps),
-        "seen_here": [_local(each) for each in snapshot.progress if each.job == number],
         "audits": {
             "final": audited is final,
             "error": loaded.error,
@@ -182,11 +180,3 @@ def _trainers(snapshot: Snapshot, number: int, document: SettlementDocument) -> 
             }
         )
     return trainers
-
-
-def _local(progress: Progress) -> dict[str, Any]:
-    return {
-        "node": progress.node,
-        "loss": [(step.step + 1, step.loss) for step in progress.steps],
-        "samples_per_s": [(step.step + 1, step.samples_per_s) for step in progress.steps],
-    }

@@ -59,12 +59,11 @@ export function clear() {
 export function job(page) {
   if (!page) return show("job-title", "No such job");
   show("job-title", named(page), " ", phase(page));
-  part("summary", { ...page, seen_here: null, transactions: null }, () => summary(page));
+  part("summary", { ...page, transactions: null }, () => summary(page));
   if (page.kind === "training") {
     part("curves", page.curves, () => curves(page));
     part("model", [page.model, page.export], () => page.model && model(page));
     part("audits", page.audits, () => audits(page.audits));
-    part("local", page.seen_here, () => page.seen_here.map(local));
     part("configuration", page.configuration, () => configuration(page.configuration));
   } else {
     part("audits", page.submissions, () => submissions(page));
@@ -123,11 +122,6 @@ function curves({ curves: all, progress: { steps } }) {
     h("div", { class: "columns" }, figures),
     all.missing > 0 && nothing(`${count(all.missing)} posts could not be read.`),
   );
-}
-
-function local({ node, loss, samples_per_s: speed }) {
-  const figure = (title, name, points) => plot({ id: `${name}-${node}`, title, lines: [{ name, points }] });
-  return panel(`Live from ${node}, on this machine`, h("div", { class: "columns" }, figure("Loss of its local batch", "loss", loss), figure("Throughput of all trainers", "samples/s", speed)));
 }
 
 function model({ number, model: cid, export: status }) {

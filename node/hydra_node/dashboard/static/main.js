@@ -21,7 +21,6 @@ const draw = {
   },
   trouble: ({ text }) => showError(text),
   overview: pages.overview,
-  swarm: pages.swarm,
   training: pages.training,
   data: pages.data,
   money: (page) => pages.money(page, (number, account) => act(number, "claim", account)),

@@ -1,8 +1,7 @@
 // Page renderers. Each receives the data of the server-sent event with the same name.
 
 import { facts, h, show, table } from "./dom.js";
-import { account, amount, count, size, until, when } from "./format.js";
-import { plot } from "./plot.js";
+import { account, amount, count, until, when } from "./format.js";
 
 export const nothing = (text) => h("p", { class: "quiet" }, text);
 export const phase = (each) => h("span", { class: "tag" }, each.phase, each.until ? [", ", until(each.until)] : "");
@@ -28,28 +27,6 @@ export function overview(page) {
   const activity = page.happened.map((each) => h("li", {}, when(each.at), each.text));
   show("happened", activity.length ? h("ul", { class: "list" }, activity) : nothing("No activity yet."));
 }
-
-export function swarm(page) {
-  const { shares } = page;
-  const lines = shares?.peers.map((peer) => ({ name: peer.name, points: shares.steps.map((step, index) => [step, peer.samples[index]]) }));
-  const title = `Local batch size by trainer, job ${shares?.job}`;
-  const figure = shares && plot({ id: "shares-table", title, lines });
-  show("shares", figure && h("div", { class: "panel" }, figure));
-  const columns = [
-    ["Node", (node) => [h("strong", {}, node.name), h("br"), h("code", { class: "quiet", title: node.peer }, tail(node.peer))]],
-    ["Connected to", (node) => (node.peers.length ? node.peers.map(connection) : h("span", { class: "quiet" }, "no peers"))],
-    ["Received", (node) => size(node.received), "number"],
-    ["Sent", (node) => size(node.sent), "number"],
-  ];
-  const nodes = () => h("div", { class: "panel" }, table("Local nodes", columns, page.nodes));
-  show("nodes", page.nodes.length ? nodes() : nothing("No local nodes are running."));
-}
-
-const connection = (peer) => h("div", { title: peer.address }, peer.name || place(peer));
-const tail = (id) => `…${id.slice(-8)}`;
-
-/** Describe a remote peer by its ID suffix and host. */
-const place = (peer) => [h("code", {}, tail(peer.peer)), ` at ${peer.address.split("/")[2] ?? "an unknown address"}`];
 
 export function training(page) {
   const columns = [

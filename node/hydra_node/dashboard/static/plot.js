@@ -4,7 +4,6 @@ import { h, table } from "./dom.js";
 import uPlot from "./vendor/uplot.js";
 
 const HEIGHT = 210;
-const COLORS = 6;
 const TABLE_ROWS = 8;
 
 export const short = (value) => value.toLocaleString(undefined, { maximumSignificantDigits: 3, notation: value >= 1e5 ? "compact" : "standard" });
@@ -28,9 +27,9 @@ class LinePlot extends HTMLElement {
     const color = (name) => () => getComputedStyle(this).getPropertyValue(name);
     const axis = { stroke: color("--quiet"), grid: { stroke: color("--line"), width: 1 }, ticks: { show: false } };
     const label = (value) => (value == null ? "–" : short(value) + this.unit);
-    const series = this.lines.map((line, index) => ({
+    const series = this.lines.map((line) => ({
       label: line.name,
-      stroke: color(`--line-${(line.color ?? index % COLORS) + 1}`),
+      stroke: color(`--line-${line.color + 1}`),
       dash: line.dashed ? [5, 4] : [],
       width: 2,
       spanGaps: true,
@@ -44,7 +43,7 @@ class LinePlot extends HTMLElement {
 }
 customElements.define("line-plot", LinePlot);
 
-/** Create a figure. Each line has a `name` and [step, value] `points`; the x axis extends to at least `steps`. */
+/** Create a figure. Each line has a `name`, a `color` index and [step, value] `points`; the x axis extends to at least `steps`. */
 export function plot({ id, title, lines, unit = "", steps = 0 }) {
   lines = lines.map((line) => ({ ...line, points: line.points.filter(([, value]) => value !== null) })).filter((line) => line.points.length);
   if (!lines.length) return null;

@@ -176,10 +176,6 @@ class PeerNode:
         """The currently connected peers."""
         return self._transport.peers
 
-    def connected(self) -> list[tuple[PeerId, str]]:
-        """Return each connected peer with its multiaddr, or with an empty string if none is known."""
-        return [(peer, next(map(str, self._peerstore.get(peer)), "")) for peer in self.peers]
-
     def remote_host(self, peer_id: PeerId) -> str:
         """Return the remote IP address of the connection to `peer_id`.
 

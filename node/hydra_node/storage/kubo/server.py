@@ -1,4 +1,4 @@
-"""The part of the Kubo RPC API (docs.ipfs.tech/reference/kubo/rpc) that `IpfsClient` and the dashboard use.
+"""The part of the Kubo RPC API (docs.ipfs.tech/reference/kubo/rpc) that `IpfsClient` uses, and `stats/bw`.
 
 Any client can write to the store, so the server binds only to loopback. To block requests from web pages, it accepts
 only POST and rejects foreign Host and Origin headers.
@@ -9,7 +9,7 @@ import base64
 import hmac
 import json
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
@@ -58,13 +58,6 @@ _log = logging.getLogger(__name__)
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-class ConnectedPeer(NamedTuple):
-    """An entry in the `swarm/peers` response."""
-
-    peer_id: str
-    address: str
-
-
 class Traffic(NamedTuple):
     """Block bytes exchanged with peers, as reported by `stats/bw`."""
 
@@ -75,8 +68,8 @@ class Traffic(NamedTuple):
 class KuboRpcServer:
     """An async context manager that serves a block store under `/api/v0/`.
 
-    `fetch` and `fetch_leaves` retrieve missing blocks (None: offline). `peer_id`, `peers` and `traffic` back `id`,
-    `swarm/peers` and `stats/bw`. `max_upload` is in bytes.
+    `fetch` and `fetch_leaves` retrieve missing blocks (None: offline). `traffic` backs `stats/bw`.
+    `max_upload` is in bytes.
     With a `secret`, every request must carry it as the password of HTTP basic authentication; `api` includes it.
     """
 
@@ -86,8 +79,6 @@ class KuboRpcServer:
         fetch: Fetch | None = None,
         *,
         fetch_leaves: FetchLeaves | None = None,
-        peer_id: str = "",
-        peers: Callable[[], Sequence[ConnectedPeer]] = tuple,
         traffic: Callable[[], Traffic] = lambda: Traffic(0, 0),
         max_upload: int = MAX_UPLOAD_BYTES,
         secret: str = "",
@@ -95,7 +86,7 @@ class KuboRpcServer:
         self._store = store
         self._reader = FetchingReader(store, fetch, fetch_leaves)
         self._port = 0
-        self._peer_id, self._peers, self._traffic = peer_id, peers, traffic
+        self._traffic = traffic
         self._max_upload = max_upload
         self._secret = secret
         self._listener: asyncio.Server | None = None
@@ -147,7 +138,6 @@ class KuboRpcServer:
     def _routes(self) -> dict[str, _Handler]:
         return {
             "version": self._version,
-            "id": self._id,
             "add": self._add,
             "cat": self._cat,
             "ls": self._ls,
@@ -157,7 +147,6 @@ class KuboRpcServer:
             "pin/rm": self._pin_rm,
             "routing/provide": self._routing_provide,
             "stats/bw": self._stats_bw,
-            "swarm/peers": self._swarm_peers,
         }
 
     # Middleware
@@ -202,20 +191,6 @@ class KuboRpcServer:
 
     async def _version(self, _request: web.Request) -> web.StreamResponse:
         return web.json_response({"Version": VERSION, "Commit": "", "Repo": "11", "System": "hydra", "Golang": ""})
-
-    async def _id(self, _request: web.Request) -> web.StreamResponse:
-        return web.json_response(
-            {
-                "ID": self._peer_id,
-                "PublicKey": "",
-                "Addresses": [],
-                "AgentVersion": "hydra-node",
-                "ProtocolVersion": "hydra/1",
-            }
-        )
-
-    async def _swarm_peers(self, _request: web.Request) -> web.StreamResponse:
-        return web.json_response({"Peers": [{"Addr": peer.address, "Peer": peer.peer_id} for peer in self._peers()]})
 
     async def _stats_bw(self, _request: web.Request) -> web.StreamResponse:
         traffic = self._traffic()
