@@ -190,26 +190,22 @@ def explain(
 def report(
     *,
     campaign: Annotated[int, typer.Argument(min=1, help="Campaign ID.")],
-    html: Annotated[Path | None, typer.Option("--html", help="Write an HTML report with plots to this file.")] = None,
     chain: ChainOptions,
     swarm: SwarmOptions,
 ) -> None:
     """Print accepted items and rejection reasons per submission and per class, as JSON.
 
-    Example: hydra-validator report 1 --html campaign-1.html
+    Example: hydra-validator report 1
     """
     from hydra_validator.campaign import published
-    from hydra_validator.scoring.page import page, summary
+    from hydra_validator.scoring.summary import summary
 
     client = chain.reader()
 
     async def main() -> None:
         async with swarm.ephemeral_host(client) as host:
             found = await published.fetch(client, host, campaign)
-        facts = summary(found.report)
-        if html is not None:
-            html.write_text(page(found.policy.title, facts), encoding="utf-8")
-        typer.echo(json.dumps(facts, indent=1))
+        typer.echo(json.dumps(summary(found.report), indent=1))
 
     session.run(main())
 

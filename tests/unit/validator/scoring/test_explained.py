@@ -1,4 +1,4 @@
-"""A score can be explained, and a campaign's report read by people and programs."""
+"""A score can be explained, and a campaign's report summarized."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from hydra_node.storage.ipld import dag
 from hydra_validator.campaign.explanation import NoSuchItemError, measures, verdict
 from hydra_validator.campaign.published import Published
 from hydra_validator.scoring import report
-from hydra_validator.scoring.page import page, summary
 from hydra_validator.scoring.score import score_campaign, seed_of
+from hydra_validator.scoring.summary import summary
 from tests.support.validator.digits_campaign import SCHEMA, Cast, cast
 
 BLOCK = bytes(range(32))
@@ -65,11 +65,9 @@ def test_what_does_not_exist_is_named(published: Published, submission: int, ite
         verdict(published, submission, item)
 
 
-def test_the_report_adds_up_and_shows_no_markup_of_others(published: Published, campaign: Cast) -> None:
+def test_the_report_adds_up(published: Published, campaign: Cast) -> None:
     facts = summary(published.report)
     assert sum(facts["items"].values()) == sum(len(entry.items) for entry in campaign.submissions)
     assert sum(facts["scores"].values()) == facts["items"]["accepted"]
     assert [group["class"] for group in facts["groups"]] == list(range(10))
     assert 0 < facts["acceptance_gap"] < 1
-    shown = page(published.policy.title, facts)
-    assert "&lt;digits&gt;" in shown and "<digits>" not in shown
