@@ -2,7 +2,6 @@
 
 import contextlib
 import datetime
-import errno
 import io
 import json
 from pathlib import Path
@@ -11,8 +10,6 @@ from typing import Any, cast
 import numpy as np
 import pytest
 from rich.console import Console
-from tensorboardX.event_file_writer import EventsWriter
-from tensorboardX.proto.event_pb2 import Event
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.console.output import Output
@@ -104,21 +101,12 @@ def test_throughput_excludes_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
     assert profiler.measure(cast(FlatModel, Prepared()), SPEC, DATA).samples_per_s == pytest.approx(1000)
 
 
-def test_metrics_are_json_lines_and_scalars_for_tensorboard(tmp_path: Path) -> None:
+def test_metrics_are_json_lines(tmp_path: Path) -> None:
     for step in (0, 1):
         with Metrics(tmp_path) as metrics:
             metrics.write({"step": step, "loss": 0.5 - step / 4, "digest": "ab"})
     lines = [json.loads(line) for line in (tmp_path / "metrics.jsonl").read_text().splitlines()]
     assert [(line["step"], line["loss"]) for line in lines] == [(0, 0.5), (1, 0.25)]
-    found = {}
-    for file in (tmp_path / "tensorboard").iterdir():
-        data = file.read_bytes()
-        while data:
-            length = int.from_bytes(data[:8], "little")
-            event = Event.FromString(data[12 : 12 + length])
-            data = data[16 + length :]
-            found |= {(value.tag, event.step): value.simple_value for value in event.summary.value}
-    assert found == {("loss", 0): 0.5, ("loss", 1): 0.25}
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="this system has no disk that is always full")
@@ -126,19 +114,6 @@ def test_full_disk_only_disables_metrics(tmp_path: Path, caplog: pytest.LogCaptu
     (tmp_path / "metrics.jsonl").symlink_to("/dev/full")
     with Metrics(tmp_path) as metrics:
         for step in (0, 1):
-            metrics.write({"step": step, "loss": 0.5})
-    assert caplog.text.count("metrics are disabled") == 1
-
-
-def test_tensorboard_write_failure_does_not_block(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    def full(_: EventsWriter) -> None:
-        raise OSError(errno.ENOSPC, "No space left on device")
-
-    with Metrics(tmp_path) as metrics:
-        monkeypatch.setattr(EventsWriter, "flush", full)
-        for step in range(20):
             metrics.write({"step": step, "loss": 0.5})
     assert caplog.text.count("metrics are disabled") == 1
 

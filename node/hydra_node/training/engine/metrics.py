@@ -1,4 +1,4 @@
-"""Training metrics in JSON Lines and TensorBoard formats."""
+"""Training metrics in JSON Lines format."""
 
 import contextlib
 import json
@@ -7,10 +7,6 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Self
-
-from tensorboardX.event_file_writer import EventsWriter
-from tensorboardX.proto.event_pb2 import Event
-from tensorboardX.proto.summary_pb2 import Summary
 
 from hydra_node.training.engine.workload import StepReport
 
@@ -37,15 +33,12 @@ def step_metrics(report: StepReport) -> dict[str, Any]:
 
 
 class Metrics:
-    """Appends to `metrics.jsonl` and `tensorboard/` in `folder`. A write error disables metrics, not training."""
+    """Appends to `metrics.jsonl` in `folder`. A write error disables metrics, not training."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self._file = (folder / "metrics.jsonl").open("a", encoding="utf-8")
         self._disabled = False
-        (folder / "tensorboard").mkdir(exist_ok=True)
-        # SummaryWriter's thread dies on a full disk, after which writes block forever.
-        self._tensorboard = EventsWriter(str(folder / "tensorboard" / "events"), filename_suffix=f".{time.time_ns()}")
 
     def __enter__(self) -> Self:
         return self
@@ -54,25 +47,16 @@ class Metrics:
         self.close()
 
     def close(self) -> None:
-        for each in (self._file, self._tensorboard):
-            with contextlib.suppress(OSError):
-                each.close()
+        with contextlib.suppress(OSError):
+            self._file.close()
 
     def write(self, values: Mapping[str, Any]) -> None:
-        """Log the metrics of `values["step"]`. TensorBoard receives only the scalars."""
+        """Log the metrics of `values["step"]`."""
         if self._disabled:
             return
-        now = time.time()
-        scalars = [
-            Summary.Value(tag=name, simple_value=value)
-            for name, value in values.items()
-            if name != "step" and isinstance(value, int | float)
-        ]
         try:
-            self._file.write(json.dumps({"time": round(now, 3), **values}) + "\n")
+            self._file.write(json.dumps({"time": round(time.time(), 3), **values}) + "\n")
             self._file.flush()
-            self._tensorboard.write_event(Event(wall_time=now, step=values["step"], summary=Summary(value=scalars)))
-            self._tensorboard.flush()
         except OSError as error:
             _log.warning("metrics are disabled until the next restart: %s", error)
             self._disabled = True
