@@ -51,7 +51,7 @@ class StaticProfile(WaterFill):
 class RiskMargin(BatchPolicy):
     """Water-filling with one standard deviation on top of each worker's mean overhead."""
 
-    def plan(self, total: int, present: BoolArray) -> IntArray:
+    def propose(self, total: int, present: BoolArray) -> IntArray:
         log_cost, mean, newest = self.costs.expected()
         overhead = np.where(present, mean + newest.std(axis=-2), ABSENT)
         return round_sizes(total, water_fill_fractional(total, overhead, np.exp(log_cost), self.costs.limit))
@@ -64,7 +64,7 @@ class SampleAverage(BatchPolicy):
         super().__init__(shape)
         self._hedge = Hedge(shape)
 
-    def plan(self, total: int, present: BoolArray) -> IntArray:
+    def propose(self, total: int, present: BoolArray) -> IntArray:
         log_cost, mean, newest = self.costs.expected()
         hedged = self._hedge.plan(
             total, present, overheads=newest, mean=mean, per_sample=np.exp(log_cost), limit=self.costs.limit

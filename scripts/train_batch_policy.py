@@ -97,7 +97,7 @@ def collect(
                     best[:, None],
                 )
             )
-        sizes = policy.equalize(round_sizes(total, apply_corrections(observation, change, exclude)), observation)
+        sizes = policy.assign(round_sizes(total, apply_corrections(observation, change, exclude)), costs.present)
         seconds, seen = cluster.step(sizes)
         policy.observe(sizes, seen.compute, seen.overhead, seen.send)
         if step >= 20:

@@ -21,14 +21,20 @@ _LIMIT_TTL_GROWTH = 3.0
 _MAX_STRIKES = 10
 _PRECISION = 0.06
 _PROBE_FRACTION = 0.3
-_MIN_IDLE_DECAY = 0.02
+_RECENT_STEPS = 4
+_OUTDATED = 2.0  # times the largest recent value
+_NOISE_PER_ERROR = 2.6
+_MIN_GROWTH = 0.3  # of a batch, to show how the time depends on it
+_MAX_WARM_UP = 0.3  # of a log cost
+_MAX_SAVING = 0.5  # of the log cost per sample, relative to the log growth
 
 
 class CostEstimator(WorkerIndexed):
     """Per-worker cost estimates; NaN for a worker that has not been observed.
 
     `log_cost` is the smoothed log of seconds per sample, `measured` its latest measurement, `innovation` the difference
-    between measurement and prediction, and `limit` the largest local batch that appears to fit in memory.
+    between measurement and prediction, `fitted` the largest local batch that has run at that cost, and `limit` the
+    largest that appears to fit in memory.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
@@ -37,16 +43,15 @@ class CostEstimator(WorkerIndexed):
         self.measured = np.full(shape, np.nan)
         self.innovation = np.zeros(shape)
         self.limit = np.full(shape, np.inf)
-        self._fitted = np.zeros(shape)
+        self.fitted = np.zeros(shape)
         self._too_large = np.full(shape, np.inf)
         self._strikes = np.zeros(shape)
         self._limit_expiry = np.zeros(shape)
-        self._count = np.zeros(shape)
-        self._costs, self._overheads, self._sends, self._deviations = (
+        self._overheads, self._sends, self._deviations, self._savings = (
             np.full((*shape[:-1], WINDOW, shape[-1]), np.nan) for _ in range(4)
         )
         self._steps = 0
-        self._compute = np.zeros(shape)
+        self._compute, self._samples = np.zeros(shape), np.zeros(shape)
         self._expected: tuple[FloatArray, FloatArray, FloatArray] | None = None
 
     def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
@@ -57,7 +62,8 @@ class CostEstimator(WorkerIndexed):
         known = ~np.isnan(self.log_cost)
         max_jump = np.where(self.innovation > _MAX_JUMP, np.inf, _MAX_JUMP)
         self.innovation = innovation = np.where(worked & known, measured - self.log_cost, 0.0)
-        thrashes = (innovation > _THRASHING) & (samples > self._fitted)
+        unprecedented = samples > (1 + _MIN_GROWTH) * self.fitted
+        thrashes = (innovation > _THRASHING) & (samples > self.fitted)
         self._update_limit(samples, worked, thrashes, innovation < -_THRASHING)
 
         # Adaptive gain: smooth deviations within the noise, but track large ones immediately. A drastic slowdown counts
@@ -69,12 +75,19 @@ class CostEstimator(WorkerIndexed):
         # A batch that thrashed says nothing about the cost, which follows the others' instead, as after their warm-up.
         common = _quantile(np.where(learns, updated - self.log_cost, np.nan)[..., None], 0.5)[..., 0]
         self.log_cost = np.where(learns, updated, self.log_cost + thrashes * np.nan_to_num(common))
-        self.measured = np.where(learns, measured, self.measured)
-        self._count = self._count + learns
-        self._decay_idle(worked)
 
         row = self._steps % WINDOW
-        self._costs[..., row, :] = np.where(learns, measured, np.nan)
+        # Only a worker's largest batch yet is evidence. Other changes tend to follow its load, which distorts the cost.
+        growth = np.log(np.maximum(samples, 1) / np.maximum(self._samples, 1))
+        grew = learns & (self._samples > 0) & unprecedented
+        saved = self.measured - measured
+        # What the other workers saved too, as after their warm-up, is not due to the growth.
+        shared = np.fmin.reduce(np.where(learns & (growth <= 0), saved, np.nan), axis=-1, keepdims=True)
+        np.divide(
+            saved - np.nan_to_num(shared).clip(0.0, _MAX_WARM_UP), growth, out=self._savings[..., row, :], where=grew
+        )
+        self.measured = np.where(learns, measured, self.measured)
+        self._samples = np.where(learns, samples, 0.0)
         self._overheads[..., row, :], self._sends[..., row, :] = overhead, send
         # Subtracting a neighbor's innovation removes changes that affect all workers alike.
         compared = np.where(worked & known, innovation, np.nan)
@@ -93,9 +106,26 @@ class CostEstimator(WorkerIndexed):
         deviations = self._deviations[..., : max(self._steps, 1), :].reshape(*self.shape[:-1], -1, 1)
         return 0.5 * np.nan_to_num(_quantile(deviations, 0.5)[..., 0])
 
-    def long_run(self) -> FloatArray:
-        """Return each worker's median seconds per sample in the window, or else the median of the others."""
-        return np.exp(_impute(_quantile(self._costs[..., : max(self._steps, 1), :], 0.5)[..., 0, :]))
+    @property
+    def noise(self) -> FloatArray:
+        """The standard deviation of the log ratio of two equal workers' compute times in one step (..., 1)."""
+        return _NOISE_PER_ERROR * self.error
+
+    @property
+    def is_proportional(self) -> BoolArray:
+        """Whether growing batches have shown that the compute time is proportional to the batch size (..., 1)."""
+        return _quantile(self._savings.reshape(*self.shape[:-1], -1, 1), 0.5)[..., 0] < _MAX_SAVING
+
+    def least_overhead(self) -> FloatArray:
+        """Return each worker's least recent overhead plus its least recent send time, which no short pause affects.
+
+        In a step without a report, a worker gets the median of the others.
+        """
+        recent = np.stack([self._recent(self._overheads), self._recent(self._sends)])
+        typical = _quantile(recent[..., None], 0.5)[..., 0]
+        least = np.fmin.reduce(np.where(np.isnan(recent), typical, recent), axis=-2)
+        total: FloatArray = np.nan_to_num(least).sum(axis=0)
+        return total
 
     def _update_limit(self, samples: IntArray, worked: BoolArray, thrashes: BoolArray, recovers: BoolArray) -> None:
         """Infer memory limits: a batch larger than any that fit, and several times slower per sample, thrashed.
@@ -106,27 +136,18 @@ class CostEstimator(WorkerIndexed):
         """
         fits = worked & ~thrashes
         self._too_large = np.minimum(self._too_large * _LIMIT_RELAXATION, np.where(thrashes, samples, np.inf))
-        self._fitted = np.where(fits, np.where(recovers, samples, np.maximum(self._fitted, samples)), self._fitted)
+        self.fitted = np.where(fits, np.where(recovers, samples, np.maximum(self.fitted, samples)), self.fitted)
         self._strikes = np.minimum(self._strikes + thrashes, _MAX_STRIKES)
         ttl = np.where(self._strikes > 1, _LIMIT_TTL_STEPS * _LIMIT_TTL_GROWTH**self._strikes, _FIRST_LIMIT_TTL_STEPS)
         self._limit_expiry = np.where(thrashes, self._steps + ttl, self._limit_expiry)
-        disproved = self._too_large <= self._fitted
+        disproved = self._too_large <= self.fitted
         self._strikes = np.where(disproved, 0.0, self._strikes)
         expired = disproved | (self._steps >= self._limit_expiry)
         self._too_large = np.where(expired, np.inf, self._too_large)
-        between = self._too_large - self._fitted
+        between = self._too_large - self.fitted
         self.limit = np.where(
-            between > _PRECISION * self._fitted + 1, self._fitted + between * _PROBE_FRACTION, self._fitted
+            between > _PRECISION * self.fitted + 1, self.fitted + between * _PROBE_FRACTION, self.fitted
         )
-
-    def _decay_idle(self, worked: BoolArray) -> None:
-        """Decay the cost of slow, idle workers toward the mean, the faster the fewer measurements support it."""
-        known = ~np.isnan(self.log_cost)
-        counts = known.sum(axis=-1, keepdims=True)
-        average = np.where(known, self.log_cost, 0.0).sum(axis=-1, keepdims=True) / np.maximum(counts, 1)
-        slow = known & ~worked & (self.log_cost > average)
-        decay = np.maximum(_MIN_IDLE_DECAY, 0.5**self._count)
-        self.log_cost = np.where(slow, self.log_cost + decay * (average - self.log_cost), self.log_cost)
 
     def expected(self) -> tuple[FloatArray, FloatArray, FloatArray]:
         """Return the log cost per sample, the mean overhead and the recent overheads (..., steps, workers).
@@ -134,8 +155,7 @@ class CostEstimator(WorkerIndexed):
         Overheads include the send time. An unobserved worker gets the median of the others.
         """
         if self._expected is None:
-            steps = max(self._steps, 1)
-            recent = self._clean(self._overheads[..., :steps, :]) + self._clean(self._sends[..., :steps, :])
+            recent = self._clean(self._overheads) + self._clean(self._sends)
             self._expected = _impute(self.log_cost), recent.mean(axis=-2), recent
         return self._expected
 
@@ -143,12 +163,17 @@ class CostEstimator(WorkerIndexed):
         super()._reindex(indices, fresh)
         self._expected = None
 
+    def _recent(self, history: FloatArray) -> FloatArray:
+        return history[..., (self._steps - 1 - np.arange(_RECENT_STEPS)) % WINDOW, :]
+
     def _clean(self, history: FloatArray) -> FloatArray:
         """Return times (..., steps, workers) without outliers and gaps.
 
         A worker's largest times are lowered to its next ones (winsorized). A worker with only one is compared with the
-        other workers instead.
+        other workers instead. Times far above all of its recent ones belong to a slow phase that has ended.
         """
+        outdated = history > _OUTDATED * np.fmax.reduce(self._recent(history), axis=-2, keepdims=True)
+        history = np.where(outdated, np.nan, history)[..., : max(self._steps, 1), :]
         seen = ~np.isnan(history)
         counts = seen.sum(axis=-2, keepdims=True)
         ceiling = _quantile(history, _OUTLIER_QUANTILE)

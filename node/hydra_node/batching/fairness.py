@@ -1,90 +1,157 @@
 """Equal work for equal machines.
 
 Trainers are paid per sample, and a plan that minimizes the step time turns every measurement error into a difference in
-pay. Two workers are therefore treated as equal unless their predicted times for the same batch differ significantly.
-Equal workers share their samples evenly, and the one that has had fewer catches up, as in deficit round robin
-(Shreedhar and Varghese, 1996).
+pay. Any two workers are therefore treated as equal, whatever the policy estimates, until one is shown to be slower.
+That verdict expires. Equal workers share their samples evenly, and the one that has had fewer catches up, as in deficit
+round robin (Shreedhar and Varghese, 1996).
 """
 
+from typing import Any
+
 import numpy as np
+import numpy.typing as npt
 
 from hydra_node.batching.estimator import CostEstimator
 from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray, round_sizes, scale_sizes
 from hydra_node.batching.worker_index import WorkerIndexed
 
-_SIGNIFICANCE = 3.0  # standard errors
-_PRIOR_ERROR = 0.3  # of a log cost after one step, when the noise is unknown
-_MAX_ERROR = 0.13  # twice the cost is always significant
-_MEDIAN_ERROR = 2.5  # of the median of n costs, times sqrt(n), relative to the error of the current estimate
-_MIN_TOLERANCE, _MIN_LONG_RUN_TOLERANCE = 0.03, 0.1  # of the two workers' mean time
-_MAX_TOLERANCE = 0.55
-_SCHEDULING_SECONDS = 0.1  # under heavy noise, equal machines can differ by this much, or threefold, for many steps
-_MAX_REPAYMENT = 0.5  # of the two workers' mean batch
-_BOOST_ERRORS = (0.05, 0.1)  # from no boost to a doubled batch
-_DECAY = 0.97
+_PRIOR_NOISE = 0.25  # of a log time ratio in the first step, before the noise has been measured
+_MIN_NOISE = 0.03
+_MIN_TOLERANCE, _MAX_TOLERANCE = 0.1, 0.35  # bounds on the log time ratio that does not count as evidence
+_SCHEDULING_SECONDS = 0.1  # under heavy noise, equal machines can differ by this much for many steps
+_HEAVY_NOISE = (0.13, 0.26)  # from none of that allowance to all of it
+_VERDICT = 0.9  # the suspicion that ends a presumption of equality; a step adds at most 1
+_TRUSTED, _LONG_TRUSTED = -2.6, -8.6  # the least suspicions, from which a verdict takes four and ten steps
+_FIRST_VERDICT_STEPS = 2  # each further verdict on a pair stands four times as long
+_MAX_VERDICT_STEPS = 6.0  # divided by the noise
+_CONFIRMED_VERDICT_STEPS = 16
+_AVERAGING_ROUNDS = 3
+_MAX_GROWTH = 0.25  # of an equal share, per step
+_MAX_REPAYMENT = 1.0  # of the two workers' mean batch
 
 
 class Fairness(WorkerIndexed):
-    """Evens out the batches of equal workers. `surplus` is each worker's recent samples above an equal share."""
+    """Tracks which workers are slower than which, and evens out the batches of all other pairs.
+
+    The state has shape (..., workers, workers), and entry (i, j) is about worker i being slower than worker j. It is a
+    cumulative sum test (Page, Continuous Inspection Schemes, 1954) of the workers' times in the same steps.
+    """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
-        self.surplus = np.zeros(shape)
+        pairs = (*shape, shape[-1])
+        self._suspicion = np.zeros(pairs)
+        self._duration = np.zeros(pairs)
+        self._steps_left = np.zeros(pairs)
+        self._steps = 0
+        self._kept = np.zeros(shape)  # the part of its last batch that each worker keeps in any case
 
-    def equalize(self, sizes: IntArray, present: BoolArray, costs: CostEstimator, log_cost: FloatArray) -> IntArray:
-        """Return `sizes` with samples moved between equal workers, and record the result as assigned.
+    def observe(self, samples: IntArray, compute: FloatArray, costs: CostEstimator) -> None:
+        """Weigh the evidence of one step's batch sizes and compute times, which `costs` has already observed."""
+        self._steps += 1
+        measured_noise = costs.noise[..., None]
+        noise = np.maximum(measured_noise, max(_PRIOR_NOISE / self._steps, _MIN_NOISE))
+        proportional = costs.is_proportional[..., None] & (measured_noise < _HEAVY_NOISE[1])
+        # A newcomer's small batches are compared cautiously in any case.
+        proportional = proportional & (2 * costs.fitted >= samples.mean(axis=-1, keepdims=True))[..., None]
+        lateness, computing = _lateness(samples, compute, costs, proportional)
+        evidence = _evidence(samples, lateness, noise * computing)
+
+        # Unless estimates can be trusted at any batch size, a batch shrinks only as much as its worker was late.
+        excess = np.nan_to_num(lateness)
+        self._kept = np.where(proportional[..., 0], 0.0, np.exp(-excess.max(axis=-1, initial=0.0)))
+
+        # Only then can a worker with a smaller batch be confirmed to be slower. Other verdicts run out.
+        confirmed = proportional & (self._steps_left > 0) & ((evidence == 1) | np.isnan(lateness))
+        # A larger overhead, such as that of a slow link, shows at any batch size and keeps a verdict standing.
+        own_overhead, other_overhead = _pairs(costs.least_overhead())
+        burdened = own_overhead - other_overhead > _MAX_TOLERANCE * (other_overhead + compute[..., None, :])
+        self._steps_left = np.where(confirmed, _CONFIRMED_VERDICT_STEPS, np.maximum(self._steps_left - ~burdened, 0))
+        # The first reports lack the send time, so they earn no trust.
+        least = np.where(proportional, _TRUSTED, _LONG_TRUSTED) if self._steps > 1 else 0.0
+        suspicion = np.where(self._steps_left > 0, 0.0, np.maximum(self._suspicion + evidence, least))
+
+        slower = suspicion > _VERDICT
+        # The noisier the times, the likelier a verdict is wrong.
+        longer = np.clip(4 * self._duration, _FIRST_VERDICT_STEPS, _MAX_VERDICT_STEPS / noise)
+        self._duration = np.select([slower, suspicion <= _TRUSTED], [longer, 0.0], self._duration)
+        self._steps_left = np.where(slower, self._duration, self._steps_left)
+        self._suspicion = np.where(slower, 0.0, suspicion)
+
+    def equalize(
+        self, sizes: IntArray, present: BoolArray, *, limit: FloatArray, previous: IntArray, surplus: FloatArray
+    ) -> IntArray:
+        """Return `sizes` with samples moved between the workers that count as equal.
 
         Args:
-            sizes: The local batch sizes that minimize the step time.
+            sizes: The local batch sizes that the policy proposes.
             present: Mask of the available workers.
-            costs: The estimates that `sizes` is based on.
-            log_cost: Predicted log seconds per sample in this step.
+            limit: Each worker's largest allowed batch.
+            previous: The batch sizes of the previous step.
+            surplus: Each worker's recent samples above an equal share.
         """
-        total, error = int(sizes.sum(axis=-1).max()), costs.error
-        targets = sizes.astype(np.float64)
-        batch = _pair_mean(targets)
-        equal, tolerance = _compare(batch, costs, np.exp(log_cost), error)
-        room = np.where(present, costs.limit, -1.0)
-        equal &= batch <= np.minimum(room[..., :, None], room[..., None, :])
+        total = int(sizes.sum(axis=-1).max())
+        mean_batch = np.add(*_pairs(sizes)) / 2
+        eligible = present[..., None] & (self._steps_left == 0) & (mean_batch <= limit[..., None])
+        equal = eligible & eligible.swapaxes(-1, -2)
 
-        repayment = np.minimum(tolerance, _MAX_REPAYMENT * batch)
-        flow = _excess(targets) + np.clip(_excess(self.surplus), -repayment, repayment)
         # Metropolis weights conserve the total, and give the mean within a group of equal workers.
-        degree = equal.sum(axis=-1)
-        weight = equal / np.maximum(np.maximum(degree[..., :, None], degree[..., None, :]), 1)
-        targets = np.maximum(targets - (weight * flow).sum(axis=-1), 0.0)
+        weight = equal / np.maximum(np.maximum(*_pairs(equal.sum(axis=-1))), 1)
+        targets = sizes.astype(np.float64)
+        for _ in range(_AVERAGING_ROUNDS):
+            targets -= (weight * np.subtract(*_pairs(targets))).sum(axis=-1)
 
-        # Very noisy times are mostly scheduling delays, which do not shrink with the batch. A small batch then makes
-        # its worker look slow, and only a larger one can show that it is not.
-        targets += np.clip(-self.surplus, 0.0, np.interp(error, _BOOST_ERRORS, (0.0, 1.0)) * targets)
+        trusted = np.maximum(self._suspicion, self._suspicion.swapaxes(-1, -2)) < 0
+        most = np.maximum(trusted * _MAX_REPAYMENT * np.add(*_pairs(targets)) / 2, 1.0)
+        repayment = np.clip(np.subtract(*_pairs(surplus)), -most, most)
+        targets = np.maximum(targets - (weight * repayment).sum(axis=-1), 0.0)
 
-        fair = round_sizes(total, scale_sizes(total, targets, np.maximum(costs.limit, sizes)))
-        self.surplus = _DECAY * self.surplus + np.where(present, fair - total / present.sum(axis=-1, keepdims=True), 0)
-        return fair
+        share = total / present.sum(axis=-1, keepdims=True)
+        targets = np.maximum(targets, present * self._kept * np.minimum(previous, share))
+        # A worker may really be slow, and all would wait for it. Its batch grows gradually, until it is late.
+        grown = previous + np.ceil(np.minimum(np.maximum(previous, 1), _MAX_GROWTH * share))
+        return round_sizes(total, scale_sizes(total, targets, np.maximum(np.minimum(grown, limit), sizes)))
 
-
-def _compare(
-    batch: FloatArray, costs: CostEstimator, per_sample: FloatArray, error: FloatArray
-) -> tuple[BoolArray, FloatArray]:
-    """Return whether each pair of workers is equally fast on `batch`, and the tolerance of that test in samples."""
-    _, overhead, recent = costs.expected()
-    steps = recent.shape[-2]
-    compute = _pair_mean(per_sample) * batch
-    seconds = _pair_mean(overhead) + compute
-    variance = (np.clip(error, _PRIOR_ERROR / steps, _MAX_ERROR)[..., None] * compute) ** 2
-    variance += _pair_mean(recent.var(axis=-2)) / steps
-    tolerance = np.clip(_SIGNIFICANCE * np.sqrt(2 * variance), _MIN_TOLERANCE * seconds, _MAX_TOLERANCE * seconds)
-    long_run_tolerance = np.maximum(tolerance * _MEDIAN_ERROR / np.sqrt(steps), _MIN_LONG_RUN_TOLERANCE * seconds)
-    scheduling = np.minimum(_SCHEDULING_SECONDS, seconds) * np.interp(error, _BOOST_ERRORS, (0.0, 1.0))[..., None]
-    tolerance, long_run_tolerance = np.maximum(tolerance, scheduling), np.maximum(long_run_tolerance, scheduling)
-    now, long_run = (np.abs(_excess(overhead) + _excess(cost) * batch) for cost in (per_sample, costs.long_run()))
-    return (now <= tolerance) & (long_run <= long_run_tolerance), tolerance / _pair_mean(per_sample)
+    def _reindex(self, indices: IntArray, fresh: WorkerIndexed) -> None:
+        known = np.flatnonzero(indices >= 0)
+        for name in ("_suspicion", "_duration", "_steps_left"):
+            old = getattr(self, name)
+            new = np.zeros((*self.shape[:-1], len(indices), len(indices)))
+            new[..., known[:, None], known] = old[..., indices[known, None], indices[known]]
+            setattr(self, name, new)
+        self._kept = np.zeros((*self.shape[:-1], len(indices)))
+        self.shape = self._kept.shape
 
 
-def _pair_mean(values: FloatArray) -> FloatArray:
-    return (values[..., :, None] + values[..., None, :]) / 2
+def _lateness(
+    samples: IntArray, compute: FloatArray, costs: CostEstimator, proportional: BoolArray
+) -> tuple[FloatArray, FloatArray]:
+    """Return how much longer each worker would take for each other one's batch, as a log ratio; NaN if either was idle.
+
+    An unknown part of a compute time does not shrink with the batch, so a small batch looks slow per sample. Unless the
+    times are known to be `proportional`, a worker is therefore assumed to finish any larger batch in the same time.
+    The second result is the part of the other worker's time that it spent computing.
+    """
+    own_samples, other_samples = _pairs(np.maximum(samples, 1))
+    own_compute, other_compute = _pairs(np.where((samples > 0) & (compute > 0), compute, np.nan))
+    own_overhead, other_overhead = _pairs(costs.least_overhead())
+    ratio = other_samples / own_samples
+    own_seconds = own_overhead + own_compute * np.where(proportional, ratio, np.minimum(ratio, 1.0))
+    other_seconds = other_overhead + other_compute
+    heavy_noise = np.interp(costs.noise, _HEAVY_NOISE, (0.0, 1.0))[..., None]
+    scheduling = heavy_noise * np.minimum(_SCHEDULING_SECONDS, 2 * other_seconds)
+    return np.log(own_seconds / (other_seconds + scheduling)), other_compute / other_seconds
 
 
-def _excess(values: FloatArray) -> FloatArray:
-    """Return each worker's value minus each other worker's, with shape (..., workers, workers)."""
-    return values[..., :, None] - values[..., None, :]
+def _evidence(samples: IntArray, lateness: FloatArray, deviation: FloatArray) -> FloatArray:
+    """Return how strongly a `lateness` with the given standard deviation shows a worker to be slower, from -1 to 1."""
+    tolerance = np.clip(2 * deviation, _MIN_TOLERANCE, _MAX_TOLERANCE)
+    evidence = np.nan_to_num((lateness - tolerance) / np.maximum(deviation, _MIN_NOISE))
+    # Being on time with less than three quarters of the other's batch shows nothing.
+    own_samples, other_samples = _pairs(samples)
+    return np.clip(evidence, np.where(own_samples + 1 < 0.75 * other_samples, 0.0, -1.0), 1.0)
+
+
+def _pairs(values: npt.NDArray[Any]) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
+    """Return the value of the first and of the second worker of each pair, to broadcast to (..., workers, workers)."""
+    return values[..., :, None], values[..., None, :]

@@ -7,12 +7,11 @@ import numpy as np
 from safetensors.numpy import load
 
 from hydra_node.batching import policy_network
-from hydra_node.batching.fairness import Fairness
 from hydra_node.batching.fallback import Fallback
 from hydra_node.batching.features import MIN_SIZE, Observation, build_observation
 from hydra_node.batching.forecast import Forecast
 from hydra_node.batching.hedge import Hedge
-from hydra_node.batching.policy import BatchPolicy
+from hydra_node.batching.policy import WaterFill
 from hydra_node.batching.water_filling import BoolArray, FloatArray, IntArray, round_sizes, scale_sizes
 
 
@@ -23,7 +22,7 @@ def pretrained_weights() -> policy_network.Weights:
     return {name: value.astype(np.float64) for name, value in load(data).items()}
 
 
-class Residual(BatchPolicy):
+class Residual(WaterFill):
     """The learned policy, with a fallback to water-filling. `weights` defaults to the pretrained ones."""
 
     def __init__(self, shape: tuple[int, ...], weights: policy_network.Weights | None = None) -> None:
@@ -32,7 +31,6 @@ class Residual(BatchPolicy):
         self._weights = pretrained_weights() if weights is None else weights
         self._forecast = Forecast(shape)
         self._hedge = Hedge(shape)
-        self._fairness = Fairness(shape)
 
     def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
         expected = self.costs.log_cost
@@ -47,19 +45,12 @@ class Residual(BatchPolicy):
         """Return the network's input for the next step. This also updates the hedging margins."""
         return build_observation(total, present, self.costs, self._forecast, self._hedge)
 
-    def plan(self, total: int, present: BoolArray) -> IntArray:
+    def propose(self, total: int, present: BoolArray) -> IntArray:
         observation = self.observation(total, present)
         learned = apply_corrections(
             observation, *policy_network.corrections(self._weights, observation.features, present.astype(np.float64))
         )
-        sizes = self.fallback.choose(round_sizes(total, learned), round_sizes(total, observation.baseline))
-        return self.equalize(sizes, observation)
-
-    def equalize(self, sizes: IntArray, observation: Observation) -> IntArray:
-        """Return `sizes` evened out between equal workers. Call it once per step."""
-        follows_forecast = np.abs(sizes - observation.ahead) + 1 < np.abs(sizes - observation.baseline)
-        log_cost = np.where(follows_forecast, observation.log_cost, self.costs.expected()[0])
-        return self._fairness.equalize(sizes, observation.present, self.costs, log_cost)
+        return self.fallback.choose(round_sizes(total, learned), round_sizes(total, observation.baseline))
 
 
 def apply_corrections(observation: Observation, change: FloatArray, exclude: FloatArray) -> FloatArray:

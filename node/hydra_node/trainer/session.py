@@ -3,10 +3,12 @@
 import asyncio
 import math
 from collections.abc import Callable
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Self
 
 from hydra_node import settlements
+from hydra_node.batching.low_share import LowShareMonitor
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import RecordPosted, RoundSettled
 from hydra_node.collective.errors import EjectedError
@@ -76,6 +78,7 @@ class TrainingSession:
         self._last_reported = self._journal.last
         self._applied: int | None = None  # the latest step of this session
         self._metrics = metrics.Metrics(folder)
+        self._low_share = LowShareMonitor(host.peer_id)
         self._checkpoints = CheckpointManager(host.ipfs, job, folder, report, host.store.discard)
         self._local_checkpoint = LocalCheckpoint(folder / "state", job.spec.round_steps)
         self._poster = SegmentPoster(host.ipfs, client, self._journal, info, report)
@@ -154,6 +157,9 @@ class TrainingSession:
         fields = metrics.step_metrics(step)
         self._metrics.write(fields | self._checkpoints.metrics)
         self._report("step", "", fields)
+        notice = self._low_share.observe(step.shares, step.contributors)
+        if notice is not None:
+            self._report("low_share", f"job {self._job.job_id}: {notice}", {"job": self._job.job_id, **asdict(notice)})
         if self._on_step is not None:
             self._on_step(step)
 

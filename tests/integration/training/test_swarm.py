@@ -1,7 +1,11 @@
 """Multi-process training is bitwise reproducible, and local batch sizes follow throughput."""
 
+import asyncio
 import contextlib
 import json
+import signal
+import sys
+from collections import defaultdict
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -23,7 +27,7 @@ from hydra_node.training.journal.journal import Journal
 from hydra_node.training.optim.optimizers import Vector
 from hydra_node.training.tasks.registry import load_task
 from tests.support.paths import ROOT
-from tests.support.training.trainers import TrainerProcess, is_, launch, stop
+from tests.support.training.trainers import TrainerProcess, at, is_, launch, stop
 
 PROGRAM = ROOT / "tests" / "support" / "training" / "training_process.py"
 COUNT = 400
@@ -95,3 +99,36 @@ async def test_three_processes_match_a_single_process_bitwise(tmp_path: Path, st
     credited = ends[0]["credited"]
     slow, fastest = credited[ends[2]["me"]], max(credited[end["me"]] for end in ends[:2])
     assert slow < 0.5 * fastest, "the throttled machine did not get less"
+
+
+@pytest.mark.slow
+async def test_equal_trainers_earn_equally_after_a_restart_under_load(tmp_path: Path) -> None:
+    spec = SPEC.model_copy(update={"steps": 100, "global_batch": 32})
+    load = await asyncio.create_subprocess_exec(sys.executable, "-I", "-c", "while True: pass")
+    try:
+        async with swarm(tmp_path, spec, {}, {}, {}) as processes:
+            *survivors, killed = processes
+            await killed.wait_for(at(10))
+            await stop([killed])
+            # The job would end before the new process has started, so the others are paused meanwhile.
+            await survivors[0].wait_for(lambda event: event.get("peers") == 2)
+            for survivor in survivors:
+                survivor.process.send_signal(signal.SIGSTOP)
+            processes.append(await launch(PROGRAM, tmp_path / "member-2"))
+            await processes[-1].wait_for(is_("imported"))
+            for survivor in survivors:
+                survivor.process.send_signal(signal.SIGCONT)
+            await survivors[0].wait_for(is_("trained"))
+    finally:
+        load.kill()
+        await load.wait()
+
+    steps = [event["shares"] for event in survivors[0].steps()]
+    assert sum(len(shares) == 3 for shares in steps[15:]) >= 20, "the restarted trainer joined too late"
+    earned, equal = defaultdict[str, float](float), defaultdict[str, float](float)
+    for shares in steps:
+        for peer, samples in shares.items():
+            earned[peer] += samples
+            equal[peer] += spec.global_batch / len(shares)
+    pay = [earned[peer] / equal[peer] for peer in earned]
+    assert max(pay) <= 1.15 * min(pay), steps

@@ -34,6 +34,7 @@ def save(workload: TrainingWorkload, path: Path) -> None:
 
 
 async def main(options: dict[str, Any]) -> None:
+    report("imported")
     spec = parse(options["spec"].encode())
     digits = load_digits()
     samples = for_spec(spec, digits.images[: options["count"]], digits.target[: options["count"]])

@@ -83,8 +83,9 @@ class Context:
         """Update `send_seconds` and `pace` from the acknowledgements of the current contribution."""
         if self.contribution is not None:
             seconds, elements = self.contribution.upload.measure(self.me, now, self.send_seconds)
+            # Zero if nothing was sent. Repeating an old time would keep a member idle after a single slow upload.
+            self.send_seconds = seconds
             if elements:
-                self.send_seconds = seconds
                 self.speeds.report(self.me, min(MAX_SECONDS, seconds * len(self.contribution.vector) / elements))
 
     def finished(self, log: Log) -> bool:

@@ -18,6 +18,7 @@ import numpy as np
 import torch
 from blake3 import blake3
 
+from hydra_node.batching.low_share import LowShareMonitor
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.collective.protocol.record import Ranges
 from hydra_node.collective.protocol.workload import CommittedStep, Contribution, StepConstraints
@@ -91,6 +92,7 @@ class LoopWorkload:
         self._model, self._me, self._ranks, self._senders = model, me, ranks, senders
         self._global_batch = model.job.samples_per_round
         self._planner = Planner(model.job.shares, self._global_batch)
+        self._low_share = LowShareMonitor(me)
         self._partial: tuple[int, Vector] | None = None  # the samples of an incomplete batch, and their sum
         self._requests: SimpleQueue[DeferredCall[Any] | LocalBatch | None] = SimpleQueue()
         self._ended = False
@@ -210,6 +212,9 @@ class LoopWorkload:
         record, vector, before = committed.record, committed.vector, self.sampler_state
         delivered = [peer for peer, samples in zip(record.contributors, record.samples, strict=True) if samples]
         self.sampler_state = before.after(record.ranges, delivered, self._global_batch)
+        notice = self._low_share.observe({peer: length(each) for peer, each in record.ranges.items()}, delivered)
+        if notice is not None:
+            log.warning("%s", notice)
         if self.sampler_state.skipped != before.skipped:
             log.warning("step %d lacks samples: twice, their gradient was late or not finite", self._model.steps)
         if self._missing or self._partial:

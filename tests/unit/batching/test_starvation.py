@@ -1,0 +1,125 @@
+"""No live worker is starved: not by a wrong estimate, a restart, a pause or the policy itself."""
+
+import numpy as np
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from hydra_node.batching.low_share import STEPS, LowShare, LowShareMonitor, Reason
+from hydra_node.batching.planner import POLICIES, BatchPlanner
+from hydra_node.batching.policy import BatchPolicy, WaterFill
+from hydra_node.batching.telemetry import Telemetry
+from hydra_node.batching.turns import MAX_IDLE_STEPS
+from hydra_node.batching.water_filling import BoolArray, IntArray
+from tests.support.batch_schedules import pay_spread, random_schedule, run
+
+
+@pytest.mark.parametrize("policy", ["waterfill", "rl"])
+def test_the_survivor_of_a_restart_keeps_its_share(policy: str) -> None:
+    """Its upload to the killed trainer is never acknowledged, and it reports that time until it sends again."""
+    planner, reports = BatchPlanner(policy), dict[str, Telemetry]()
+    send, waited, shares = 0.05, dict[str, float](), []
+    for step in range(52):
+        members = ["survivor"] if 10 < step < 21 else ["survivor", "killed"]
+        sizes = planner.plan(32, members, reports).sizes
+        compute = {name: 0.3 + 0.05 * size if size else 0.0 for name, size in sizes.items()}
+        reports = {
+            name: Telemetry(size, compute[name], waited.get(name, 0.0), 0.1, send if name == "survivor" else 0.05)
+            for name, size in sizes.items()
+        }
+        waited = {name: max(compute.values()) - own + send for name, own in compute.items()}
+        if len(members) == 2 and sizes["survivor"]:
+            send = 8.0 if step == 10 else 0.05
+        shares.append(sizes["survivor"])
+    assert min(shares) > 0
+    assert sum(shares[21:]) == pytest.approx(16 * len(shares[21:]), rel=0.07)
+
+
+@settings(max_examples=60, deadline=None)
+@given(total=st.integers(1, 40), workers=st.integers(1, 12), seed=st.integers(0, 2**32), favorites=st.integers(1, 12))
+def test_every_worker_gets_turns_under_any_policy(total: int, workers: int, seed: int, favorites: int) -> None:
+    rng = np.random.default_rng(seed)
+
+    class Hostile(BatchPolicy):
+        def propose(self, total: int, present: BoolArray) -> IntArray:
+            chosen = rng.integers(min(favorites, workers), size=total)
+            return np.bincount(chosen, minlength=workers)
+
+    policy = Hostile((workers,))
+    sizes = np.array([policy.plan(total, np.ones(workers, dtype=bool)) for _ in range(40)])
+    assert (sizes.sum(axis=1) == total).all()
+    assert sizes.min() >= 0
+    steps_to_serve_all = -(-workers // total)
+    windows = np.lib.stride_tricks.sliding_window_view(sizes, MAX_IDLE_STEPS + steps_to_serve_all, axis=0)
+    assert windows.any(axis=-1).all()
+
+
+@pytest.mark.parametrize("unreported", [0.0, 1.0, 100.0])
+def test_equal_machines_get_equal_work_even_if_the_policy_favors_one(unreported: float) -> None:
+    class Biased(WaterFill):
+        def propose(self, total: int, present: BoolArray) -> IntArray:
+            return np.array([total, 0, 0])
+
+    policy, overhead = Biased((3,)), np.full(3, 0.1)
+    pay = np.zeros(3)
+    for _ in range(50):
+        sizes = policy.plan(48, np.ones(3, dtype=bool))
+        policy.observe(sizes, np.where(sizes > 0, unreported + sizes / 16, np.nan), overhead, overhead)
+        pay += sizes
+    assert pay.max() <= 1.15 * pay.min()
+
+
+@pytest.mark.parametrize("policy", ["equal", "waterfill", "rl"])
+@pytest.mark.parametrize(("total", "workers"), [(3, 7), (8, 5)])
+def test_equal_machines_take_turns_with_an_indivisible_batch(policy: str, total: int, workers: int) -> None:
+    planner, reports = BatchPlanner(policy), dict[str, Telemetry]()
+    members, pay = [str(index) for index in range(workers)], np.zeros(workers)
+    waited: dict[str, float] = {}
+    for _ in range(50):
+        sizes = planner.plan(total, members, reports).sizes
+        reports = {name: Telemetry(size, 0.2 * size, waited.get(name, 0.0), 0.1) for name, size in sizes.items()}
+        waited = {name: 0.2 * (max(sizes.values()) - size) for name, size in sizes.items()}
+        pay += list(sizes.values())
+    assert pay.max() <= 1.15 * pay.min()
+
+
+@pytest.mark.parametrize("policy", list(POLICIES))
+def test_a_very_slow_worker_is_still_measured(policy: str) -> None:
+    planner, reports, shares = BatchPlanner(policy), dict[str, Telemetry](), []
+    for _ in range(20):
+        sizes = planner.plan(32, ["fast", "slow"], reports).sizes
+        reports = {
+            "fast": Telemetry(sizes["fast"], 0.01 * sizes["fast"], 0.0, 0.1),
+            "slow": Telemetry(sizes["slow"], 0.5 * sizes["slow"], 0.0, 9.0),
+        }
+        shares.append(sizes["slow"])
+    assert np.lib.stride_tricks.sliding_window_view(shares, MAX_IDLE_STEPS + 1).any(axis=-1).all()
+
+
+@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 200), marks=pytest.mark.slow)], ids=str)
+def test_equal_machines_earn_within_15_percent_despite_restarts_and_pauses(seeds: range) -> None:
+    schedules = {seed: random_schedule(seed) for seed in seeds}
+    spreads = {seed: pay_spread(schedule, run(schedule)[0]) for seed, schedule in schedules.items()}
+    assert {seed: spread for seed, spread in spreads.items() if spread > 0.15} == {}
+
+
+def notices(monitor: LowShareMonitor, own: int, *, delivered: bool = True) -> list[LowShare]:
+    """Return the notices of 30 steps in which the trainer is assigned `own` of 32 samples."""
+    contributors = ["other", "me"] if delivered else ["other"]
+    seen = (monitor.observe({"me": own, "other": 32 - own}, contributors) for _ in range(3 * STEPS))
+    return [notice for notice in seen if notice is not None]
+
+
+def test_a_trainer_is_told_once_that_it_gets_little_and_again_after_a_recovery() -> None:
+    monitor = LowShareMonitor("me")
+    [notice] = notices(monitor, 2)
+    assert notice == LowShare(2.0, 16.0, Reason.SLOW)
+    assert "2.0 samples per step in the last 10 steps, where an equal share is 16.0" in str(notice)
+    assert notices(monitor, 9) == notices(monitor, 2) == notices(monitor, 16) == []
+    assert [notice.reason for notice in notices(monitor, 16, delivered=False)] == [Reason.LATE]
+
+
+def test_steps_before_a_trainer_joined_do_not_count() -> None:
+    monitor = LowShareMonitor("me")
+    assert not any(monitor.observe({"other": 32}, ["other"]) for _ in range(2 * STEPS))
+    assert notices(monitor, 16) == []
