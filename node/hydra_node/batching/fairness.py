@@ -24,7 +24,7 @@ _VERDICT = 0.9  # the suspicion that ends a presumption of equality; a step adds
 _TRUSTED, _LONG_TRUSTED = -2.6, -8.6  # the least suspicions, from which a verdict takes four and ten steps
 _FIRST_VERDICT_STEPS = 2  # each further verdict on a pair stands four times as long
 _MAX_VERDICT_STEPS = 6.0  # divided by the noise
-_CONFIRMED_VERDICT_STEPS = 16
+_CONFIRMED_VERDICT_STEPS = (16, 64)  # the first verdict on a pair, and a repeated one, as under periodic load
 _AVERAGING_ROUNDS = 3
 _MAX_GROWTH = 0.25  # of an equal share, per step
 _MAX_REPAYMENT = 1.0  # of the two workers' mean batch
@@ -66,7 +66,8 @@ class Fairness(WorkerIndexed):
         # A larger overhead, such as that of a slow link, shows at any batch size and keeps a verdict standing.
         own_overhead, other_overhead = _pairs(costs.least_overhead())
         burdened = own_overhead - other_overhead > _MAX_TOLERANCE * (other_overhead + compute[..., None, :])
-        self._steps_left = np.where(confirmed, _CONFIRMED_VERDICT_STEPS, np.maximum(self._steps_left - ~burdened, 0))
+        renewed = np.where(self._duration <= _FIRST_VERDICT_STEPS, *_CONFIRMED_VERDICT_STEPS)
+        self._steps_left = np.where(confirmed, renewed, np.maximum(self._steps_left - ~burdened, 0))
         # The first reports lack the send time, so they earn no trust.
         least = np.where(proportional, _TRUSTED, _LONG_TRUSTED) if self._steps > 1 else 0.0
         suspicion = np.where(self._steps_left > 0, 0.0, np.maximum(self._suspicion + evidence, least))
@@ -74,7 +75,7 @@ class Fairness(WorkerIndexed):
         slower = suspicion > _VERDICT
         # The noisier the times, the likelier a verdict is wrong.
         longer = np.clip(4 * self._duration, _FIRST_VERDICT_STEPS, _MAX_VERDICT_STEPS / noise)
-        self._duration = np.select([slower, suspicion <= _TRUSTED], [longer, 0.0], self._duration)
+        self._duration = np.select([slower, suspicion <= _LONG_TRUSTED], [longer, 0.0], self._duration)
         self._steps_left = np.where(slower, self._duration, self._steps_left)
         self._suspicion = np.where(slower, 0.0, suspicion)
 

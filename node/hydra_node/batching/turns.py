@@ -27,7 +27,7 @@ def take_turns(sizes: IntArray, present: BoolArray, idle_steps: IntArray) -> Int
         can_give = (batches > 1) | ((batches == 1) & (waited < waited[worker]))
         if can_give.any():
             # Of equal batches, that of the worker that has waited least. Otherwise a turn could be lost again.
-            donor = max(np.flatnonzero(can_give), key=lambda each: (batches[each], -waited[each]))  # noqa: B023
+            donor = np.lexsort((-waited, batches, can_give))[-1]
             batches[donor] -= 1
             batches[worker] += 1
     return sizes
