@@ -4,9 +4,9 @@ Brownie reads its compiler and network settings from $HOME, and by default downl
 script instead creates the following from the installed npm packages:
 
 - `.solcx/solc-v0.8.28`, a solc-compatible wrapper around the npm compiler;
-- `bin/ganache-cli`, `bin/anvil` and `bin/anvil-embedded`, which start Ganache, Anvil and the embedded chain;
-- `.brownie/network-config.yaml` with the networks `hydra-test`, `hydra-anvil` and `hydra-embedded`, on which brownie
-  starts one of these on a free port, and `hydra`, the chain at --url.
+- `bin/ganache-cli` and `bin/anvil`, which start Ganache and Anvil;
+- `.brownie/network-config.yaml` with the networks `hydra-test` and `hydra-anvil`, on which brownie starts one of these
+  on a free port, and `hydra`, the chain at --url.
 
     python scripts/brownie_home.py [--home DIR] [--node PATH] [--url URL --chain-id ID]
     HOME=$PWD/.home PATH=$PWD/.home/bin:$PATH .venv-contracts/bin/brownie test tests/contracts --network hydra-test
@@ -73,12 +73,6 @@ development:
     host: http://127.0.0.1
     timeout: 120
     cmd_settings: {anvil}
-  - name: the embedded chain on a free port
-    id: hydra-embedded
-    cmd: anvil-embedded
-    host: http://127.0.0.1
-    timeout: 120
-    cmd_settings: {embedded}
 """
 
 CHAIN = {
@@ -137,15 +131,12 @@ def make_home(home: Path, node: str, url: str, chain_id: int) -> None:
     anvil = next((ROOT / "node_modules" / "@foundry-rs").glob("anvil-*/bin/anvil*"), None)
     if anvil is not None:
         executable(home / "bin" / "anvil", f'#!/bin/sh\nexec {shlex.quote(str(anvil))} --steps-tracing "$@"\n')
-    # Brownie starts it as it would start Anvil: with --quiet first, which is dropped.
-    embedded = f"#!/bin/sh\nshift\nexec {shlex.quote(sys.executable)} -P -m hydra_node.devnet.embedded"
-    executable(home / "bin" / "anvil-embedded", f'{embedded} --unlocked --block-time 0 "$@"\n')
     networks = home / ".brownie" / "network-config.yaml"
     networks.parent.mkdir(exist_ok=True)
     # Brownie splits the command at spaces. A relative path works even if the checkout's own path contains some.
     command = launcher.relative_to(ROOT) if launcher.is_relative_to(ROOT) else launcher
-    settings = {name: json.dumps({**CHAIN, "port": free_port()}) for name in ("anvil", "embedded")}
-    text = NETWORKS.format(url=url, chain_id=chain_id, port=free_port(), ganache=command, **settings)
+    anvil_settings = json.dumps({**CHAIN, "port": free_port()})
+    text = NETWORKS.format(url=url, chain_id=chain_id, port=free_port(), ganache=command, anvil=anvil_settings)
     networks.write_text(text)
     for name in ("build/brownie", "build/interfaces", "build/reports"):  # brownie makes no parents
         (ROOT / name).mkdir(parents=True, exist_ok=True)

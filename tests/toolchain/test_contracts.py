@@ -31,11 +31,10 @@ def test_invariants() -> None:
     script("forge.py", "test", "--fuzz-seed", str(SEED), "--match-test", "^invariant_")
 
 
-@pytest.mark.parametrize("chain", ["anvil", "embedded"])
-def test_deployment_scripts_and_jobs_on_another_chain(chain: str) -> None:
+def test_deployment_scripts_and_jobs_on_another_chain() -> None:
     home = ROOT / ".home"
     environment = {**os.environ, "HOME": str(home), "PATH": f"{home / 'bin'}{os.pathsep}{os.environ['PATH']}"}
-    command = [ROOT / ".venv-contracts" / "bin" / "brownie", "test", "tests/contracts", "--network", f"hydra-{chain}"]
+    command = [ROOT / ".venv-contracts" / "bin" / "brownie", "test", "tests/contracts", "--network", "hydra-anvil"]
     subprocess.run(command, cwd=ROOT, env=environment, check=True)
 
 

@@ -107,11 +107,9 @@ def token(server: Server) -> Any:
 def test_client_and_chain_metadata(server: Server, web3: Web3) -> None:
     assert server.ready["chain_id"] == web3.eth.chain_id == 1337
     assert web3.net.version == "1337"
-    assert "py-evm" in web3.client_version
-    assert server.ready["accounts"] == web3.eth.accounts
-    assert web3.eth.accounts[0] == DEVELOPERS[0].address
-    assert web3.eth.get_balance(list(web3.eth.accounts)[9]) == 10**6 * ETHER
-    assert web3.eth.syncing is False
+    accounts = server.ready["accounts"]
+    assert accounts[0] == DEVELOPERS[0].address
+    assert web3.eth.get_balance(accounts[9]) == 10**6 * ETHER
 
 
 def test_a_transfer_moves_the_value_and_costs_its_gas(web3: Web3) -> None:
@@ -316,29 +314,13 @@ def test_a_snapshot_undoes_everything_after_it(server: Server, web3: Web3) -> No
 
 
 def test_fees_are_low_and_stable(web3: Web3) -> None:
-    history = web3.eth.fee_history(5, "latest", [10, 90])
-    assert set(history["baseFeePerGas"]) == {7}
+    assert {web3.eth.get_block(number)["baseFeePerGas"] for number in range(web3.eth.block_number + 1)} == {7}
     assert web3.eth.gas_price == web3.eth.max_priority_fee + 7
 
 
-def test_send_transaction_requires_unlocked_accounts(server: Server) -> None:
-    """Locked accounts cannot send. Unlocked ones can, and report reverts in Ganache's format."""
+def test_the_chain_signs_for_nobody(server: Server) -> None:
     call = {"from": DEVELOPERS[0].address, "to": SINK, "value": hex(5)}
     assert "does not exist" in server.raw("eth_sendTransaction", call)["error"]["message"]
-    with serving("--block-time", "0", "--unlocked") as unlocked:
-        tx_hash = unlocked.raw("eth_sendTransaction", call)["result"]
-        assert int(unlocked.raw("eth_getTransactionReceipt", tx_hash)["result"]["status"], 16) == 1
-        assert unlocked.web3.eth.get_balance(SINK) == 5
-        artifact = json.loads((ARTIFACTS / "HydraToken.json").read_text())
-        factory = unlocked.web3.eth.contract(abi=artifact["abi"], bytecode=artifact["bytecode"])
-        data = factory.constructor(DEVELOPERS[0].address, 0).data_in_transaction
-        refused = {"from": DEVELOPERS[0].address, "data": data, "gas": hex(5_000_000)}
-        error = unlocked.raw("eth_sendTransaction", refused)["error"]
-        ((_tx_hash, failure),) = error["data"].items()
-        assert failure["error"] == "revert"
-        assert failure["reason"].startswith("0x")
-        strange = {**call, "from": SINK}
-        assert "unknown account" in unlocked.raw("eth_sendTransaction", strange)["error"]["message"]
 
 
 def test_interval_mining_follows_the_clock() -> None:

@@ -27,7 +27,6 @@ from hydra_node.devnet.embedded.pool import TransactionPool
 from hydra_node.devnet.embedded.producer import BlockProducer, ChainClock
 from hydra_node.devnet.embedded.server import RpcServer
 from hydra_node.devnet.embedded.store import BlockStore, DatabaseUnusableError
-from hydra_node.devnet.embedded.unlocked import UnlockedAccounts
 from hydra_node.errors import HydraError
 
 ETHER = 10**18
@@ -52,7 +51,6 @@ class Options:
     accounts: int
     balance: int
     gas_limit: int
-    unlocked: bool
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -78,7 +76,6 @@ def _parse(argv: list[str] | None) -> Options:
     parser.add_argument("--accounts", type=_bounded_int(1, 100), default=10, help="number of prefunded accounts")
     parser.add_argument("--balance", type=_bounded_int(0, 10**9), default=1_000_000, help="initial ether per account")
     parser.add_argument("--gas-limit", type=_bounded_int(5_000, 10**9), default=GAS_LIMIT, help="block gas limit")
-    parser.add_argument("--unlocked", action="store_true", help="enable eth_sendTransaction, for contract tests")
     return Options(**vars(parser.parse_args(argv)))
 
 
@@ -114,9 +111,7 @@ async def _serve_chain(options: Options, store: BlockStore, listener: socket.soc
     pool: TransactionPool[SignedTransactionAPI] = TransactionPool()
     producer = BlockProducer(chain, pool, clock, options.block_time)
     addresses = [account.address for account in accounts]
-    api = EthApi(chain, pool, producer, addresses)
-    if options.unlocked:
-        api.methods["eth_sendTransaction"] = UnlockedAccounts(producer, api.methods, accounts).send
+    api = EthApi(chain, pool, producer)
     runner = web.AppRunner(RpcServer(api.methods).application(), access_log=None, shutdown_timeout=_SHUTDOWN_SECONDS)
     await runner.setup()
     try:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from importlib.metadata import version
+from collections.abc import Callable
 from typing import Any
 
 from eth.abc import BlockHeaderAPI, SignedTransactionAPI, StateAPI
@@ -36,31 +35,19 @@ from hydra_node.devnet.embedded.producer import BlockProducer
 
 REVERTED = 3
 PRIORITY_FEE = 10**9
-MAX_FEE_HISTORY = 1_024
 _ZERO_ADDRESS = bytes(20)
 
 
 class EthApi:
     """The Ethereum JSON-RPC API. `methods` maps each name to a handler that takes positional parameters."""
 
-    def __init__(
-        self,
-        chain: EvmChain,
-        pool: TransactionPool[SignedTransactionAPI],
-        producer: BlockProducer,
-        accounts: Sequence[str],
-    ) -> None:
+    def __init__(self, chain: EvmChain, pool: TransactionPool[SignedTransactionAPI], producer: BlockProducer) -> None:
         self._chain = chain
         self._pool = pool
         self._producer = producer
-        self._accounts = list(accounts)
         self.methods: dict[str, Callable[..., Any]] = {
-            "web3_clientVersion": lambda: f"hydra-embedded/{version('hydra-node')}/py-evm",
             "net_version": lambda: str(chain.chain_id),
-            "net_listening": lambda: True,
             "eth_chainId": lambda: quantity(chain.chain_id),
-            "eth_accounts": lambda: self._accounts,
-            "eth_syncing": lambda: False,
             "eth_blockNumber": lambda: quantity(chain.head.block_number),
             "eth_getBalance": lambda account, tag="latest": quantity(
                 self._state(tag).get_balance(Address(parse_address(account)))
@@ -73,7 +60,6 @@ class EthApi:
             "eth_estimateGas": self._estimate_gas,
             "eth_gasPrice": lambda: quantity(self._base_fee() + PRIORITY_FEE),
             "eth_maxPriorityFeePerGas": lambda: quantity(PRIORITY_FEE),
-            "eth_feeHistory": self._fee_history,
             "eth_sendRawTransaction": self._send_raw_transaction,
             "eth_getTransactionByHash": self._transaction_by_hash,
             "eth_getTransactionReceipt": self._receipt,
@@ -160,22 +146,6 @@ class EthApi:
 
     def _estimate_gas(self, call: Any, tag: Any = "latest") -> str:
         return quantity(self._run(calls.estimate, call, tag))
-
-    def _fee_history(self, count: Any, newest: Any, percentiles: Any = None) -> views.Json:
-        last = self._known_header(newest).block_number
-        wanted = min(parse_quantity(count, "block count", bits=64), MAX_FEE_HISTORY, last + 1)
-        numbers = range(last - wanted + 1, last + 1)
-        headers = [self._known_header(quantity(number)) for number in numbers]
-        history: views.Json = {
-            "oldestBlock": quantity(numbers.start),
-            "baseFeePerGas": [quantity(header.base_fee_per_gas or 0) for header in headers]
-            + [quantity(self._base_fee())],
-            "gasUsedRatio": [header.gas_used / header.gas_limit for header in headers],
-        }
-        if percentiles:
-            reward = quantity(PRIORITY_FEE)
-            history["reward"] = [[reward if header.gas_used else quantity(0)] * len(percentiles) for header in headers]
-        return history
 
     # Transactions
 

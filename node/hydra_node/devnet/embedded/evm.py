@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import lru_cache
 
 import rlp  # type: ignore[import-untyped]  # it ships no types
@@ -52,16 +52,12 @@ class Genesis:
 
 @dataclass(frozen=True, slots=True)
 class SealedBlock:
-    """A canonical block with its receipts.
-
-    `failures` maps transaction index to revert data. It is not persisted, so it is empty for blocks read from disk.
-    """
+    """A canonical block with its receipts."""
 
     header: BlockHeaderAPI
     transactions: tuple[SignedTransactionAPI, ...]
     receipts: tuple[ReceiptAPI, ...]
     size: int
-    failures: Mapping[int, bytes] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,7 +190,6 @@ class EvmChain:
         vm = chain.get_vm(header)
         taken: list[SignedTransactionAPI] = []
         receipts: list[ReceiptAPI] = []
-        failures: dict[int, bytes] = {}
         rejected: list[tuple[Transaction, str]] = []
         blocked: set[bytes] = set()
         deadline = time.monotonic() + budget
@@ -205,13 +200,11 @@ class EvmChain:
                 blocked.add(transaction.sender)
                 continue
             try:
-                receipt, computation = vm.apply_transaction(header, transaction.body)
+                receipt, _ = vm.apply_transaction(header, transaction.body)
             except ValidationError as error:
                 rejected.append((transaction, str(error)))
                 blocked.add(transaction.sender)
             else:
-                if computation.is_error:
-                    failures[len(taken)] = computation.output
                 header = vm.add_receipt_to_header(header, receipt)
                 taken.append(transaction.body)
                 receipts.append(receipt)
@@ -221,7 +214,7 @@ class EvmChain:
         block = vm.mine_block(filled).block
         chain.chaindb.persist_block(block)
         writes.commit()
-        sealed = SealedBlock(block.header, tuple(taken), tuple(receipts), len(rlp.encode(block)), failures)
+        sealed = SealedBlock(block.header, tuple(taken), tuple(receipts), len(rlp.encode(block)))
         self._cache_block(sealed)
         self._head = block.header
         return BuildResult(sealed, tuple(rejected))

@@ -50,8 +50,6 @@ class BlockProducer:
     With `block_time` > 0, a block is mined at that interval, even if empty, and never timestamped ahead of the clock.
     With 0, executable transactions are mined immediately. Timestamps increase by at least one second per block, so a
     busy chain may then run ahead of the clock.
-
-    The `built` event is set and replaced after each block.
     """
 
     def __init__(
@@ -65,7 +63,6 @@ class BlockProducer:
         self._snapshots_taken = 0
         self._lock = asyncio.Lock()
         self._arrived = asyncio.Event()
-        self.built = asyncio.Event()
         self._builder = ThreadPoolExecutor(max_workers=1, thread_name_prefix="block-builder")
         if chain.head.timestamp > clock.now():
             clock.set(chain.head.timestamp)
@@ -137,11 +134,7 @@ class BlockProducer:
             self._arrived.set()
 
     async def _build(self, timestamp: int | None = None, *, only_with_transactions: bool = False) -> BuildResult | None:
-        built = await self._in_builder(lambda: self._build_in_thread(timestamp, only_with_transactions))
-        if built is not None:
-            self.built.set()
-            self.built = asyncio.Event()
-        return built
+        return await self._in_builder(lambda: self._build_in_thread(timestamp, only_with_transactions))
 
     def _build_in_thread(self, timestamp: int | None, only_with_transactions: bool) -> BuildResult | None:
         state = self.chain.state(self.chain.head)
