@@ -1,1 +1,1 @@
-"""A simulated heterogeneous cluster and its Gymnasium environment."""
+"""A simulated heterogeneous cluster."""
